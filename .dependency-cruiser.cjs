@@ -40,7 +40,9 @@ module.exports = {
       severity: 'error',
       comment: 'no sockets in wire',
       from: { path: '^packages/wire/src/' },
-      to: { path: ['^packages/(core|router|client|server|dashboard)/', '^(net|tls|http|https|dgram|fs|child_process)$'] },
+      to: {
+        path: ['^packages/(core|router|client|server|dashboard)/', '^(net|tls|http|https|dgram|fs|child_process)$'],
+      },
     },
     {
       name: 'client-is-a-door',
@@ -89,7 +91,8 @@ module.exports = {
   ],
   options: {
     doNotFollow: { path: 'node_modules' },
-    // Its swc parser is never told of JSX; what views may import is checked by packages/dashboard/test/layering.test.ts.
+    // Its swc parser is never told of JSX; what views may import is checked by
+    // packages/dashboard/test/layering.test.ts.
     exclude: { path: ['(^|/)dist/', '[.]tsx$'] },
     parser: 'swc',
     tsPreCompilationDeps: true,

@@ -1,86 +1,75 @@
+// The test projects and their two tiers. `npm test` runs everything except the files in SLOW, and `npm run test:full`
+// runs everything.
+
 import { defineConfig } from 'vitest/config';
 
-/** Workspace packages resolve to their sources, so that a test never runs yesterday's build. */
-const source = { resolve: { conditions: ['source'] }, ssr: { resolve: { conditions: ['source'] } } };
+/** Files that take long or download other software. Every guarantee must keep a test outside this list. */
+const SLOW = [
+  'packages/core/test/sim/{many-seeds,mutations}.test.ts',
+  'packages/server/test/integration/archive/archive.test.ts',
+  'packages/server/test/integration/node/supervisor.test.ts',
+  'packages/server/test/integration/postgres/logical-copy.test.ts',
+  'test/browser/tour.test.ts',
+  'test/clients/*.test.ts',
+  'test/e2e/adoption/{adopt,adopt-patroni,copy-server}.test.ts',
+  'test/e2e/cluster/{member-services,minor-upgrade,postgres-providers,published-packages,restart,topologies}.test.ts',
+  'test/e2e/disaster-recovery/standby*.test.ts',
+  'test/long/*.test.ts',
+  'test/machines/*.test.ts',
+];
 
-/**
- * `files`: of all, one a core at a time (vitest by itself leaves one core out, so on two cores there would be one); of clusters, two. `order`: projects of
- * one run that have the same are run together, the others one after the other.
- */
-interface Files {
-  readonly files: keyof typeof WORKERS;
-  readonly order: number;
+/** Files that fail over under load or need the whole machine. They run one at a time, after all others. */
+const SERIAL = [
+  'test/e2e/failover/{failover,second-failure,pgbench}.test.ts',
+  'test/{chaos,consistency,machines}/*.test.ts',
+];
+
+const isQuick = process.env['TEST_TIER'] === 'quick';
+
+interface ProjectOptions {
+  readonly exclude?: readonly string[];
+  readonly timeoutMs: number;
+  readonly isSerial?: boolean;
   readonly isolate?: boolean;
 }
 
-const WORKERS = { together: '100%', two: 2, 'one-by-one': 1 } as const;
-
-const project = (
-  name: string,
-  include: string[],
-  testTimeout: number,
-  { files, order, isolate = true }: Files = { files: 'together', order: 0 },
-) => ({
-  ...source,
-  test: {
-    name,
-    include,
-    testTimeout,
-    hookTimeout: testTimeout,
-    pool: 'forks' as const,
-    setupFiles: ['test/support/file-setup.ts'],
-    maxWorkers: WORKERS[files],
-    isolate,
-    sequence: { groupOrder: order },
-  },
-});
-
-/** What fails over under load, and what needs a machine for itself. */
-const SERIAL = ['test/e2e/failover.test.ts', 'test/e2e/second-failure.test.ts', 'test/e2e/pgbench.test.ts'];
+function project(name: string, include: string[], options: ProjectOptions) {
+  const { exclude = [], timeoutMs, isSerial = false, isolate = true } = options;
+  return {
+    // Workspace packages resolve to their sources, so that a test never runs an outdated build.
+    resolve: { conditions: ['source'] },
+    ssr: { resolve: { conditions: ['source'] } },
+    test: {
+      name,
+      include,
+      exclude: ['**/node_modules/**', ...exclude, ...(isQuick ? SLOW : [])],
+      setupFiles: ['test/support/file-setup.ts'],
+      testTimeout: timeoutMs,
+      hookTimeout: timeoutMs,
+      pool: 'forks' as const,
+      // Vitest's default leaves one core free, which on two cores means one file at a time.
+      maxWorkers: isSerial ? 1 : '100%',
+      isolate,
+      sequence: { groupOrder: isSerial ? 1 : 0 },
+    },
+  };
+}
 
 export default defineConfig({
   test: {
     globalSetup: ['test/support/global-setup.ts'],
     projects: [
-      project(
-        'unit',
-        [
-          'packages/*/test/**/*.test.ts',
-          'bench/test/**/*.test.ts',
-          'examples/*/test/**/*.test.ts',
-          '!packages/*/test/integration/**',
-          '!packages/core/test/sim/**',
-        ],
-        30_000,
-        // These files share nothing but modules that do not change: loading them anew for each would take longer than the tests.
-        { files: 'together', order: 0, isolate: false },
-      ),
-      // Run by `npm run clients`: it installs the drivers first.
-      project('clients', ['test/clients/*.test.ts'], 240_000),
-      // Run by `npm run test:long`, before a release: what does not fit into the twenty minutes of CI.
-      project('long', ['test/long/*.test.ts'], 600_000, { files: 'one-by-one', order: 3 }),
-      project('sim', ['packages/core/test/sim/**/*.test.ts'], 600_000),
-      // Each file has servers of its own, which wait more than they work.
-      project('integration', ['packages/*/test/integration/**/*.test.ts'], 120_000),
-      // A cluster starts, waits and stops more than it works.
-      project(
-        'e2e',
-        [
-          'test/e2e/**/*.test.ts',
-          'test/browser/**/*.test.ts',
-          'test/clients/*.test.ts',
-          'test/twin/*.test.ts',
-          ...SERIAL.map(file => `!${file}`),
-        ],
-        240_000,
-        { files: 'two', order: 1 },
-      ),
-      project(
-        'e2e-serial',
-        [...SERIAL, 'test/chaos/**/*.test.ts', 'test/consistency/**/*.test.ts', 'test/machines/**/*.test.ts'],
-        240_000,
-        { files: 'one-by-one', order: 2 },
-      ),
+      project('unit', ['{packages/*,bench,examples/*}/test/**/*.test.ts'], {
+        exclude: ['packages/*/test/{integration,sim}/**'],
+        timeoutMs: 30_000,
+        // Loading the modules again for each file would take longer than the tests.
+        isolate: false,
+      }),
+      project('sim', ['packages/core/test/sim/**/*.test.ts'], { timeoutMs: 600_000 }),
+      project('integration', ['packages/*/test/integration/**/*.test.ts'], { timeoutMs: 120_000 }),
+      project('e2e', ['test/{e2e,browser,clients,twin}/**/*.test.ts'], { exclude: SERIAL, timeoutMs: 240_000 }),
+      project('e2e-serial', SERIAL, { timeoutMs: 240_000, isSerial: true }),
+      project('long', ['test/long/*.test.ts'], { timeoutMs: 600_000, isSerial: true }),
     ],
   },
 });

@@ -1,6 +1,7 @@
-// Benchmarks the cost of transparent failover. Each round runs with `understudy.continuity` on and off, on the same cluster.
+// Benchmarks the cost of transparent failover. Each round runs with `understudy.continuity` on and off, on the same
+// cluster.
 //
-//     npm run bench:continuity -- [--rounds 10] [--seconds 3] [--clients 32] [--only inserts]
+//     npm run bench -- continuity [--rounds 10] [--seconds 3] [--clients 32] [--only inserts]
 
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -39,14 +40,21 @@ interface Sample {
   readonly cpuMicroseconds: number;
 }
 
-async function measure(cluster: TestCluster, workloadArgs: readonly string[], continuity: 'on' | 'off'): Promise<Sample> {
+async function measure(
+  cluster: TestCluster,
+  workloadArgs: readonly string[],
+  continuity: 'on' | 'off',
+): Promise<Sample> {
   const { members } = await cluster.status();
   const { parent } = readProcessTable().get(members[0]?.agentPid ?? -1) ?? { parent: -1 };
   // An adopted postmaster has outlived its agent, and is no longer a descendant of the supervisor.
   const roots = [parent, ...members.map(({ postmasterPid }) => postmasterPid ?? -1)];
   const args = ['-n', '-c', values.clients, '-j', '2', '-T', values.seconds, ...workloadArgs, cluster.url];
   const before = cpuMicroseconds(readProcessTable(), roots);
-  const outcome = await run('pgbench', args, { cwd: cluster.parent, env: { PGOPTIONS: `-c understudy.continuity=${continuity}` } });
+  const outcome = await run('pgbench', args, {
+    cwd: cluster.parent,
+    env: { PGOPTIONS: `-c understudy.continuity=${continuity}` },
+  });
   const used = cpuMicroseconds(readProcessTable(), roots) - before;
   expectSuccess(outcome);
   const done = Number(/actually processed: (\d+)/.exec(outcome.stdout)?.[1]);
@@ -54,30 +62,46 @@ async function measure(cluster: TestCluster, workloadArgs: readonly string[], co
 }
 
 /** Measures both settings. The order alternates by round, so that neither benefits from running first. */
-async function measureBoth(cluster: TestCluster, workloadArgs: readonly string[], round: number): Promise<Readonly<Record<'on' | 'off', Sample>>> {
+async function measureBoth(
+  cluster: TestCluster,
+  workloadArgs: readonly string[],
+  round: number,
+): Promise<Readonly<Record<'on' | 'off', Sample>>> {
   const order = round % 2 === 0 ? (['on', 'off'] as const) : (['off', 'on'] as const);
   const first = await measure(cluster, workloadArgs, order[0]);
   const second = await measure(cluster, workloadArgs, order[1]);
   return round % 2 === 0 ? { on: first, off: second } : { on: second, off: first };
 }
 
-const cells = (...numbers: readonly (number | string)[]): string => numbers.map(each => String(each).padStart(9)).join('');
+const cells = (...numbers: readonly (number | string)[]): string =>
+  numbers.map(each => String(each).padStart(9)).join('');
 
 const cluster = await TestCluster.start();
 try {
   expectSuccess(await run('pgbench', ['-i', '-s', String(SCALE), '-q', cluster.url], { timeoutMs: 300_000 }));
-  writeFileSync(join(cluster.parent, INSERT), '\\set n random(1, 1000000)\nINSERT INTO pgbench_history (aid, delta) VALUES (:n, 1);\n');
+  writeFileSync(
+    join(cluster.parent, INSERT),
+    '\\set n random(1, 1000000)\nINSERT INTO pgbench_history (aid, delta) VALUES (:n, 1);\n',
+  );
   await cluster.waitUntilHealthy();
   process.stdout.write(`${''.padEnd(26)}${cells('off', 'on', 'on/off')}   transactions a second\n`);
-  process.stdout.write(`${''.padEnd(26)}${cells('off', 'on', 'off/on')}   CPU of the cluster for each, in microseconds\n`);
+  process.stdout.write(
+    `${''.padEnd(26)}${cells('off', 'on', 'off/on')}   CPU of the cluster for each, in microseconds\n`,
+  );
   for (const [name, workloadArgs] of Object.entries(LOADS).filter(([load]) => load.includes(values.only))) {
     const samples: Readonly<Record<'on' | 'off', Sample>>[] = [];
-    for (let round = 0; round < Number(values.rounds); round++) samples.push(await measureBoth(cluster, workloadArgs, round));
+    for (let round = 0; round < Number(values.rounds); round++)
+      samples.push(await measureBoth(cluster, workloadArgs, round));
     for (const metric of ['tps', 'cpuMicroseconds'] as const) {
       const [off, on] = [median(samples.map(each => each.off[metric])), median(samples.map(each => each.on[metric]))];
-      // Ratios are taken within each round, because the machine's load may change between rounds. Above 1 means better with continuity on.
-      const ratio = median(samples.map(each => (metric === 'tps' ? each.on.tps / each.off.tps : each.off[metric] / each.on[metric])));
-      process.stdout.write(`${(metric === 'tps' ? name : '').padEnd(26)}${cells(off.toFixed(0), on.toFixed(0), ratio.toFixed(3))}\n`);
+      // Ratios are taken within each round, because the machine's load may change between rounds. Above 1 means better
+      // with continuity on.
+      const ratio = median(
+        samples.map(each => (metric === 'tps' ? each.on.tps / each.off.tps : each.off[metric] / each.on[metric])),
+      );
+      process.stdout.write(
+        `${(metric === 'tps' ? name : '').padEnd(26)}${cells(off.toFixed(0), on.toFixed(0), ratio.toFixed(3))}\n`,
+      );
     }
   }
 } finally {

@@ -1,6 +1,7 @@
-// Benchmarks the cost of fresh reads: a read-heavy workload at consistency level `strong`, at `eventual`, and on the primary alone.
+// Benchmarks the cost of fresh reads: a read-heavy workload at consistency level `strong`, at `eventual`, and on the
+// primary alone.
 //
-//     npm run bench:freshness -- [--seconds 10] [--clients 16] [--reads-per-write 100]
+//     npm run bench -- freshness [--seconds 10] [--clients 16] [--reads-per-write 100]
 
 import { parseArgs } from 'node:util';
 import pg from 'pg';
@@ -31,7 +32,9 @@ const ROWS = 10_000;
 
 async function fetchWaitCounts(client: pg.Client): Promise<Map<string, number>> {
   const { rows } = await client.query<{ name: string; value: string }>('SHOW understudy.stats');
-  return new Map(rows.filter(row => row.name.startsWith('waits.')).map(row => [row.name.slice('waits.'.length), Number(row.value)]));
+  return new Map(
+    rows.filter(row => row.name.startsWith('waits.')).map(row => [row.name.slice('waits.'.length), Number(row.value)]),
+  );
 }
 
 async function measure(cluster: TestCluster, set: string): Promise<Result> {

@@ -1,20 +1,22 @@
-// The main benchmark: compares Understudy's proxy with direct connections and other poolers on one cluster, in interleaved rounds.
+// The main benchmark: compares Understudy's proxy with direct connections and other poolers on one cluster, in
+// interleaved rounds.
 //
 //     npm run bench -- [--only points-extended,writes] [--peers understudy,pgbouncer] [--rounds 5] [--seconds 4] [--data DIR] [--out DIR]
 //
-// `--data` keeps the cluster for the next run. `--out` receives results.json, results.md and the chart, merged with earlier results there. `--against CHECKOUT` and `--runtime PROGRAM` define the peer `other`.
+// `--data` keeps the cluster for the next run. `--out` receives results.json, results.md and the chart, merged with
+// earlier results there. `--against CHECKOUT` and `--runtime PROGRAM` define the peer `other`.
 
 import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 import { parseArgs } from 'node:util';
-import { type Scenario, type ScenarioResult, runScenario } from './lib/cell.ts';
 import { BENCH_SETTINGS, BenchCluster } from './lib/cluster.ts';
 import { describeMachine } from './lib/machine.ts';
-import { readReport, formatReport, writeReport } from './lib/report.ts';
-import { selectScenarios } from './parts/index.ts';
+import { formatReport, readReport, writeReport } from './lib/report.ts';
+import { runScenario, type Scenario, type ScenarioResult } from './lib/scenario.ts';
 import { PEER_STARTERS } from './peers/index.ts';
-import { PEERS, type Peer, type PeerName, type PeerConfig } from './peers/peer.ts';
+import { PEERS, type Peer, type PeerConfig, type PeerName } from './peers/peer.ts';
+import { selectScenarios } from './scenarios/index.ts';
 
 const { values } = parseArgs({
   options: {
@@ -50,7 +52,11 @@ async function startPeers(names: readonly PeerName[], setting: PeerConfig): Prom
   return peers;
 }
 
-async function measureAll(cluster: BenchCluster, scenarios: readonly Scenario[], directory: string): Promise<ScenarioResult[]> {
+async function measureAll(
+  cluster: BenchCluster,
+  scenarios: readonly Scenario[],
+  directory: string,
+): Promise<ScenarioResult[]> {
   const setting: PeerConfig = {
     directory,
     primary: cluster.primary,
@@ -88,7 +94,9 @@ async function main(): Promise<void> {
     const [server] = await cluster.query(cluster.primary, 'SHOW server_version');
     const measured = await measureAll(cluster, cells, directory);
     const before = readReport(values.out);
-    const versions = Object.fromEntries(measured.flatMap(scenario => Object.entries(scenario.peers).map(([name, peer]) => [name, peer.version])));
+    const versions = Object.fromEntries(
+      measured.flatMap(scenario => Object.entries(scenario.peers).map(([name, peer]) => [name, peer.version])),
+    );
     const report = {
       schema: 1,
       machine: describeMachine(),
@@ -97,7 +105,9 @@ async function main(): Promise<void> {
       cells: { ...before?.cells, ...Object.fromEntries(measured.map(scenario => [scenario.id, scenario])) },
     } as const;
     writeReport(values.out, report);
-    process.stdout.write(formatReport({ ...report, cells: Object.fromEntries(measured.map(scenario => [scenario.id, scenario])) }));
+    process.stdout.write(
+      formatReport({ ...report, cells: Object.fromEntries(measured.map(scenario => [scenario.id, scenario])) }),
+    );
   } finally {
     await cluster.stop();
     rmSync(directory, { recursive: true, force: true });

@@ -12,7 +12,9 @@ const COMMENT = /^\s*(\/\/|\{?\/\*|\* )|[;,{] \/\/ /;
 const problems = [];
 
 function checkFolder(folder) {
-  const entries = readdirSync(folder, { withFileTypes: true }).filter(({ name }) => !/^(node_modules|dist)$/.test(name));
+  const entries = readdirSync(folder, { withFileTypes: true }).filter(
+    ({ name }) => !/^(node_modules|dist)$/.test(name),
+  );
   const files = entries.filter(entry => entry.isFile() && /\.(tsx?|mjs)$/.test(entry.name));
   if (files.length > MAX_FILES) problems.push(`${folder}: ${files.length} files, but at most ${MAX_FILES} are allowed`);
   for (const { name } of files) checkComments(join(folder, name));

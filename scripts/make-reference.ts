@@ -1,4 +1,5 @@
-// Writes the reference that is made from the code: errors, events, settings, commands, metrics. Run by `npm run reference`.
+// Writes the reference that is made from the code: errors, events, settings, commands, metrics. Run by `npm run docs --
+// reference`.
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
@@ -6,13 +7,18 @@ import { ERROR_CATALOG, EVENT_KINDS, EXIT_CODES } from '@understudy/core/cluster
 import { describeSettings } from '@understudy/core/schemas';
 import type { Command } from 'commander';
 import { httpStatusForError } from '../packages/server/src/api/errors.ts';
-import { prefixedMetricName, METRICS, type MetricName, getMetricSpec } from '../packages/server/src/api/metrics-catalogue.ts';
-import type { CommandContext } from '../packages/server/src/cli/context.ts';
-import { createProgram } from '../packages/server/src/cli/program.ts';
+import {
+  getMetricSpec,
+  METRICS,
+  type MetricName,
+  prefixedMetricName,
+} from '../packages/server/src/api/metrics/catalogue.ts';
+import type { CommandContext } from '../packages/server/src/cli/context/command-context.ts';
+import { createProgram } from '../packages/server/src/cli/program/program.ts';
 import { toEnvironmentVariable } from '../packages/server/src/settings/environment.ts';
 import { MAY_DIFFER } from '../test/twin/may-differ.ts';
 
-const MADE = '<!-- Made from the code by `npm run reference`; edit the code, not this file. -->';
+const MADE = '<!-- Made from the code by `npm run docs -- reference`; edit the code, not this file. -->';
 
 const DOCS = fileURLToPath(new URL('../docs', import.meta.url));
 
@@ -41,7 +47,10 @@ function table(titles: readonly string[], rows: readonly (readonly string[])[]):
 /** A page that is written by hand, with the part between its two marks made anew. */
 function withPart(name: string, mark: string, lines: readonly string[]): string {
   const page = readFileSync(join(DOCS, name), 'utf8');
-  const [begin, end] = [`<!-- ${mark}: made from the code by \`npm run reference\` -->`, `<!-- end of ${mark} -->`];
+  const [begin, end] = [
+    `<!-- ${mark}: made from the code by \`npm run docs -- reference\` -->`,
+    `<!-- end of ${mark} -->`,
+  ];
   const [before, after] = [page.indexOf(begin), page.indexOf(end)];
   if (before < 0 || after < before) throw new Error(`docs/${name} has no part ${mark}`);
   return `${page.slice(0, before)}${begin}\n\n${lines.join('\n')}\n\n${page.slice(after)}`;
@@ -62,7 +71,8 @@ function errorsPage(): string {
   ].join('\n');
   const codes = Object.keys(ERROR_CATALOG).sort() as (keyof typeof ERROR_CATALOG)[];
   const body = codes.flatMap(code => {
-    const error: { message: string; action: string; exit: keyof typeof EXIT_CODES; sqlState?: string } = ERROR_CATALOG[code];
+    const error: { message: string; action: string; exit: keyof typeof EXIT_CODES; sqlState?: string } =
+      ERROR_CATALOG[code];
     const sqlState = error.sqlState === undefined ? '' : ` · SQLSTATE ${error.sqlState}`;
     return [
       `## ${code}`,
@@ -134,7 +144,11 @@ function cliPage(): string {
     (Object.keys(EXIT_CODES) as (keyof typeof EXIT_CODES)[]).map(name => [String(EXIT_CODES[name]), exits[name]]),
   );
   const program = createProgram(NOWHERE, () => {}, '');
-  return page('Commands', introduction, [...codes, '', ...program.commands.flatMap(command => commandLines(command, []))])
+  return page('Commands', introduction, [
+    ...codes,
+    '',
+    ...program.commands.flatMap(command => commandLines(command, [])),
+  ])
     .trimEnd()
     .concat('\n');
 }
@@ -161,8 +175,17 @@ function commandLines(command: Command, parents: readonly string[]): readonly st
     const word = `${argument.name()}${argument.variadic ? '...' : ''}`;
     return argument.required ? `<${word}>` : `[${word}]`;
   });
-  const flags = command.options.filter(option => !option.hidden).map(option => [`\`${option.flags}\``, option.description]);
-  return [`## understudy ${[...path, ...operands].join(' ')}`, '', command.description(), '', ...table(['Flag', 'Meaning'], flags), ''];
+  const flags = command.options
+    .filter(option => !option.hidden)
+    .map(option => [`\`${option.flags}\``, option.description]);
+  return [
+    `## understudy ${[...path, ...operands].join(' ')}`,
+    '',
+    command.description(),
+    '',
+    ...table(['Flag', 'Meaning'], flags),
+    '',
+  ];
 }
 
 if (process.argv[1] === fileURLToPath(import.meta.url)) {

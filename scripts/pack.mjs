@@ -1,4 +1,5 @@
-// node scripts/pack.mjs DIR: the packages that a machine needs, as they would be published: `npm install -g DIR/*.tgz` is then the whole installation.
+// node scripts/pack.mjs DIR: the packages that a machine needs, as they would be published: `npm install -g DIR/*.tgz`
+// is then the whole installation.
 import { spawnSync } from 'node:child_process';
 import { mkdirSync } from 'node:fs';
 import { dirname, join, resolve } from 'node:path';
@@ -14,7 +15,11 @@ const directory = resolve(out);
 mkdirSync(directory, { recursive: true });
 
 function run(command, args) {
-  const { status } = spawnSync(command, args, { cwd: root, stdio: ['ignore', 2, 2], shell: process.platform === 'win32' });
+  const { status } = spawnSync(command, args, {
+    cwd: root,
+    stdio: ['ignore', 2, 2],
+    shell: process.platform === 'win32',
+  });
   if (status !== 0) process.exit(1);
 }
 

@@ -1,5 +1,5 @@
-// What a fresh checkout lacks before it can start or be tested: dependencies and the build. Quick when nothing is missing.
-// Uses nothing but Node.js and npm. All output goes to stderr: stdout belongs to the command that follows.
+// What a fresh checkout lacks before it can start or be tested: dependencies and the build. Quick when nothing is
+// missing. Uses nothing but Node.js and npm. All output goes to stderr: stdout belongs to the command that follows.
 import { spawnSync } from 'node:child_process';
 import { createHash } from 'node:crypto';
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
@@ -29,7 +29,10 @@ function run(what, command, args) {
 const lockDirectory = join(root, '.preparing');
 const LOCK_LIMIT_MS = 15 * 60_000;
 
-/** Two first commands at once would install into each other: the second waits for the first. A lock whose process is gone counts for nothing. */
+/**
+ * Two first commands at once would install into each other: the second waits for the first. A lock whose process is
+ * gone counts for nothing.
+ */
 function takeLock() {
   const holder = join(lockDirectory, 'pid');
   const until = Date.now() + LOCK_LIMIT_MS;
@@ -60,7 +63,8 @@ function takeLock() {
 function isAbandoned(holder) {
   const pid = existsSync(holder) ? Number(readFileSync(holder, 'utf8')) : 0;
   // Made a moment ago, and not signed yet.
-  if (pid === 0) return Date.now() - (statSync(lockDirectory, { throwIfNoEntry: false })?.mtimeMs ?? Date.now()) > 10_000;
+  if (pid === 0)
+    return Date.now() - (statSync(lockDirectory, { throwIfNoEntry: false })?.mtimeMs ?? Date.now()) > 10_000;
   try {
     return !process.kill(pid, 0);
   } catch (error) {
@@ -108,7 +112,8 @@ if (stampOf('installed') !== lock && !(isForStart && stampOf('installed') === wi
   // npm would remove the tools where somebody has installed them.
   const omitsTools = isForStart && !existsSync(join(root, 'node_modules', 'vitest'));
   const options = ['--prefer-offline', '--no-save', '--no-audit', '--no-fund', '--loglevel=error'];
-  // Not `npm ci`: it refuses a lock file that lacks an optional package of some other platform, which registries do not always have.
+  // Not `npm ci`: it refuses a lock file that lacks an optional package of some other platform, which registries do not
+  // always have.
   run('Installing dependencies', 'npm', ['install', omitsTools ? '--omit=dev' : '--include=dev', ...options]);
   setStamp('installed', omitsTools ? withoutTools : lock);
 }

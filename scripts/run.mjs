@@ -45,7 +45,9 @@ const name = args.length === 0 || args[0].startsWith('-') ? DEFAULTS[script] : a
 
 if (wantsList || !Object.hasOwn(programs, name)) {
   const lines = Object.entries(programs).map(([each, [, description]]) => `  ${each.padEnd(12)} ${description}\n`);
-  (wantsList ? process.stdout : process.stderr).write(`usage: npm run ${script} -- NAME [OPTIONS]\n\n${lines.join('')}`);
+  (wantsList ? process.stdout : process.stderr).write(
+    `usage: npm run ${script} -- NAME [OPTIONS]\n\n${lines.join('')}`,
+  );
   process.exit(wantsList ? 0 : 2);
 }
 

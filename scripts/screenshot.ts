@@ -1,12 +1,13 @@
-// npm run screenshot: the picture of the README. A cluster under traffic loses its primary, and the dashboard is looked at a moment later.
-// npm run screenshot -- --all DIR: pictures to look at, of a cluster that is idle, in a failover, with a replica that stands still and with a full disk (as root), wide and narrow, light and dark.
+// npm run docs -- screenshot: the picture of the README. A cluster under traffic loses its primary, and the dashboard
+// is looked at a moment later. npm run docs -- screenshot --all DIR: pictures to look at, of a cluster that is idle, in
+// a failover, with a replica that stands still and with a full disk (as root), wide and narrow, light and dark.
 import { closeSync, mkdirSync, openSync, readFileSync, rmSync, writeSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
 import type { Browser } from 'playwright-core';
 import { launch, openPage } from '../test/browser/browser.ts';
 import { canMount, mountDisks } from '../test/chaos/disks.ts';
-import { TestCluster, primaryOf } from '../test/support/cluster.ts';
+import { primaryOf, TestCluster } from '../test/support/cluster.ts';
 import { freeze } from '../test/support/freeze.ts';
 
 const PICTURE = 'docs/images/dashboard-failover.png';
@@ -71,7 +72,8 @@ async function allPictures(directory: string, on: Browser): Promise<void> {
     const thaw = await freeze(cluster, members.find(({ role }) => role === 'replica')!);
     await take('frozen-replica').finally(thaw);
   });
-  if (!canMount(cluster.parent)) return void process.stderr.write('Nothing may be mounted here: no picture of a full disk.\n');
+  if (!canMount(cluster.parent))
+    return void process.stderr.write('Nothing may be mounted here: no picture of a full disk.\n');
   await cluster.command('down');
   const unmount = mountDisks(cluster);
   await cluster.up();
@@ -115,7 +117,11 @@ async function underTraffic(use: () => Promise<void>): Promise<void> {
 }
 
 /** One visitor: many reads, and now and then a post. */
-async function visit(pool: ReturnType<TestCluster['pool']>, seed: number, work: { readonly ended: boolean }): Promise<void> {
+async function visit(
+  pool: ReturnType<TestCluster['pool']>,
+  seed: number,
+  work: { readonly ended: boolean },
+): Promise<void> {
   for (let n = seed; !work.ended; n++) {
     if (n % 60 === 0) await pool.query('insert into posts(title) values ($1)', [`Post ${n}`]).catch(() => undefined);
     await pool.query('select id, title from posts where id = $1', [1 + (n % 1000)]).catch(() => undefined);

@@ -1,4 +1,5 @@
-// npm run test:node -- 22 24: the unit tests, and one cluster from its start to its end, under these major versions of Node.js. Without a version: under all that are supported.
+// npm run check -- node 22 24: the unit tests, and one cluster from its start to its end, under these major versions of
+// Node.js. Without a version: under all that are supported.
 import { spawnSync } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { delimiter, dirname, join } from 'node:path';
@@ -30,10 +31,11 @@ function isFine(major) {
   const node = join(programs, 'node');
   const env = { ...process.env, PATH: `${programs}${delimiter}${process.env.PATH}`, NO_COLOR: '1' };
   const vitest = (...args) =>
-    spawnSync(node, ['node_modules/vitest/vitest.mjs', 'run', ...args], { cwd: root, env, stdio: 'inherit' }).status === 0;
+    spawnSync(node, ['node_modules/vitest/vitest.mjs', 'run', ...args], { cwd: root, env, stdio: 'inherit' }).status ===
+    0;
   process.stdout.write(`\n== Node.js ${spawnSync(node, ['--version'], { encoding: 'utf8' }).stdout}`);
   const unit = vitest('--project', 'unit');
-  const cluster = vitest('--project', 'e2e', 'test/e2e/up.test.ts');
+  const cluster = vitest('--project', 'e2e', 'test/e2e/cluster/up.test.ts');
   process.stdout.write(`== Node.js ${major}: ${unit && cluster ? 'ok' : 'FAILED'}\n`);
   return unit && cluster;
 }

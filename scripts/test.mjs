@@ -1,5 +1,5 @@
-// Everything that CI runs, in order of cost. Stops at the first stage of checks that fails; of the tests all projects are run,
-// so that one report names everything. Arguments are names of stages: `npm test -- unit e2e`.
+// Everything that CI runs, in order of cost. Stops at the first stage of checks that fails; of the tests all projects
+// are run, so that one report names everything. Arguments are names of stages: `npm test -- unit e2e`.
 import { spawnSync } from 'node:child_process';
 import { mkdirSync, readFileSync, rmSync } from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -27,7 +27,9 @@ const TESTS = { unit: ['unit'], sim: ['sim'], integration: ['integration'], e2e:
 const wanted = process.argv.slice(2);
 const unknown = wanted.filter(name => !(name in CHECKS) && !(name in TESTS));
 if (unknown.length > 0) {
-  process.stderr.write(`unknown stage: ${unknown.join(', ')}; there are ${[...Object.keys(CHECKS), ...Object.keys(TESTS)].join(', ')}\n`);
+  process.stderr.write(
+    `unknown stage: ${unknown.join(', ')}; there are ${[...Object.keys(CHECKS), ...Object.keys(TESTS)].join(', ')}\n`,
+  );
   process.exit(2);
 }
 const isWanted = name => wanted.length === 0 || wanted.includes(name);
@@ -40,7 +42,9 @@ function step(name, command, args) {
     stdio: 'inherit',
     env: { ...process.env, FORCE_COLOR: '0', NO_COLOR: '1' },
   });
-  process.stdout.write(`== ${name}: ${status === 0 ? 'ok' : 'FAILED'} in ${((Date.now() - startedAt) / 1000).toFixed(1)} s\n`);
+  process.stdout.write(
+    `== ${name}: ${status === 0 ? 'ok' : 'FAILED'} in ${((Date.now() - startedAt) / 1000).toFixed(1)} s\n`,
+  );
   return status === 0;
 }
 

@@ -1,13 +1,14 @@
-// Benchmarks the archive on one machine: full backups and restores against pgBackRest, and write throughput with archiving on and off.
+// Benchmarks the archive on one machine: full backups and restores against pgBackRest, and write throughput with
+// archiving on and off.
 //
-//     npm run bench:archive -- [--scale 340] [--rounds 3] [--seconds 10] [--only copies|writes] [--out DIR]
+//     npm run bench -- archive [--scale 340] [--rounds 3] [--seconds 10] [--only copies|writes] [--out DIR]
 //
 // Requires Debian's PostgreSQL and pgBackRest. pgbench scale 340 is 5 GB.
 
 import { parseArgs } from 'node:util';
 import { markdownTable, publishResults } from '../lib/publish.ts';
 import { median, ratioOfRounds } from '../lib/stats.ts';
-import { measureBackups } from './copies.ts';
+import { measureBackups } from './backups.ts';
 import { measureWrites } from './writes.ts';
 
 const { values } = parseArgs({
@@ -21,7 +22,8 @@ const { values } = parseArgs({
 });
 const rounds = Number(values.rounds);
 const log = (text: string): void => void process.stderr.write(`${text}\n`);
-const ratioText = (ours: readonly number[], theirs: readonly number[]): string => ratioOfRounds(ours, theirs)?.median.toFixed(2) ?? '';
+const ratioText = (ours: readonly number[], theirs: readonly number[]): string =>
+  ratioOfRounds(ours, theirs)?.median.toFixed(2) ?? '';
 
 const copies = values.only === 'writes' ? null : await measureBackups(Number(values.scale), rounds, log);
 const writes = values.only === 'copies' ? null : await measureWrites(Number(values.seconds), rounds * 3, log);
@@ -31,7 +33,12 @@ if (copies !== null) {
     const { Understudy: ours, pgBackRest: theirs } = copies[operation];
     return [operation, median(ours).toFixed(1), median(theirs).toFixed(1), ratioText(theirs, ours)];
   });
-  parts.push(markdownTable([[`${(copies.bytes / 1e9).toFixed(1)} GB, seconds`, 'Understudy', 'pgBackRest', 'times as fast'], ...rows]));
+  parts.push(
+    markdownTable([
+      [`${(copies.bytes / 1e9).toFixed(1)} GB, seconds`, 'Understudy', 'pgBackRest', 'times as fast'],
+      ...rows,
+    ]),
+  );
 }
 if (writes !== null) {
   const { withArchive, without } = writes;

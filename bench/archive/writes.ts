@@ -27,16 +27,22 @@ export async function measureWrites(seconds: number, rounds: number, log: (text:
     await withArchive.waitForStatus('a base backup', ({ archive }) => (archive?.backups ?? 0) > 0, 600_000);
     const rates: WriteRates = { withArchive: [], without: [] };
     const measure = async (which: keyof WriteRates, { url, parent }: TestCluster): Promise<void> => {
-      const outcome = await run('pgbench', ['-n', '-M', 'prepared', '-c', String(CLIENTS), '-j', '2', '-T', String(seconds), url], {
-        cwd: parent,
-      });
+      const outcome = await run(
+        'pgbench',
+        ['-n', '-M', 'prepared', '-c', String(CLIENTS), '-j', '2', '-T', String(seconds), url],
+        {
+          cwd: parent,
+        },
+      );
       expectSuccess(outcome);
       rates[which].push(parseSummary(outcome.stdout).tps);
     };
     for (let round = 0; round < rounds; round++) {
       const both = [() => measure('withArchive', withArchive), () => measure('without', without)];
       for (const each of round % 2 === 0 ? both : both.toReversed()) await each();
-      log(`TPC-B: ${rates.withArchive.at(-1)?.toFixed(0)} with the archive, ${rates.without.at(-1)?.toFixed(0)} without`);
+      log(
+        `TPC-B: ${rates.withArchive.at(-1)?.toFixed(0)} with the archive, ${rates.without.at(-1)?.toFixed(0)} without`,
+      );
     }
     return rates;
   } finally {

@@ -1,6 +1,7 @@
-// Benchmarks the overhead of the in-process client: point reads through its pool, compared with pg's own pool, directly and through PgBouncer. Each pool has one connection per reader.
+// Benchmarks the overhead of the in-process client: point reads through its pool, compared with pg's own pool, directly
+// and through PgBouncer. Each pool has one connection per reader.
 //
-//     npm run bench:client -- [--readers 16] [--rounds 5] [--seconds 2] [--url postgres://user:password@host:5432/db] [--out DIR]
+//     npm run bench -- client [--readers 16] [--rounds 5] [--seconds 2] [--url postgres://user:password@host:5432/db] [--out DIR]
 //
 // Without `--url` it starts its own server, and PgBouncer if that is installed.
 
@@ -8,9 +9,9 @@ import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
-import pg from 'pg';
 import { Pool } from '@understudy/client';
-import { CREDENTIALS, createSandbox, startPrimary } from '../../packages/server/test/integration/postgres-fixture.ts';
+import pg from 'pg';
+import { CREDENTIALS, createSandbox, startPrimary } from '../../test/support/postgres-fixture.ts';
 import { markdownTable, publishResults } from '../lib/publish.ts';
 import { median } from '../lib/stats.ts';
 import type { Endpoint } from '../peers/peer.ts';
@@ -99,8 +100,22 @@ async function measureOnTemporaryServers(): Promise<void> {
   const primary = await bench.member('n1', READERS * 3 + 50);
   await startPrimary(primary);
   const { port } = primary.spec.settings;
-  const server: Endpoint = { host: '127.0.0.1', port, user: 'postgres', password: CREDENTIALS.superuser, database: 'postgres' };
-  const setting = { directory, primary: server, replicas: [], router: server, other: null, routerPid: 0, maxClients: READERS };
+  const server: Endpoint = {
+    host: '127.0.0.1',
+    port,
+    user: 'postgres',
+    password: CREDENTIALS.superuser,
+    database: 'postgres',
+  };
+  const setting = {
+    directory,
+    primary: server,
+    replicas: [],
+    router: server,
+    other: null,
+    routerPid: 0,
+    maxClients: READERS,
+  };
   const bouncer = await startPgbouncer(setting);
   try {
     const endpoint = 'missing' in bouncer ? null : bouncer.endpoint('read', 'extended');

@@ -1,6 +1,7 @@
-// Benchmarks cloning a replica against pg_basebackup, and rewinding a diverged primary against pg_rewind. The tools alternate on one machine, and all fsync what they write.
+// Benchmarks cloning a replica against pg_basebackup, and rewinding a diverged primary against pg_rewind. The tools
+// alternate on one machine, and all fsync what they write.
 //
-//     npm run bench:clone -- [--scale 100] [--rounds 3] [--out DIR]
+//     npm run bench -- clone [--scale 100] [--rounds 3] [--out DIR]
 //
 // Requires Debian's PostgreSQL, whose binaries both sides use. pgbench scale 100 is 1.5 GB.
 
@@ -9,7 +10,7 @@ import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { parseArgs, promisify } from 'node:util';
 import { cloneServer } from '../../packages/server/src/postgres/index.ts';
-import { CREDENTIALS, createSandbox, startPrimary } from '../../packages/server/test/integration/postgres-fixture.ts';
+import { CREDENTIALS, createSandbox, startPrimary } from '../../test/support/postgres-fixture.ts';
 import { markdownTable, publishResults } from '../lib/publish.ts';
 import { median } from '../lib/stats.ts';
 import { measureRewinds } from './rewind.ts';
@@ -29,7 +30,13 @@ try {
   await startPrimary(source);
   const { port } = source.spec.settings;
   const systemId = await source.server.systemId();
-  const login = { ...process.env, PGHOST: '127.0.0.1', PGPORT: String(port), PGUSER: 'postgres', PGPASSWORD: CREDENTIALS.superuser };
+  const login = {
+    ...process.env,
+    PGHOST: '127.0.0.1',
+    PGPORT: String(port),
+    PGUSER: 'postgres',
+    PGPASSWORD: CREDENTIALS.superuser,
+  };
   await run('pgbench', ['-i', '-q', '-s', values.scale, 'postgres'], { env: login });
   await run('psql', ['-c', 'CHECKPOINT', 'postgres'], { env: login });
 
@@ -60,7 +67,11 @@ try {
     }
   }
   Object.assign(secondsOf, await measureRewinds(bench, source, Number(values.rounds)));
-  const rows = Object.entries(secondsOf).map(([name, all]) => [name, median(all).toFixed(1), Math.min(...all).toFixed(1)]);
+  const rows = Object.entries(secondsOf).map(([name, all]) => [
+    name,
+    median(all).toFixed(1),
+    Math.min(...all).toFixed(1),
+  ]);
   const table = markdownTable([['', 'median s', 'best s'], ...rows]);
   process.stdout.write(table);
   publishResults(values.out, 'clone', { scale: Number(values.scale), secondsOf }, table);

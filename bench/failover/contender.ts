@@ -12,7 +12,9 @@ export const FAULT_DESCRIPTIONS: Readonly<Record<Fault, string>> = {
   hang: 'all of PostgreSQL stopped (SIGSTOP), continued later',
 };
 
-/** The duration of each failover phase in milliseconds, from the system's own records. Empty if the system keeps none. */
+/**
+ * The duration of each failover phase in milliseconds, from the system's own records. Empty if the system keeps none.
+ */
 export type FailoverPhases = Readonly<Record<string, number>>;
 
 /** A fault that has been injected into a cluster. */
@@ -23,7 +25,10 @@ export interface InjectedFault {
   undo(): Promise<void>;
 }
 
-/** A high-availability system under test. It creates and removes its own three-member cluster with synchronous replication. */
+/**
+ * A high-availability system under test. It creates and removes its own three-member cluster with synchronous
+ * replication.
+ */
 export interface Contender<F extends string = Fault> {
   readonly name: string;
   start(): Promise<void>;
@@ -31,10 +36,15 @@ export interface Contender<F extends string = Fault> {
   whenReady(): Promise<void>;
   /** Opens a connection that accepts writes. Rejects while there is no primary. */
   connect(): Promise<pg.Client>;
-  /** Connects directly to the current primary, bypassing any router. This models a client that never notices a failover. */
+  /**
+   * Connects directly to the current primary, bypassing any router. This models a client that never notices a failover.
+   */
   connectToPrimary(): Promise<pg.Client>;
   injectFault(fault: F): Promise<InjectedFault>;
-  /** Returns the phases of the last failover. `writableAtMs` is the wall-clock time of the first write acknowledged after the fault. */
+  /**
+   * Returns the phases of the last failover. `writableAtMs` is the wall-clock time of the first write acknowledged
+   * after the fault.
+   */
   phases(faultAtMs: number, writableAtMs: number): Promise<FailoverPhases>;
   stop(): Promise<void>;
 }

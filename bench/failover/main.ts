@@ -1,6 +1,6 @@
 // Measures how long writes are unavailable after a fault of the primary on one machine, for Understudy and for Patroni.
 //
-//     npm run bench:failover -- [--rounds 20] [--faults crash,loss,hang] [--patroni-rounds 2]
+//     npm run bench -- failover [--rounds 20] [--faults crash,loss,hang] [--patroni-rounds 2]
 //       [--only understudy|patroni] [--against CHECKOUT] [--out DIR]
 
 import { existsSync } from 'node:fs';
@@ -9,7 +9,7 @@ import { FAULT_DESCRIPTIONS, FAULTS } from './contender.ts';
 import type { FailoverMeasurement } from './measure.ts';
 import { Patroni } from './patroni.ts';
 import { PATRONI_DEFAULTS, PATRONI_FASTEST } from './patroni-config.ts';
-import { isInstalled, measureContender, measureBuilds, logProgress, reportResults } from './run.ts';
+import { isInstalled, logProgress, measureBuilds, measureContender, reportResults } from './run.ts';
 import { Understudy } from './understudy.ts';
 
 const { values } = parseArgs({
@@ -34,10 +34,23 @@ if (!hasPatroni && values.only !== 'understudy')
 
 const measurements: FailoverMeasurement[] = [];
 const isSelected = (name: string): boolean => values.only === undefined || values.only.split(',').includes(name);
-if (isSelected('understudy')) measurements.push(...(await measureBuilds(Understudy, values.against, faults, Number(values.rounds))));
+if (isSelected('understudy'))
+  measurements.push(...(await measureBuilds(Understudy, values.against, faults, Number(values.rounds))));
 if (hasPatroni && isSelected('patroni')) {
-  measurements.push(await measureContender(new Patroni('Patroni, defaults', PATRONI_DEFAULTS), faults, Number(values['patroni-rounds'])));
-  measurements.push(await measureContender(new Patroni('Patroni, tuned to its floor', PATRONI_FASTEST), faults, Number(values['patroni-rounds'])));
+  measurements.push(
+    await measureContender(
+      new Patroni('Patroni, defaults', PATRONI_DEFAULTS),
+      faults,
+      Number(values['patroni-rounds']),
+    ),
+  );
+  measurements.push(
+    await measureContender(
+      new Patroni('Patroni, tuned to its floor', PATRONI_FASTEST),
+      faults,
+      Number(values['patroni-rounds']),
+    ),
+  );
 }
 reportResults(values.out, 'failover', measurements, FAULT_DESCRIPTIONS);
 process.exit(0);

@@ -1,7 +1,7 @@
 // Injects faults into one system while clients write, and records the write outage and any lost commits.
 
 import type { Contender, FailoverPhases } from './contender.ts';
-import { OutageWriter, CREATE_OUTAGE_TABLE } from './writer.ts';
+import { CREATE_OUTAGE_TABLE, OutageWriter } from './writer.ts';
 
 export interface FailoverRound {
   readonly fault: string;
@@ -14,7 +14,10 @@ export interface FailoverMeasurement {
   readonly contender: string;
   readonly rounds: readonly FailoverRound[];
   readonly acknowledged: number;
-  /** Acknowledged rows missing at the end, for the writer that uses the router (`lost`) and for those that stay connected to their primary (`lostPastTheRouter`). Null if the cluster did not recover. */
+  /**
+   * Acknowledged rows missing at the end, for the writer that uses the router (`lost`) and for those that stay
+   * connected to their primary (`lostPastTheRouter`). Null if the cluster did not recover.
+   */
   readonly lost: number | null;
   readonly lostPastTheRouter: number | null;
 }
@@ -33,8 +36,14 @@ class WriteTimeoutError extends Error {
   override readonly name = 'NoWrite';
 }
 
-/** Runs all rounds of all faults on one new cluster. If the cluster stops accepting writes, the measurement ends with that round. */
-export async function measureFailovers<F extends string>(contender: Contender<F>, plan: MeasurementPlan<F>): Promise<FailoverMeasurement> {
+/**
+ * Runs all rounds of all faults on one new cluster. If the cluster stops accepting writes, the measurement ends with
+ * that round.
+ */
+export async function measureFailovers<F extends string>(
+  contender: Contender<F>,
+  plan: MeasurementPlan<F>,
+): Promise<FailoverMeasurement> {
   await contender.start();
   const writer = new OutageWriter(1, () => contender.connect());
   const directWriters: OutageWriter[] = [];
@@ -44,7 +53,8 @@ export async function measureFailovers<F extends string>(contender: Contender<F>
     await admin.end();
     writer.start();
     const rounds: FailoverRound[] = [];
-    const acknowledged = (): number => [writer, ...directWriters].reduce((sum, each) => sum + each.acknowledged.length, 0);
+    const acknowledged = (): number =>
+      [writer, ...directWriters].reduce((sum, each) => sum + each.acknowledged.length, 0);
     for (const fault of plan.faults) {
       for (let i = 0; i < plan.rounds; i++) {
         await contender.whenReady();
@@ -55,7 +65,13 @@ export async function measureFailovers<F extends string>(contender: Contender<F>
         rounds.push(round);
         plan.onRound(contender.name, round);
         if (round.outageMs === Number.POSITIVE_INFINITY)
-          return { contender: contender.name, rounds, acknowledged: acknowledged(), lost: null, lostPastTheRouter: null };
+          return {
+            contender: contender.name,
+            rounds,
+            acknowledged: acknowledged(),
+            lost: null,
+            lostPastTheRouter: null,
+          };
       }
     }
     await contender.whenReady();

@@ -12,7 +12,9 @@ export interface ServerAddress {
 }
 
 /** Connects to whichever server accepts writes. Rejects if none does. */
-export async function connectToWritable<Server extends ServerAddress>(servers: readonly Server[]): Promise<{ server: Server; client: pg.Client }> {
+export async function connectToWritable<Server extends ServerAddress>(
+  servers: readonly Server[],
+): Promise<{ server: Server; client: pg.Client }> {
   return await Promise.any(servers.map(async server => ({ server, client: await connectIfWritable(server) })));
 }
 
@@ -20,7 +22,9 @@ export async function connectToWritable<Server extends ServerAddress>(servers: r
 export async function checkFullyReplicated(servers: readonly ServerAddress[]): Promise<true | null> {
   const { client } = await connectToWritable(servers);
   try {
-    const { rows } = await client.query<{ sync_state: string }>("select sync_state from pg_stat_replication where state = 'streaming'");
+    const { rows } = await client.query<{ sync_state: string }>(
+      "select sync_state from pg_stat_replication where state = 'streaming'",
+    );
     return rows.length === 2 && rows.some(row => row.sync_state !== 'async') ? true : null;
   } finally {
     closeQuietly(client);

@@ -11,11 +11,23 @@ export interface PatroniTimeouts {
 }
 
 export const PATRONI_DEFAULTS: PatroniTimeouts = { ttl: 30, loopWait: 10, retryTimeout: 10, primaryStartTimeout: 300 };
-/** The lowest values that satisfy loop_wait + 2 × retry_timeout ≤ ttl. Patroni's documentation advises against a ttl below 20. */
+/**
+ * The lowest values that satisfy loop_wait + 2 × retry_timeout ≤ ttl. Patroni's documentation advises against a ttl
+ * below 20.
+ */
 export const PATRONI_FASTEST: PatroniTimeouts = { ttl: 3, loopWait: 1, retryTimeout: 1, primaryStartTimeout: 0 };
 
-/** The lowest values that work when a machine can be unreachable. Members query each other over HTTP before taking the leader lock and wait two seconds for an unresponsive one. With a shorter retry_timeout no leader is ever elected (`DCS is not accessible` is logged repeatedly; seen with 3.0.2). */
-export const PATRONI_FASTEST_MULTI_MACHINE: PatroniTimeouts = { ttl: 7, loopWait: 1, retryTimeout: 3, primaryStartTimeout: 0 };
+/**
+ * The lowest values that work when a machine can be unreachable. Members query each other over HTTP before taking the
+ * leader lock and wait two seconds for an unresponsive one. With a shorter retry_timeout no leader is ever elected
+ * (`DCS is not accessible` is logged repeatedly; seen with 3.0.2).
+ */
+export const PATRONI_FASTEST_MULTI_MACHINE: PatroniTimeouts = {
+  ttl: 7,
+  loopWait: 1,
+  retryTimeout: 3,
+  primaryStartTimeout: 0,
+};
 
 export const PATRONI_PASSWORD = 'bench';
 const BIN_DIRECTORY = '/usr/lib/postgresql/15/bin';
@@ -29,7 +41,10 @@ export interface PatroniNode {
   readonly directory: string;
 }
 
-/** Returns one member's configuration, with synchronous mode and pg_rewind enabled. `etcd` lists the `host:port` of each etcd node. */
+/**
+ * Returns one member's configuration, with synchronous mode and pg_rewind enabled. `etcd` lists the `host:port` of each
+ * etcd node.
+ */
 export function patroniConfig(node: PatroniNode, etcd: readonly string[], times: PatroniTimeouts): object {
   const { name, host, port, restPort, directory } = node;
   const { ttl, loopWait, retryTimeout, primaryStartTimeout } = times;

@@ -5,20 +5,23 @@ import { closeSync, mkdirSync, mkdtempSync, openSync, rmSync, writeFileSync } fr
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type pg from 'pg';
-import { chooseAccount, chownToAccount } from '../../packages/server/src/postgres/account.ts';
-import { listServerProcesses } from '../../packages/server/src/postgres/processes.ts';
-import { until } from '../../test/support/wait.ts';
-import type { Contender, Fault, InjectedFault, FailoverPhases } from './contender.ts';
-import { closeQuietly, connectToWritable, checkFullyReplicated } from './patroni-client.ts';
-import { patroniConfig, type PatroniNode, type PatroniTimeouts } from './patroni-config.ts';
-import { sendSignal } from './signal.ts';
+import { chooseAccount, chownToAccount } from '../../packages/server/src/postgres/os/account.ts';
+import { listServerProcesses } from '../../packages/server/src/postgres/os/processes.ts';
 import { freePort } from '../../test/support/free-port.ts';
+import { until } from '../../test/support/wait.ts';
+import type { Contender, FailoverPhases, Fault, InjectedFault } from './contender.ts';
+import { checkFullyReplicated, closeQuietly, connectToWritable } from './patroni-client.ts';
+import { type PatroniNode, type PatroniTimeouts, patroniConfig } from './patroni-config.ts';
+import { sendSignal } from './signal.ts';
 
 interface Node extends PatroniNode {
   agent: ChildProcess;
 }
 
-/** Three Patroni members in synchronous mode with one etcd node. Clients find the primary themselves, like libpq's target_session_attrs. */
+/**
+ * Three Patroni members in synchronous mode with one etcd node. Clients find the primary themselves, like libpq's
+ * target_session_attrs.
+ */
 export class Patroni implements Contender {
   readonly name: string;
   readonly #times: PatroniTimeouts;
@@ -38,23 +41,44 @@ export class Patroni implements Contender {
     await chownToAccount(account, this.#directory);
     const [client, peer] = [await freePort(), await freePort()];
     const etcdUrl = `http://127.0.0.1:${client}`;
-    const etcdArguments = ['--data-dir', join(this.#directory, 'etcd'), '--name', 'bench', '--listen-client-urls', etcdUrl];
+    const etcdArguments = [
+      '--data-dir',
+      join(this.#directory, 'etcd'),
+      '--name',
+      'bench',
+      '--listen-client-urls',
+      etcdUrl,
+    ];
     const peerUrl = `http://127.0.0.1:${peer}`;
-    etcdArguments.push('--advertise-client-urls', etcdUrl, '--listen-peer-urls', peerUrl, '--initial-advertise-peer-urls', peerUrl);
+    etcdArguments.push(
+      '--advertise-client-urls',
+      etcdUrl,
+      '--listen-peer-urls',
+      peerUrl,
+      '--initial-advertise-peer-urls',
+      peerUrl,
+    );
     this.#etcd = this.#spawn('etcd', [...etcdArguments, '--initial-cluster', `bench=${peerUrl}`], 'etcd');
     for (const name of ['p1', 'p2', 'p3']) {
       const directory = join(this.#directory, name);
       mkdirSync(directory);
       await chownToAccount(account, directory);
       const node = { name, host: '127.0.0.1', port: await freePort(), restPort: await freePort(), directory };
-      writeFileSync(join(directory, 'patroni.json'), JSON.stringify(patroniConfig(node, [`127.0.0.1:${client}`], this.#times)));
+      writeFileSync(
+        join(directory, 'patroni.json'),
+        JSON.stringify(patroniConfig(node, [`127.0.0.1:${client}`], this.#times)),
+      );
       this.#nodes.push({ ...node, agent: this.#spawn('patroni', [join(directory, 'patroni.json')], name) });
     }
     await until('a primary', async () => await this.connect().then(closeQuietly, () => null), 120_000);
   }
 
   async whenReady(): Promise<void> {
-    await until('two replicas, one of them synchronous', () => checkFullyReplicated(this.#nodes).catch(() => null), 300_000);
+    await until(
+      'two replicas, one of them synchronous',
+      () => checkFullyReplicated(this.#nodes).catch(() => null),
+      300_000,
+    );
   }
 
   async connect(): Promise<pg.Client> {
@@ -68,7 +92,9 @@ export class Patroni implements Contender {
   async injectFault(fault: Fault): Promise<InjectedFault> {
     const node = await this.#primary();
     const all = (await listServerProcesses(join(node.directory, 'data'))).map(process => process.pid);
-    const postmaster = (await listServerProcesses(join(node.directory, 'data'))).find(process => !all.includes(process.parentPid));
+    const postmaster = (await listServerProcesses(join(node.directory, 'data'))).find(
+      process => !all.includes(process.parentPid),
+    );
     const atMs = Date.now();
     switch (fault) {
       case 'crash':

@@ -1,4 +1,5 @@
-// Runs the failover measurements and publishes their results. Shared by the single-machine and multi-machine benchmarks.
+// Runs the failover measurements and publishes their results. Shared by the single-machine and multi-machine
+// benchmarks.
 
 import { spawnSync } from 'node:child_process';
 import { resolve } from 'node:path';
@@ -9,7 +10,11 @@ import { type FailoverMeasurement, measureFailovers } from './measure.ts';
 import { formatFailoverTables } from './table.ts';
 
 /** Measures one contender and logs each round as it ends. */
-export async function measureContender<F extends string>(contender: Contender<F>, faults: readonly F[], rounds: number): Promise<FailoverMeasurement> {
+export async function measureContender<F extends string>(
+  contender: Contender<F>,
+  faults: readonly F[],
+  rounds: number,
+): Promise<FailoverMeasurement> {
   logProgress(`${contender.name}: starting`);
   return await measureFailovers(contender, {
     faults,
@@ -23,7 +28,10 @@ export async function measureContender<F extends string>(contender: Contender<F>
 
 const ROUNDS_PER_TURN = 3;
 
-/** Measures this build, alternating with the build in the checkout `against` if given. Each turn uses a new cluster, because two running at once would disturb each other. */
+/**
+ * Measures this build, alternating with the build in the checkout `against` if given. Each turn uses a new cluster,
+ * because two running at once would disturb each other.
+ */
 export async function measureBuilds<F extends string>(
   Build: new (name: string, bin: string) => Contender<F>,
   against: string | undefined,
@@ -49,7 +57,10 @@ const mergeMeasurements = (a: FailoverMeasurement, b: FailoverMeasurement): Fail
   lostPastTheRouter: sum(a.lostPastTheRouter, b.lostPastTheRouter),
 });
 
-/** Writes the raw rounds and the tables to a directory, and prints the tables. `faults` maps each fault to its description. */
+/**
+ * Writes the raw rounds and the tables to a directory, and prints the tables. `faults` maps each fault to its
+ * description.
+ */
 export function reportResults(
   directory: string,
   section: Section,

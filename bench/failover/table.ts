@@ -13,7 +13,10 @@ const ms = (value: number): string => (Number.isFinite(value) ? String(Math.roun
 const count = (value: number | null): string => (value === null ? 'unknown' : String(value));
 
 /** Returns the tables of outages, phases and lost rows. `faults` maps each fault to its description, in table order. */
-export function formatFailoverTables(measurements: readonly FailoverMeasurement[], faults: Readonly<Record<string, string>>): string {
+export function formatFailoverTables(
+  measurements: readonly FailoverMeasurement[],
+  faults: Readonly<Record<string, string>>,
+): string {
   const outages = [['fault of the primary', 'system', 'rounds', 'outage, median ms', 'worst ms']];
   const steps = [['fault of the primary', 'system', 'step', 'median ms', 'worst ms']];
   for (const [fault, text] of Object.entries(faults)) {
@@ -28,8 +31,11 @@ export function formatFailoverTables(measurements: readonly FailoverMeasurement[
       }
     }
   }
-  const losses = [['system', 'acknowledged rows', 'lost through the router', 'lost by clients that stayed with the old primary']];
-  for (const m of measurements) losses.push([m.contender, String(m.acknowledged), count(m.lost), count(m.lostPastTheRouter)]);
+  const losses = [
+    ['system', 'acknowledged rows', 'lost through the router', 'lost by clients that stayed with the old primary'],
+  ];
+  for (const m of measurements)
+    losses.push([m.contender, String(m.acknowledged), count(m.lost), count(m.lostPastTheRouter)]);
   return [outages, steps, losses]
     .filter(rows => rows.length > 1)
     .map(markdownTable)

@@ -3,10 +3,10 @@
 import { join } from 'node:path';
 import pg from 'pg';
 import type { TermRecord } from '../../packages/core/src/cluster/state.ts';
-import { listServerProcesses } from '../../packages/server/src/postgres/processes.ts';
-import { TestCluster, primaryOf } from '../../test/support/cluster.ts';
+import { listServerProcesses } from '../../packages/server/src/postgres/os/processes.ts';
+import { primaryOf, TestCluster } from '../../test/support/cluster.ts';
 import { expectSuccess } from '../../test/support/program.ts';
-import type { Contender, Fault, InjectedFault, FailoverPhases } from './contender.ts';
+import type { Contender, FailoverPhases, Fault, InjectedFault } from './contender.ts';
 import { computeFailoverPhases } from './phases.ts';
 import { sendSignal } from './signal.ts';
 
@@ -33,7 +33,10 @@ export class Understudy implements Contender {
   }
 
   async whenReady(): Promise<void> {
-    await this.#running.waitForStatus('every member in its place', s => s.verdict === 'healthy' && s.durability.cohort.length === 2);
+    await this.#running.waitForStatus(
+      'every member in its place',
+      s => s.verdict === 'healthy' && s.durability.cohort.length === 2,
+    );
   }
 
   async connect(): Promise<pg.Client> {

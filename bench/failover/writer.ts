@@ -15,7 +15,10 @@ interface AcknowledgedRow {
 
 export const CREATE_OUTAGE_TABLE = 'create table if not exists outage(writer int, n int)';
 
-/** Inserts rows one commit at a time and records when each is acknowledged. It reconnects when its connection fails or times out, so the longest gap between acknowledgements is the time without a writable primary. */
+/**
+ * Inserts rows one commit at a time and records when each is acknowledged. It reconnects when its connection fails or
+ * times out, so the longest gap between acknowledgements is the time without a writable primary.
+ */
 export class OutageWriter {
   readonly acknowledged: AcknowledgedRow[] = [];
   /** Error counts by SQLSTATE, or under `lost` for a lost connection. */
@@ -51,14 +54,18 @@ export class OutageWriter {
     let worst = { ms: 0, writableAtMs: atMs };
     for (let i = 1; i < this.acknowledged.length; i++) {
       const [last, next] = [this.acknowledged[i - 1]!, this.acknowledged[i]!];
-      if (next.atMs >= atMs && next.atMs - last.atMs > worst.ms) worst = { ms: next.atMs - last.atMs, writableAtMs: next.atMs };
+      if (next.atMs >= atMs && next.atMs - last.atMs > worst.ms)
+        worst = { ms: next.atMs - last.atMs, writableAtMs: next.atMs };
     }
     return worst;
   }
 
   /** Counts the acknowledged rows that are missing from the table. */
   async lost(client: pg.Client): Promise<number> {
-    const { rows } = await client.query<{ n: number }>('/* understudy:primary */ select n from outage where writer = $1', [this.#id]);
+    const { rows } = await client.query<{ n: number }>(
+      '/* understudy:primary */ select n from outage where writer = $1',
+      [this.#id],
+    );
     const storedRows = new Set(rows.map(row => row.n));
     return this.acknowledged.filter(({ n }) => !storedRows.has(n)).length;
   }

@@ -1,26 +1,26 @@
 // A discrete-event simulation of many replicas and clients behind one router. Only the routing code is real.
 
 import {
+  buildRouterView,
   DEFAULT_READ_POLICY,
   newReplicaState,
   newRouterCausality,
   newSessionCausality,
-  recordCommit,
-  recordPrimaryPosition,
-  recordReplicaRead,
   observeReplay,
-  recordProbeSent,
   type ReplicaState,
   type RoutableServer,
   type RouterView,
+  recordCommit,
+  recordPrimaryPosition,
+  recordProbeSent,
+  recordReplicaRead,
   recordRequestFinish,
   recordRequestStart,
-  buildRouterView,
   type SessionCausality,
 } from '@understudy/core/routing';
 import { median } from '../lib/stats.ts';
-import { EventQueue } from './agenda.ts';
-import { type PolicyDecision, type Policy, POLICIES, type PolicyName } from './policies.ts';
+import { EventQueue } from './event-queue.ts';
+import { POLICIES, type Policy, type PolicyDecision, type PolicyName } from './policies.ts';
 import { exponential, seededRandom, zipf } from './random.ts';
 
 export interface FleetPlan {
@@ -147,7 +147,12 @@ export class Fleet {
     this.#plan = plan;
     this.#random = seededRandom(plan.seed);
     const servers = Array.from({ length: plan.replicas }, (_, i) => routable(i + 2));
-    const topology = { term: 1, primary: { kind: 'open', server: routable(1) }, replicas: servers, history: [] } as const;
+    const topology = {
+      term: 1,
+      primary: { kind: 'open', server: routable(1) },
+      replicas: servers,
+      history: [],
+    } as const;
     const states = servers.map(server => newReplicaState(server, 0, 'warm'));
     const causality = newRouterCausality();
     this.#view = buildRouterView({ topology, replicas: states, primary: null, causality, policy: DEFAULT_READ_POLICY });
@@ -224,7 +229,12 @@ export class Fleet {
         return this.#finishRead(event.server, event.read);
       case 'probe-answer':
         this.#probing = false;
-        return recordPrimaryPosition(this.#view.causality, event.number, { timeline: 1, lsn: event.lsn }, this.#view.topology);
+        return recordPrimaryPosition(
+          this.#view.causality,
+          event.number,
+          { timeline: 1, lsn: event.lsn },
+          this.#view.topology,
+        );
       case 'poll':
         return this.#poll();
       case 'burst':

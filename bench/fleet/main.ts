@@ -1,6 +1,7 @@
-// Compares load-balancing policies on a simulated fleet: 1,000 replicas, some slow and some intermittently lagging, and 100,000 clients with a skewed load.
+// Compares load-balancing policies on a simulated fleet: 1,000 replicas, some slow and some intermittently lagging, and
+// 100,000 clients with a skewed load.
 //
-//     npm run bench:fleet -- [--replicas 1000] [--reads 400000] [--load 0.7] [--seed 1] [--out DIR]
+//     npm run bench -- fleet [--replicas 1000] [--reads 400000] [--load 0.7] [--seed 1] [--out DIR]
 
 import { parseArgs } from 'node:util';
 import { markdownTable, publishResults } from '../lib/publish.ts';
@@ -40,11 +41,20 @@ const HEADER = ['policy', 'p50 ms', 'p99 ms', 'p99.9 ms', 'max ms', 'busiest', '
 const rows = POLICY_NAMES.map(policy => {
   const outcome = new Fleet({ ...plan, policy }).run();
   const latencies = [0.5, 0.99, 0.999, 1].map(share => ms(quantile([...outcome.latenciesMs], share)));
-  const counts = [imbalance(outcome).toFixed(2), String(outcome.stale), `${((outcome.onPrimary / plan.reads) * 100).toFixed(2)} %`];
+  const counts = [
+    imbalance(outcome).toFixed(2),
+    String(outcome.stale),
+    `${((outcome.onPrimary / plan.reads) * 100).toFixed(2)} %`,
+  ];
   process.stderr.write(`${policy}\n`);
   return [policy, ...latencies, ...counts, outcome.decisionNs.toFixed(0)];
 });
 const summary = `${plan.replicas} replicas, ${plan.clients} clients, ${plan.reads} reads at ${plan.load * 100} % of what the replicas can bear, seed ${plan.seed}.`;
 const markdown = `${summary}\n\n${markdownTable([HEADER, ...rows])}`;
 process.stdout.write(markdown);
-publishResults(values.out, 'fleet', { plan, rows: rows.map(row => Object.fromEntries(row.map((cell, i) => [HEADER[i], cell]))) }, markdown);
+publishResults(
+  values.out,
+  'fleet',
+  { plan, rows: rows.map(row => Object.fromEntries(row.map((cell, i) => [HEADER[i], cell]))) },
+  markdown,
+);

@@ -15,11 +15,20 @@ export interface Policy {
 export const POLICY_NAMES = ['understudy', 'random', 'round-robin', 'least-connections'] as const;
 export type PolicyName = (typeof POLICY_NAMES)[number];
 
-/** The baseline policies are given the session's required position for free, whereas Understudy has to probe for it, so that only the balancing is compared. They wait indefinitely for a fresh replica. */
+/**
+ * The baseline policies are given the session's required position for free, whereas Understudy has to probe for it, so
+ * that only the balancing is compared. They wait indefinitely for a fresh replica.
+ */
 export const POLICIES: Readonly<Record<PolicyName, (view: RouterView, random: () => number) => Policy>> = {
   understudy: (view, random) => ({
     choose(session, _seen, waitedMs, nowMs): PolicyDecision {
-      const choice = chooseServer(view, { demand: 'replica', preference: 'auto', level: { kind: 'session' }, waitedMs }, session, nowMs, random);
+      const choice = chooseServer(
+        view,
+        { demand: 'replica', preference: 'auto', level: { kind: 'session' }, waitedMs },
+        session,
+        nowMs,
+        random,
+      );
       switch (choice.kind) {
         case 'replica':
           return choice;

@@ -14,7 +14,9 @@ export function seededRandom(seed: number): () => number {
 /** Draws from the exponential distribution with this mean. */
 export const exponential = (mean: number, random: () => number): number => -mean * Math.log(1 - random());
 
-/** Returns a sampler of the numbers 0 to `count - 1` under Zipf's law: k is drawn in proportion to 1 / (k + 1)^exponent. */
+/**
+ * Returns a sampler of the numbers 0 to `count - 1` under Zipf's law: k is drawn in proportion to 1 / (k + 1)^exponent.
+ */
 export function zipf(count: number, exponent: number): (random: () => number) => number {
   const sums = new Float64Array(count);
   let sum = 0;

@@ -1,8 +1,9 @@
 // Measures the CPU use of an idle cluster's processes, in percent of one core.
 //
-//     npm run bench:idle -- [--seconds 30] [--settle 15] [--rounds 3] [--against CHECKOUT] [--out DIR]
+//     npm run bench -- idle [--seconds 30] [--settle 15] [--rounds 3] [--against CHECKOUT] [--out DIR]
 //
-// `--settle` is the delay before measuring, in seconds. From the second minute on, the agents spend a few minutes on their daily verification of every data page. `--against` names a checkout of another build to measure alternately.
+// `--settle` is the delay before measuring, in seconds. From the second minute on, the agents spend a few minutes on
+// their daily verification of every data page. `--against` names a checkout of another build to measure alternately.
 
 import { chmodSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -36,7 +37,10 @@ async function measure(bin: string): Promise<CpuShares> {
   chmodSync(directory, 0o755);
   const data = join(directory, 'data');
   const command = async (...args: string[]): Promise<void> => {
-    const outcome = await run(process.execPath, [bin, ...args, '--data', data], { cwd: directory, env: { NO_COLOR: '1' } });
+    const outcome = await run(process.execPath, [bin, ...args, '--data', data], {
+      cwd: directory,
+      env: { NO_COLOR: '1' },
+    });
     if (outcome.code !== 0) throw new Error(`understudy ${args[0]}: ${outcome.stderr}`);
   };
   const http = await freePort();
@@ -73,13 +77,16 @@ async function sampleCpu({ members, router }: StatusDocument, supervisor: number
   await sleep(Number(values.seconds) * 1000);
   const after = readCpuTimes();
   const microseconds = (performance.now() - beganAtMs) * 1000;
-  const [all, serverShare, routerShare, supervisorShare] = after.map((value, i) => ((value - before[i]!) / microseconds) * 100) as [
-    number,
-    number,
-    number,
-    number,
-  ];
-  return { agents: all - serverShare - routerShare - supervisorShare, servers: serverShare, router: routerShare, supervisor: supervisorShare, all };
+  const [all, serverShare, routerShare, supervisorShare] = after.map(
+    (value, i) => ((value - before[i]!) / microseconds) * 100,
+  ) as [number, number, number, number];
+  return {
+    agents: all - serverShare - routerShare - supervisorShare,
+    servers: serverShare,
+    router: routerShare,
+    supervisor: supervisorShare,
+    all,
+  };
 }
 
 /** Returns a process's CPU time without that of its descendants. */
@@ -99,7 +106,10 @@ for (let round = 0; round < Number(values.rounds); round++) {
   }
 }
 const PARTS = ['agents', 'servers', 'router', 'supervisor', 'all'] as const;
-const rows = Object.entries(seen).map(([name, rounds]) => [name, ...PARTS.map(part => median(rounds.map(each => each[part])).toFixed(1))]);
+const rows = Object.entries(seen).map(([name, rounds]) => [
+  name,
+  ...PARTS.map(part => median(rounds.map(each => each[part])).toFixed(1)),
+]);
 const table = markdownTable([['% of a core', ...PARTS], ...rows]);
 process.stdout.write(table);
 publishResults(values.out, 'idle', { seen }, table);

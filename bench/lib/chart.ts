@@ -1,8 +1,8 @@
 // Draws the report's line charts as SVG.
 
 import { PEERS, type PeerName } from '../peers/peer.ts';
-import { medianValue } from './cell.ts';
 import type { Report } from './report.ts';
+import { medianValue } from './scenario.ts';
 
 const COLOURS: Readonly<Record<PeerName, string>> = {
   understudy: '#2563eb',
@@ -43,7 +43,9 @@ export function lineChart(heading: string, caption: string, panels: readonly Pan
     const x = LEFT + i * 105;
     return `<rect x="${x}" y="${height - 22}" width="12" height="4" fill="${colour}"/><text x="${x + 17}" y="${height - 16}">${escapeXml(name)}</text>`;
   });
-  const drawn = panels.map((panel, i) => `<g transform="translate(${LEFT + i * (WIDTH + LEFT + 10)},${TOP})">${drawPanel(panel)}</g>`);
+  const drawn = panels.map(
+    (panel, i) => `<g transform="translate(${LEFT + i * (WIDTH + LEFT + 10)},${TOP})">${drawPanel(panel)}</g>`,
+  );
   return [
     `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 ${width} ${height}" font-family="system-ui, sans-serif" font-size="11" fill="#374151">`,
     `<rect width="${width}" height="${height}" fill="#ffffff"/>`,
@@ -73,7 +75,8 @@ function drawPanel({ title, xs, series }: Panel): string {
   for (const { colour, values } of series) {
     const points = values.flatMap((value, i) => (value === null ? [] : [`${x(i).toFixed(1)},${y(value).toFixed(1)}`]));
     parts.push(`<polyline points="${points.join(' ')}" fill="none" stroke="${colour}" stroke-width="2"/>`);
-    for (const point of points) parts.push(`<circle cx="${point.split(',')[0]}" cy="${point.split(',')[1]}" r="2.5" fill="${colour}"/>`);
+    for (const point of points)
+      parts.push(`<circle cx="${point.split(',')[0]}" cy="${point.split(',')[1]}" r="2.5" fill="${colour}"/>`);
   }
   return parts.join('');
 }
@@ -90,7 +93,8 @@ function tickCount(top: number): number {
   return leading === 3 ? 3 : leading === 2 || leading === 4 ? 4 : 5;
 }
 
-const formatTick = (value: number): string => (value >= 1000 ? `${Number((value / 1000).toFixed(1))}k` : String(Number(value.toFixed(1))));
+const formatTick = (value: number): string =>
+  value >= 1000 ? `${Number((value / 1000).toFixed(1))}k` : String(Number(value.toFixed(1)));
 
 const escapeXml = (text: string): string => text.replace(/&/g, '&amp;').replace(/</g, '&lt;').replace(/>/g, '&gt;');
 

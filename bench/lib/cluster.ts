@@ -6,17 +6,23 @@ import { join } from 'node:path';
 import pg from 'pg';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 import { UNDERSTUDY_BIN } from '../../test/support/cluster.ts';
+import { freePort } from '../../test/support/free-port.ts';
 import { run } from '../../test/support/program.ts';
 import { until } from '../../test/support/wait.ts';
 import type { Endpoint } from '../peers/peer.ts';
-import { freePort } from '../../test/support/free-port.ts';
 import { runPgbench } from './pgbench.ts';
 
-/** pgbench scale factor, 100,000 accounts each. The data fits in memory, so that the benchmark measures routers and not disks. */
+/**
+ * pgbench scale factor, 100,000 accounts each. The data fits in memory, so that the benchmark measures routers and not
+ * disks.
+ */
 const SCALE = 10;
 const WARM_UP_SECONDS = 2;
 const START_TIMEOUT_MS = 120_000;
-/** The servers are saturated or CPU-capped on purpose, and their slowness must not trigger a failover. These settings do not affect routing. */
+/**
+ * The servers are saturated or CPU-capped on purpose, and their slowness must not trigger a failover. These settings do
+ * not affect routing.
+ */
 const RELAXED_FAILOVER_TIMEOUTS = {
   UNDERSTUDY_FAILOVER_HANG_TIMEOUT_MS: '60000',
   UNDERSTUDY_FAILOVER_LEASE_MS: '60000',
@@ -24,7 +30,10 @@ const RELAXED_FAILOVER_TIMEOUTS = {
   UNDERSTUDY_FAILOVER_REPLICA_TIMEOUT_MS: '60000',
 };
 
-/** The cluster's only non-default PostgreSQL setting: enough connections for the largest scenario, while several peers keep theirs open. */
+/**
+ * The cluster's only non-default PostgreSQL setting: enough connections for the largest scenario, while several peers
+ * keep theirs open.
+ */
 export const BENCH_SETTINGS: BenchClusterOptions['postgres'] = { max_connections: 2500 };
 
 export interface BenchClusterOptions {
@@ -105,7 +114,11 @@ export class BenchCluster {
       if (count < replicas) await this.#command('replica', 'add', '--json');
       else await this.#command('replica', 'remove', this.#members('replica').at(-1)?.id ?? '', '--yes', '--json');
       const target = count < replicas ? count + 1 : count - 1;
-      this.#status = await until(`a healthy cluster of ${target} replicas`, () => this.#fetchStatusIfHealthy(target), START_TIMEOUT_MS);
+      this.#status = await until(
+        `a healthy cluster of ${target} replicas`,
+        () => this.#fetchStatusIfHealthy(target),
+        START_TIMEOUT_MS,
+      );
     }
     await this.#waitForReplicas();
   }
@@ -143,9 +156,23 @@ export class BenchCluster {
   async #up(): Promise<void> {
     const { router, http } = this.#ports;
     const replicas = String(this.#options.replicas);
-    await this.#command('up', '--detach', '--json', '--port', String(router), '--http-port', String(http), '--replicas', replicas);
+    await this.#command(
+      'up',
+      '--detach',
+      '--json',
+      '--port',
+      String(router),
+      '--http-port',
+      String(http),
+      '--replicas',
+      replicas,
+    );
     this.#password = new URL((await this.#command('url')).trim()).password;
-    this.#status = await until('a healthy cluster', () => this.#fetchStatusIfHealthy(this.#options.replicas), START_TIMEOUT_MS);
+    this.#status = await until(
+      'a healthy cluster',
+      () => this.#fetchStatusIfHealthy(this.#options.replicas),
+      START_TIMEOUT_MS,
+    );
   }
 
   async #fetchStatusIfHealthy(replicas: number): Promise<StatusDocument | null> {
@@ -172,7 +199,9 @@ export class BenchCluster {
     const [at] = await this.query(this.primary, 'SELECT pg_current_wal_insert_lsn() AS lsn');
     for (const replica of this.replicas) {
       const caughtUp = `SELECT pg_last_wal_replay_lsn() >= '${String(at?.['lsn'])}' AS yes`;
-      await until('replicas that have all rows', async () => ((await this.query(replica, caughtUp))[0]?.['yes'] === true ? true : null));
+      await until('replicas that have all rows', async () =>
+        (await this.query(replica, caughtUp))[0]?.['yes'] === true ? true : null,
+      );
     }
   }
 
@@ -190,7 +219,10 @@ export class BenchCluster {
   async #command(...args: string[]): Promise<string> {
     const env = { ...RELAXED_FAILOVER_TIMEOUTS, UNDERSTUDY_MEMBER_PORT: String(this.#ports.members), NO_COLOR: '1' };
     const [runtime, bin] = this.#options.program ?? [process.execPath, UNDERSTUDY_BIN];
-    const outcome = await run(runtime, [bin, ...args, '--data', join(this.directory, 'data')], { cwd: this.directory, env });
+    const outcome = await run(runtime, [bin, ...args, '--data', join(this.directory, 'data')], {
+      cwd: this.directory,
+      env,
+    });
     if (outcome.code !== 0) throw new Error(`understudy ${args[0]}: ${outcome.stderr}`);
     return outcome.stdout;
   }

@@ -29,7 +29,11 @@ export class CpuMeter {
 
   used(): CpuUsage {
     const now = this.#read();
-    return { router: now.router - this.#baseline.router, servers: now.servers - this.#baseline.servers, load: now.load - this.#baseline.load };
+    return {
+      router: now.router - this.#baseline.router,
+      servers: now.servers - this.#baseline.servers,
+      load: now.load - this.#baseline.load,
+    };
   }
 
   #read(): CpuUsage {

@@ -36,8 +36,14 @@ const LATENCY_SAMPLE_RATE = 0.2;
 /** A run that exceeds its planned duration by this much is killed. */
 const OVERRUN_TIMEOUT_MS = 60_000;
 
-/** Runs pgbench to completion, and calls `onSecond` for each progress report. Rejects with pgbench's error message if it fails. */
-export async function runPgbench(run: PgbenchRun, onSecond: (progress: Progress, pid: number) => void): Promise<PgbenchOutcome> {
+/**
+ * Runs pgbench to completion, and calls `onSecond` for each progress report. Rejects with pgbench's error message if it
+ * fails.
+ */
+export async function runPgbench(
+  run: PgbenchRun,
+  onSecond: (progress: Progress, pid: number) => void,
+): Promise<PgbenchOutcome> {
   const logs = mkdtempSync(join(tmpdir(), 'understudy-bench-log-'));
   try {
     const { stdout, stderr, code } = await spawnPgbench(run, logs, onSecond);
@@ -74,7 +80,16 @@ function buildArguments({ to, mode, clients, seconds, work }: PgbenchRun, logs: 
     '-P',
     '1',
   ];
-  return [...where, ...load, '-l', '--log-prefix', join(logs, 'log'), `--sampling-rate=${LATENCY_SAMPLE_RATE}`, ...work, to.database];
+  return [
+    ...where,
+    ...load,
+    '-l',
+    '--log-prefix',
+    join(logs, 'log'),
+    `--sampling-rate=${LATENCY_SAMPLE_RATE}`,
+    ...work,
+    to.database,
+  ];
 }
 
 function spawnPgbench(

@@ -25,7 +25,10 @@ export type ProcessTable = ReadonlyMap<number, ProcessTimes>;
 /** After this many attempts, a snapshot is accepted even if processes exited while it was read. */
 const MAX_READS = 20;
 
-/** Returns a snapshot of all processes. An exiting process's time passes to its parent, and would be missed if the parent was read earlier. The table is therefore read again until no process exited meanwhile. */
+/**
+ * Returns a snapshot of all processes. An exiting process's time passes to its parent, and would be missed if the
+ * parent was read earlier. The table is therefore read again until no process exited meanwhile.
+ */
 export function readProcessTable(): ProcessTable {
   let table = readSnapshot();
   for (let reads = 1; reads < MAX_READS; reads++) {

@@ -25,7 +25,10 @@ const REPORT = 'report.md';
 export function publishResults(directory: string, section: Section, numbers: object, markdown: string): void {
   mkdirSync(directory, { recursive: true });
   const takenAt = new Date().toISOString();
-  writeFileSync(join(directory, `${section}.json`), `${JSON.stringify({ takenAt, machine: describeMachine(), ...numbers }, null, 1)}\n`);
+  writeFileSync(
+    join(directory, `${section}.json`),
+    `${JSON.stringify({ takenAt, machine: describeMachine(), ...numbers }, null, 1)}\n`,
+  );
   writeFileSync(join(directory, `${section}.md`), `${markdown.trimEnd()}\n`);
   const parts = Object.entries(SECTIONS).flatMap(([name, title]) => {
     const file = join(directory, `${name}.md`);

@@ -1,7 +1,9 @@
-// A TCP relay that simulates network latency: `relay.ts TARGET_PORT DELAY_MS`. Each direction gets half the delay. The relay prints its port on the first line, and runs as a separate process so that its work does not count as the benchmark's.
+// A TCP relay that simulates network latency: `relay.ts TARGET_PORT DELAY_MS`. Each direction gets half the delay. The
+// relay prints its port on the first line, and runs as a separate process so that its work does not count as the
+// benchmark's.
 
-import { connect, createServer, type Socket } from 'node:net';
 import type { AddressInfo } from 'node:net';
+import { connect, createServer, type Socket } from 'node:net';
 
 interface DelayedChunk {
   readonly dueMs: number;

@@ -3,10 +3,10 @@
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { PEERS, type PeerName } from '../peers/peer.ts';
-import { type ScenarioResult, formatNumber, ratioToPeer, medianValue } from './cell.ts';
 import { pointsChart } from './chart.ts';
 import type { Machine } from './machine.ts';
 import { publishResults } from './publish.ts';
+import { formatNumber, medianValue, ratioToPeer, type ScenarioResult } from './scenario.ts';
 import { median } from './stats.ts';
 
 /** The accumulated results of several runs. A scenario that is measured again replaces its older result. */
@@ -74,17 +74,23 @@ function ratioText(scenario: ScenarioResult, peer: PeerName): string {
 
 /** Formats the CPU time per transaction of router and servers, in microseconds, and the p50 and p99 latency. */
 function cpuTable(cells: Report['cells'], presentPeers: readonly PeerName[]): string[] {
-  const measured = Object.values(cells).filter(scenario => presentPeers.some(peer => medianDetail(scenario, peer, 'routerUs') !== null));
+  const measured = Object.values(cells).filter(scenario =>
+    presentPeers.some(peer => medianDetail(scenario, peer, 'routerUs') !== null),
+  );
   if (measured.length === 0) return [];
   return [
     `| router + servers, µs of CPU; p50 / p99, ms | ${presentPeers.join(' | ')} |`,
     `| --- | ${presentPeers.map(() => '---:').join(' | ')} |`,
-    ...measured.map(scenario => `| ${scenario.title} | ${presentPeers.map(peer => cpuText(scenario, peer)).join(' | ')} |`),
+    ...measured.map(
+      scenario => `| ${scenario.title} | ${presentPeers.map(peer => cpuText(scenario, peer)).join(' | ')} |`,
+    ),
   ];
 }
 
 function cpuText(scenario: ScenarioResult, peer: PeerName): string {
-  const [router, servers, p50, p99] = ['routerUs', 'serverUs', 'p50Ms', 'p99Ms'].map(detail => medianDetail(scenario, peer, detail));
+  const [router, servers, p50, p99] = ['routerUs', 'serverUs', 'p50Ms', 'p99Ms'].map(detail =>
+    medianDetail(scenario, peer, detail),
+  );
   if (router == null || servers == null || p50 == null || p99 == null) return '–';
   return `${router.toFixed(0)} + ${servers.toFixed(0)}; ${p50.toFixed(2)} / ${p99.toFixed(2)}`;
 }

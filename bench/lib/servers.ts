@@ -15,8 +15,15 @@ export interface RunningServer {
 const START_TIMEOUT_MS = 20_000;
 const STOP_TIMEOUT_MS = 5_000;
 
-/** Starts a program and waits until it accepts connections on the port. If it does not, rejects with the end of its log. */
-export async function startServer(command: string, args: readonly string[], port: number, log: string): Promise<RunningServer> {
+/**
+ * Starts a program and waits until it accepts connections on the port. If it does not, rejects with the end of its log.
+ */
+export async function startServer(
+  command: string,
+  args: readonly string[],
+  port: number,
+  log: string,
+): Promise<RunningServer> {
   const out = openSync(log, 'a');
   const child = spawn(command, args, { stdio: ['ignore', out, out] });
   closeSync(out);
@@ -28,7 +35,9 @@ export async function startServer(command: string, args: readonly string[], port
     );
   } catch (error) {
     await stop(child, 'SIGKILL');
-    throw new Error(`${command}: ${(error as Error).message}: ${readFileSync(log, 'utf8').trim().slice(-500)}`, { cause: error });
+    throw new Error(`${command}: ${(error as Error).message}: ${readFileSync(log, 'utf8').trim().slice(-500)}`, {
+      cause: error,
+    });
   }
   return { pid: child.pid as number, stop: () => stop(child, 'SIGINT') };
 }

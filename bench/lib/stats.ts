@@ -20,7 +20,10 @@ export interface Ratio {
   readonly greatest: number;
 }
 
-/** Returns the ratio of `ours` to `theirs`, computed per round. Both runs of a round happen within seconds, so noise on the machine affects both. Returns null if no round has both values. */
+/**
+ * Returns the ratio of `ours` to `theirs`, computed per round. Both runs of a round happen within seconds, so noise on
+ * the machine affects both. Returns null if no round has both values.
+ */
 export function ratioOfRounds(ours: readonly (number | null)[], theirs: readonly (number | null)[]): Ratio | null {
   const ratios: number[] = [];
   for (const [round, our] of ours.entries()) {

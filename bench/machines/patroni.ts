@@ -3,16 +3,19 @@
 import { mkdirSync, openSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type pg from 'pg';
-import { chooseAccount, chownToAccount } from '../../packages/server/src/postgres/account.ts';
-import { Network } from '../../test/machines/network.ts';
+import { chooseAccount, chownToAccount } from '../../packages/server/src/postgres/os/account.ts';
 import { etcdLeader } from '../../test/machines/etcd-leader.ts';
+import { Network } from '../../test/machines/network.ts';
 import { until } from '../../test/support/wait.ts';
-import type { Contender, InjectedFault, FailoverPhases } from '../failover/contender.ts';
-import { closeQuietly, connectToWritable, checkFullyReplicated } from '../failover/patroni-client.ts';
-import { patroniConfig, type PatroniNode, type PatroniTimeouts } from '../failover/patroni-config.ts';
-import { injectMachineFault, getKilledHosts, type MachineFault, type FaultTargets } from './faults.ts';
+import type { Contender, FailoverPhases, InjectedFault } from '../failover/contender.ts';
+import { checkFullyReplicated, closeQuietly, connectToWritable } from '../failover/patroni-client.ts';
+import { type PatroniNode, type PatroniTimeouts, patroniConfig } from '../failover/patroni-config.ts';
+import { type FaultTargets, getKilledHosts, injectMachineFault, type MachineFault } from './faults.ts';
 
-/** Three etcd nodes and three Patroni members in synchronous mode, each on its own machine. Clients find the primary themselves. */
+/**
+ * Three etcd nodes and three Patroni members in synchronous mode, each on its own machine. Clients find the primary
+ * themselves.
+ */
 export class PatroniMachines implements Contender<MachineFault> {
   readonly name: string;
   readonly #times: PatroniTimeouts;
@@ -56,11 +59,18 @@ export class PatroniMachines implements Contender<MachineFault> {
   }
 
   async whenReady(): Promise<void> {
-    await until('two replicas, one of them synchronous', () => checkFullyReplicated(this.#nodes).catch(() => null), 300_000);
+    await until(
+      'two replicas, one of them synchronous',
+      () => checkFullyReplicated(this.#nodes).catch(() => null),
+      300_000,
+    );
     await until('a synchronous replica in the store', () => this.#hasSuccessor().catch(() => null), 300_000);
   }
 
-  /** PostgreSQL uses a synchronous standby before Patroni records it in etcd as promotable. A primary lost in between would not be replaced. */
+  /**
+   * PostgreSQL uses a synchronous standby before Patroni records it in etcd as promotable. A primary lost in between
+   * would not be replaced.
+   */
   async #hasSuccessor(): Promise<true | null> {
     const requests = this.#nodes.map(({ host, restPort }) =>
       fetch(`http://${host}:${restPort}/cluster`, { signal: AbortSignal.timeout(2000) }),

@@ -3,9 +3,9 @@
 import pg from 'pg';
 import { Machines } from '../../test/machines/machines.ts';
 import { primaryOf } from '../../test/support/cluster.ts';
-import type { Contender, InjectedFault, FailoverPhases } from '../failover/contender.ts';
+import type { Contender, FailoverPhases, InjectedFault } from '../failover/contender.ts';
 import { computeFailoverPhases } from '../failover/phases.ts';
-import { injectMachineFault, getKilledHosts, type MachineFault, type FaultTargets } from './faults.ts';
+import { type FaultTargets, getKilledHosts, injectMachineFault, type MachineFault } from './faults.ts';
 
 /** Three etcd nodes, three members and two proxies, each on its own machine, with default settings. */
 export class UnderstudyMachines implements Contender<MachineFault> {
@@ -28,7 +28,10 @@ export class UnderstudyMachines implements Contender<MachineFault> {
   }
 
   async whenReady(): Promise<void> {
-    await this.#machines.whenStatus('every member in its place', s => s.verdict === 'healthy' && s.durability.cohort.length === 2);
+    await this.#machines.whenStatus(
+      'every member in its place',
+      s => s.verdict === 'healthy' && s.durability.cohort.length === 2,
+    );
   }
 
   async connect(): Promise<pg.Client> {

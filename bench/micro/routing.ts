@@ -1,22 +1,23 @@
-// Microbenchmarks the cost of routing one statement, in nanoseconds. Each line is the best of several rounds, to exclude noise from other processes.
+// Microbenchmarks the cost of routing one statement, in nanoseconds. Each line is the best of several rounds, to
+// exclude noise from other processes.
 //
 //     npx tsx --conditions=source bench/micro/routing.ts
 
 import { createRequire } from 'node:module';
 import {
+  buildRouterView,
   chooseServer,
   DEFAULT_READ_POLICY,
   newReplicaState,
   newRouterCausality,
   newSessionCausality,
-  recordPrimaryPosition,
   observeReplay,
-  recordProbeSent,
   type RoutableServer,
   type RouterView,
+  recordPrimaryPosition,
+  recordProbeSent,
   recordRequestFinish,
   recordRequestStart,
-  buildRouterView,
   STRONG_CONSISTENCY,
 } from '@understudy/core/routing';
 import { Fingerprinter, type ParseTree, SqlClassifier, type SqlParser } from '@understudy/core/sql';
@@ -35,7 +36,10 @@ function measure(name: string, times: number, run: (times: number) => void): voi
   process.stdout.write(`${name.padEnd(62)}${best.toFixed(0).padStart(9)} ns\n`);
 }
 
-const libpgQuery = createRequire(import.meta.url)('libpg-query') as { loadModule(): Promise<void>; parseSync(sql: string): ParseTree };
+const libpgQuery = createRequire(import.meta.url)('libpg-query') as {
+  loadModule(): Promise<void>;
+  parseSync(sql: string): ParseTree;
+};
 
 async function loadParser(): Promise<SqlParser> {
   await libpgQuery.loadModule();
@@ -84,7 +88,14 @@ async function benchClassifier(): Promise<void> {
   }
 }
 
-const server = (i: number): RoutableServer => ({ id: `n${i}`, host: '127.0.0.1', port: 5432 + i, timeline: 1, weight: 100, zone: null });
+const server = (i: number): RoutableServer => ({
+  id: `n${i}`,
+  host: '127.0.0.1',
+  port: 5432 + i,
+  timeline: 1,
+  weight: 100,
+  zone: null,
+});
 
 function createView(count: number, freshShare: number): RouterView {
   const servers = Array.from({ length: count }, (_, i) => server(i + 2));
@@ -94,7 +105,13 @@ function createView(count: number, freshShare: number): RouterView {
   const replicas = servers.map((one, i) => {
     const replica = newReplicaState(one, 0, 'warm');
     const lsn = i < count * freshShare ? 1000n : 999n;
-    const seen = { position: { timeline: 1, lsn }, primaryLsn: 1000n, lagMs: 0, replayPaused: false, probe: recordProbeSent(replica.probes) };
+    const seen = {
+      position: { timeline: 1, lsn },
+      primaryLsn: 1000n,
+      lagMs: 0,
+      replayPaused: false,
+      probe: recordProbeSent(replica.probes),
+    };
     observeReplay(replica, seen, 0, DEFAULT_READ_POLICY.balance);
     recordRequestFinish(replica, 1 + (i % 7) / 10, 0);
     return replica;

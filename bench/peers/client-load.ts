@@ -1,8 +1,9 @@
-// Runs point reads like those of `pgbench -S` through the in-process client, and prints one measurement as JSON. Usage: `client-load.ts URL CALLERS SECONDS`.
+// Runs point reads like those of `pgbench -S` through the in-process client, and prints one measurement as JSON. Usage:
+// `client-load.ts URL CALLERS SECONDS`.
 
-import type { Measurement } from '../lib/cell.ts';
-import { quantile } from '../lib/stats.ts';
 import { Pool } from '@understudy/client';
+import type { Measurement } from '../lib/scenario.ts';
+import { quantile } from '../lib/stats.ts';
 
 const [url = '', callers = '1', seconds = '1'] = process.argv.slice(2);
 const ACCOUNTS = 1_000_000;

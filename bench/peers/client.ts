@@ -1,9 +1,9 @@
 // The in-process client as a benchmark peer.
 
-import { once } from 'node:events';
 import { spawn } from 'node:child_process';
+import { once } from 'node:events';
 import { fileURLToPath } from 'node:url';
-import type { Measurement } from '../lib/cell.ts';
+import type { Measurement } from '../lib/scenario.ts';
 import type { Endpoint, Peer, PeerConfig } from './peer.ts';
 
 const LOAD_PROGRAM = fileURLToPath(new URL('./client-load.ts', import.meta.url));
@@ -25,9 +25,13 @@ async function pointReads(servers: readonly Endpoint[], clients: number, seconds
   if (first === undefined) throw new Error('there is no server');
   const hosts = servers.map(({ host, port }) => `${host}:${port}`).join(',');
   const url = `postgres://${first.user}:${encodeURIComponent(first.password)}@${hosts}/${first.database}`;
-  const child = spawn(process.execPath, ['--import', 'tsx', '--conditions=source', LOAD_PROGRAM, url, String(clients), String(seconds)], {
-    stdio: ['ignore', 'pipe', 'pipe'],
-  });
+  const child = spawn(
+    process.execPath,
+    ['--import', 'tsx', '--conditions=source', LOAD_PROGRAM, url, String(clients), String(seconds)],
+    {
+      stdio: ['ignore', 'pipe', 'pipe'],
+    },
+  );
   let stdout = '';
   let stderr = '';
   child.stdout.on('data', data => (stdout += data));

@@ -2,11 +2,14 @@
 
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { startServer, detectVersion } from '../lib/servers.ts';
-import type { Endpoint, MissingPeer, Peer, PeerConfig } from './peer.ts';
 import { freePort } from '../../test/support/free-port.ts';
+import { detectVersion, startServer } from '../lib/servers.ts';
+import type { Endpoint, MissingPeer, Peer, PeerConfig } from './peer.ts';
 
-/** Starts HAProxy in TCP mode, as it is usually set up with Patroni: one port for the primary, and one that balances connections over the replicas. */
+/**
+ * Starts HAProxy in TCP mode, as it is usually set up with Patroni: one port for the primary, and one that balances
+ * connections over the replicas.
+ */
 export async function startHaproxy(setting: PeerConfig): Promise<Peer | MissingPeer> {
   const version = detectVersion('haproxy', '-v');
   if (version === null) return { name: 'haproxy', missing: 'apt-get install haproxy' };

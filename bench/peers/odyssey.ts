@@ -2,14 +2,18 @@
 
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { startServer, detectVersion } from '../lib/servers.ts';
-import type { MissingPeer, Peer, PeerConfig } from './peer.ts';
 import { freePort } from '../../test/support/free-port.ts';
+import { detectVersion, startServer } from '../lib/servers.ts';
+import type { MissingPeer, Peer, PeerConfig } from './peer.ts';
 
-/** Starts Odyssey with transaction pooling, reserved prepared statements and one worker thread per core. It does not split reads from writes. */
+/**
+ * Starts Odyssey with transaction pooling, reserved prepared statements and one worker thread per core. It does not
+ * split reads from writes.
+ */
 export async function startOdyssey(setting: PeerConfig): Promise<Peer | MissingPeer> {
   const version = detectVersion('odyssey');
-  if (version === null) return { name: 'odyssey', missing: 'build it from github.com/yandex/odyssey; it must be on the PATH' };
+  if (version === null)
+    return { name: 'odyssey', missing: 'build it from github.com/yandex/odyssey; it must be on the PATH' };
   const port = await freePort();
   const { host, user, password, database, port: serverPort } = setting.primary;
   const config = join(setting.directory, 'odyssey.conf');

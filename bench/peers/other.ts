@@ -6,7 +6,12 @@ import type { MissingPeer, Peer, PeerConfig } from './peer.ts';
 /** Starts a separate cluster for this peer. The CPU time of its servers is not counted. */
 export async function startOther({ other }: PeerConfig): Promise<Peer | MissingPeer> {
   if (other === null) return { name: 'other', missing: 'name a checkout with --against, or a runtime with --runtime' };
-  const cluster = await BenchCluster.start({ keptDirectory: null, replicas: 2, postgres: BENCH_SETTINGS, program: other });
+  const cluster = await BenchCluster.start({
+    keptDirectory: null,
+    replicas: 2,
+    postgres: BENCH_SETTINGS,
+    program: other,
+  });
   await cluster.warmUp();
   return {
     name: 'other',

@@ -2,16 +2,22 @@
 
 import { chmodSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { startServer, detectVersion } from '../lib/servers.ts';
-import type { MissingPeer, Peer, PeerConfig } from './peer.ts';
 import { freePort } from '../../test/support/free-port.ts';
+import { detectVersion, startServer } from '../lib/servers.ts';
+import type { MissingPeer, Peer, PeerConfig } from './peer.ts';
 
-/** Server connections shared by all clients. Larger pools were slower, because two cores cannot run more statements at once. */
+/**
+ * Server connections shared by all clients. Larger pools were slower, because two cores cannot run more statements at
+ * once.
+ */
 const POOL_SIZE = 20;
 /** The first version that supports prepared statements in transaction mode. */
 const PREPARED_SINCE = [1, 21];
 
-/** Starts PgBouncer in transaction mode, with SCRAM on both sides and one pool. It does not split reads from writes, so it connects only to the primary. Older versions get a session pool for prepared statements. */
+/**
+ * Starts PgBouncer in transaction mode, with SCRAM on both sides and one pool. It does not split reads from writes, so
+ * it connects only to the primary. Older versions get a session pool for prepared statements.
+ */
 export async function startPgbouncer(setting: PeerConfig): Promise<Peer | MissingPeer> {
   const version = detectVersion('pgbouncer');
   if (version === null) return { name: 'pgbouncer', missing: 'apt-get install pgbouncer' };
@@ -25,11 +31,18 @@ export async function startPgbouncer(setting: PeerConfig): Promise<Peer | Missin
   const asRoot = process.getuid?.() === 0 ? ['-u', 'postgres'] : [];
   const log = join(setting.directory, 'pgbouncer.log');
   const server = await startServer('pgbouncer', [...asRoot, config], port, log);
-  const named = (name: string): ReturnType<Peer['endpoint']> => ({ host: '127.0.0.1', port, user, password, database: name });
+  const named = (name: string): ReturnType<Peer['endpoint']> => ({
+    host: '127.0.0.1',
+    port,
+    user,
+    password,
+    database: name,
+  });
   return {
     name: 'pgbouncer',
     version,
-    endpoint: (_work, mode) => named(mode === 'prepared' && !supportsPreparedStatements(version) ? 'session' : database),
+    endpoint: (_work, mode) =>
+      named(mode === 'prepared' && !supportsPreparedStatements(version) ? 'session' : database),
     pids: () => [server.pid],
     stop: server.stop,
   };
@@ -37,7 +50,9 @@ export async function startPgbouncer(setting: PeerConfig): Promise<Peer | Missin
 
 function supportsPreparedStatements(version: string): boolean {
   const [major = 0, minor = 0] = version.split('.').map(Number);
-  return major > (PREPARED_SINCE[0] as number) || (major === PREPARED_SINCE[0] && minor >= (PREPARED_SINCE[1] as number));
+  return (
+    major > (PREPARED_SINCE[0] as number) || (major === PREPARED_SINCE[0] && minor >= (PREPARED_SINCE[1] as number))
+  );
 }
 
 function configuration({ primary, maxClients }: PeerConfig, port: number, users: string, prepared: boolean): string {

@@ -2,14 +2,15 @@
 
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { startServer, detectVersion } from '../lib/servers.ts';
-import type { Endpoint, MissingPeer, Peer, PeerConfig } from './peer.ts';
 import { freePort } from '../../test/support/free-port.ts';
+import { detectVersion, startServer } from '../lib/servers.ts';
+import type { Endpoint, MissingPeer, Peer, PeerConfig } from './peer.ts';
 
 /** Starts PgCat with transaction pooling and its query parser enabled, so that reads go to the replicas. */
 export async function startPgcat(setting: PeerConfig): Promise<Peer | MissingPeer> {
   const version = detectVersion('pgcat');
-  if (version === null) return { name: 'pgcat', missing: 'build it from github.com/postgresml/pgcat; it must be on the PATH' };
+  if (version === null)
+    return { name: 'pgcat', missing: 'build it from github.com/postgresml/pgcat; it must be on the PATH' };
   const port = await freePort();
   const { user, password, database } = setting.primary;
   const config = join(setting.directory, 'pgcat.toml');

@@ -2,14 +2,17 @@
 
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { startServer, detectVersion } from '../lib/servers.ts';
-import type { MissingPeer, Peer, PeerConfig } from './peer.ts';
 import { freePort } from '../../test/support/free-port.ts';
+import { detectVersion, startServer } from '../lib/servers.ts';
+import type { MissingPeer, Peer, PeerConfig } from './peer.ts';
 
 /** Pgpool needs one process per client. At most this many are started. */
 const MAX_PROCESSES = 600;
 
-/** Starts Pgpool in streaming replication mode. Reads are balanced over the replicas per statement, and writes go to the primary. */
+/**
+ * Starts Pgpool in streaming replication mode. Reads are balanced over the replicas per statement, and writes go to the
+ * primary.
+ */
 export async function startPgpool(setting: PeerConfig): Promise<Peer | MissingPeer> {
   const version = detectVersion('pgpool');
   if (version === null) return { name: 'pgpool', missing: 'apt-get install pgpool2' };
@@ -33,13 +36,20 @@ export async function startPgpool(setting: PeerConfig): Promise<Peer | MissingPe
     name: 'pgpool',
     version,
     endpoint: () =>
-      setting.maxClients > processes ? { cannot: 'one process for each client' } : { host: '127.0.0.1', port, user, password, database },
+      setting.maxClients > processes
+        ? { cannot: 'one process for each client' }
+        : { host: '127.0.0.1', port, user, password, database },
     pids: () => [server.pid],
     stop: server.stop,
   };
 }
 
-function configuration({ primary, replicas, maxClients }: PeerConfig, port: number, controlPort: number, directory: string): string {
+function configuration(
+  { primary, replicas, maxClients }: PeerConfig,
+  port: number,
+  controlPort: number,
+  directory: string,
+): string {
   const backends = [primary, ...replicas].flatMap((server, i) => [
     `backend_hostname${i} = '${server.host}'`,
     `backend_port${i} = ${server.port}`,

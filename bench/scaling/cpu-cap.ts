@@ -2,11 +2,14 @@
 
 import { existsSync, mkdirSync, readFileSync, rmdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { withDescendants, readProcessTable } from '../lib/process-times.ts';
+import { readProcessTable, withDescendants } from '../lib/process-times.ts';
 
 const CGROUP_V1_ROOT = '/sys/fs/cgroup/cpu';
 const CGROUP_V2_ROOT = '/sys/fs/cgroup';
-/** Long enough that one period's quota exceeds the scheduler's 5 ms slices, and short compared with a client's normal wait. */
+/**
+ * Long enough that one period's quota exceeds the scheduler's 5 ms slices, and short compared with a client's normal
+ * wait.
+ */
 const PERIOD_US = 50_000;
 
 /** A cgroup whose processes together get a fixed share of one core. */
@@ -17,7 +20,10 @@ export class CpuCap {
     this.#path = path;
   }
 
-  /** `share` is a fraction of one core. Throws an error that names the missing requirement if the cgroup cannot be created. */
+  /**
+   * `share` is a fraction of one core. Throws an error that names the missing requirement if the cgroup cannot be
+   * created.
+   */
   static create(name: string, share: number): CpuCap {
     const quotaUs = Math.round(PERIOD_US * share);
     const root = findCgroupRoot();
@@ -96,10 +102,14 @@ export class ServerCpuCaps {
 }
 
 function findCgroupRoot(): { readonly version: 1 | 2; readonly path: string } {
-  if (existsSync(join(CGROUP_V1_ROOT, 'cpu.cfs_quota_us')) || existsSync(join(CGROUP_V1_ROOT, 'cgroup.procs'))) return { version: 1, path: CGROUP_V1_ROOT };
-  const controllers = existsSync(join(CGROUP_V2_ROOT, 'cgroup.controllers')) ? readFileSync(join(CGROUP_V2_ROOT, 'cgroup.controllers'), 'utf8') : '';
+  if (existsSync(join(CGROUP_V1_ROOT, 'cpu.cfs_quota_us')) || existsSync(join(CGROUP_V1_ROOT, 'cgroup.procs')))
+    return { version: 1, path: CGROUP_V1_ROOT };
+  const controllers = existsSync(join(CGROUP_V2_ROOT, 'cgroup.controllers'))
+    ? readFileSync(join(CGROUP_V2_ROOT, 'cgroup.controllers'), 'utf8')
+    : '';
   if (!controllers.split(/\s/).includes('cpu'))
     throw new Error('servers cannot be capped in CPU here: there is no cgroup with the cpu controller.');
-  if (!readFileSync(join(CGROUP_V2_ROOT, 'cgroup.subtree_control'), 'utf8').includes('cpu')) writeFileSync(join(CGROUP_V2_ROOT, 'cgroup.subtree_control'), '+cpu');
+  if (!readFileSync(join(CGROUP_V2_ROOT, 'cgroup.subtree_control'), 'utf8').includes('cpu'))
+    writeFileSync(join(CGROUP_V2_ROOT, 'cgroup.subtree_control'), '+cpu');
   return { version: 2, path: CGROUP_V2_ROOT };
 }

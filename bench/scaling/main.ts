@@ -1,6 +1,7 @@
-// Benchmarks how throughput scales with replicas. Each server's CPU is capped, as if it had its own small machine. Every round measures reads and writes through the router with 1, 2 and 4 replicas.
+// Benchmarks how throughput scales with replicas. Each server's CPU is capped, as if it had its own small machine.
+// Every round measures reads and writes through the router with 1, 2 and 4 replicas.
 //
-//     npm run bench:scaling -- [--cap 0.15] [--rounds 5] [--seconds 3] [--out bench-results]
+//     npm run bench -- scaling [--cap 0.15] [--rounds 5] [--seconds 3] [--out bench-results]
 
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -31,8 +32,12 @@ const READERS_PER_REPLICA = 8;
 const WRITERS = 8;
 /** Unmeasured load before each stage, because a newly cloned replica has empty caches. */
 const WARM_UP_SECONDS = 2;
-/** A read that costs the server far more than the router, so that the servers are the bottleneck. Its rows fit in a server's cache. */
-const READ = '\\set first random(1, 300000)\nSELECT sum(abalance) FROM pgbench_accounts WHERE aid BETWEEN :first AND :first + 2000;\n';
+/**
+ * A read that costs the server far more than the router, so that the servers are the bottleneck. Its rows fit in a
+ * server's cache.
+ */
+const READ =
+  '\\set first random(1, 300000)\nSELECT sum(abalance) FROM pgbench_accounts WHERE aid BETWEEN :first AND :first + 2000;\n';
 /** Autovacuum would use part of the primary's CPU share at unpredictable times. */
 const WITHOUT_AUTOVACUUM = { autovacuum: 'off' };
 
@@ -41,7 +46,10 @@ interface Stage {
   readonly replicas: number;
   readonly readsPerSecond: number;
   readonly writesPerSecond: number;
-  /** Replica CPU time per read, in microseconds. `shareOfCap` is the fraction of their cap that the replicas used, which is near 1 when they are the bottleneck. */
+  /**
+   * Replica CPU time per read, in microseconds. `shareOfCap` is the fraction of their cap that the replicas used, which
+   * is near 1 when they are the bottleneck.
+   */
   readonly replicaUsOfRead: number;
   readonly shareOfCap: number;
 }
@@ -53,7 +61,8 @@ async function stage(cluster: BenchCluster, replicas: number, script: string): P
   await load(readers, WARM_UP_SECONDS, ['-f', script]);
   const before = cpuMicroseconds(readProcessTable(), cluster.replicaPids);
   const readsPerSecond = await load(readers, SECONDS, ['-f', script]);
-  const usedUs = (cpuMicroseconds(readProcessTable(), cluster.replicaPids) - before) / (SECONDS + loginSeconds(readers));
+  const usedUs =
+    (cpuMicroseconds(readProcessTable(), cluster.replicaPids) - before) / (SECONDS + loginSeconds(readers));
   const writesPerSecond = await load(WRITERS, SECONDS, ['-b', 'simple-update']);
   return {
     replicas,
@@ -79,7 +88,10 @@ async function measure(cluster: BenchCluster, caps: ServerCpuCaps, script: strin
   return rounds;
 }
 
-/** Returns the medians over all rounds. `timesReads` and `timesWrites` are the medians of each round's ratio to its one-replica stage. */
+/**
+ * Returns the medians over all rounds. `timesReads` and `timesWrites` are the medians of each round's ratio to its
+ * one-replica stage.
+ */
 function summary(
   rounds: readonly (readonly Stage[])[],
 ): readonly (Stage & { readonly timesReads: number; readonly timesWrites: number })[] {
@@ -133,7 +145,9 @@ function drawChart(found: ReturnType<typeof summary>): string {
     { name: 'writes', colour: '#d97706', values: found.map(({ timesWrites }) => timesWrites) },
   ];
   const below = `replicas; each server has ${CAP * 100} % of a core`;
-  return lineChart('Times as many as with one replica', below, [{ title: 'reads and writes through one router', xs, series }]);
+  return lineChart('Times as many as with one replica', below, [
+    { title: 'reads and writes through one router', xs, series },
+  ]);
 }
 
 async function main(): Promise<void> {
@@ -141,13 +155,22 @@ async function main(): Promise<void> {
   const script = join(directory, 'read.sql');
   writeFileSync(script, READ);
   const caps = new ServerCpuCaps(CAP);
-  const cluster = await BenchCluster.start({ keptDirectory: null, replicas: REPLICAS[0] as number, postgres: WITHOUT_AUTOVACUUM });
+  const cluster = await BenchCluster.start({
+    keptDirectory: null,
+    replicas: REPLICAS[0] as number,
+    postgres: WITHOUT_AUTOVACUUM,
+  });
   try {
     const rounds = await measure(cluster, caps, script);
     const stages = summary(rounds);
     const table = formatTable(stages);
     process.stdout.write(table);
-    publishResults(values.out, 'scaling', { cap: CAP, readersOfEachReplica: READERS_PER_REPLICA, writers: WRITERS, stages, rounds }, table);
+    publishResults(
+      values.out,
+      'scaling',
+      { cap: CAP, readersOfEachReplica: READERS_PER_REPLICA, writers: WRITERS, stages, rounds },
+      table,
+    );
     writeFileSync(join(values.out, 'scaling.svg'), drawChart(stages));
   } finally {
     caps.release();

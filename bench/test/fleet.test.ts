@@ -1,9 +1,9 @@
 import { describe, expect, test } from 'vitest';
-import { quantile } from '../lib/stats.ts';
-import { EventQueue } from '../fleet/agenda.ts';
+import { EventQueue } from '../fleet/event-queue.ts';
 import { DEFAULT_PLAN, Fleet, type FleetOutcome } from '../fleet/fleet.ts';
 import type { PolicyName } from '../fleet/policies.ts';
 import { seededRandom, zipf } from '../fleet/random.ts';
+import { quantile } from '../lib/stats.ts';
 
 const run = (policy: PolicyName, seed: number): FleetOutcome =>
   new Fleet({ ...DEFAULT_PLAN, policy, seed, replicas: 50, clients: 2000, reads: 20_000, burstEveryMs: 20 }).run();

@@ -1,9 +1,9 @@
 import { describe, expect, test } from 'vitest';
 import { niceCeiling } from '../lib/chart.ts';
 import { parseLatencies, parseProgress, parseSummary } from '../lib/pgbench.ts';
-import { cpuMicroseconds, withDescendants, parseStat } from '../lib/process-times.ts';
+import { cpuMicroseconds, parseStat, withDescendants } from '../lib/process-times.ts';
 import { median, quantile, ratioOfRounds, rotate } from '../lib/stats.ts';
-import { selectScenarios } from '../parts/index.ts';
+import { selectScenarios } from '../scenarios/index.ts';
 
 describe('statistics', () => {
   test('a quantile interpolates between neighbouring values', () => {
@@ -30,7 +30,10 @@ describe('statistics', () => {
 
 describe('parsing pgbench output', () => {
   test('progress', () => {
-    expect(parseProgress('progress: 2.0 s, 13563.3 tps, lat 0.588 ms stddev 0.181, 0 failed')).toEqual({ atSeconds: 2, tps: 13563.3 });
+    expect(parseProgress('progress: 2.0 s, 13563.3 tps, lat 0.588 ms stddev 0.181, 0 failed')).toEqual({
+      atSeconds: 2,
+      tps: 13563.3,
+    });
     expect(parseProgress('pgbench: error: client 1 aborted')).toBeNull();
   });
 
@@ -43,7 +46,9 @@ describe('parsing pgbench output', () => {
   });
 
   test('the log of transactions', () => {
-    expect(parseLatencies('0 1 1500 0 1700000000 12\n1 2 250 0 1700000000 13\n1 3 failed 0 1700000000 14\n')).toEqual([1.5, 0.25]);
+    expect(parseLatencies('0 1 1500 0 1700000000 12\n1 2 250 0 1700000000 13\n1 3 failed 0 1700000000 14\n')).toEqual([
+      1.5, 0.25,
+    ]);
   });
 });
 

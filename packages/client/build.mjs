@@ -1,4 +1,6 @@
-// Builds the published package from tsc's output: one CommonJS bundle with all workspace code, an ES module that re-exports it, and type declarations for both. There must be only one implementation, because two copies would be two routers that do not see each other's commits.
+// Builds the published package from tsc's output: one CommonJS bundle with all workspace code, an ES module that
+// re-exports it, and type declarations for both. There must be only one implementation, because two copies would be two
+// routers that do not see each other's commits.
 
 import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
@@ -50,7 +52,8 @@ const lib = join(dist, 'lib');
 rmSync(lib, { recursive: true, force: true });
 mkdirSync(lib);
 for (const file of readdirSync(dirname(createRequire(import.meta.url).resolve('pg/lib/utils.js')))) {
-  if (file.endsWith('.js')) writeFileSync(join(lib, file.replace(/\.js$/, '.cjs')), `module.exports = require('pg/lib/${file}');\n`);
+  if (file.endsWith('.js'))
+    writeFileSync(join(lib, file.replace(/\.js$/, '.cjs')), `module.exports = require('pg/lib/${file}');\n`);
 }
 
 // Copy the declarations that are reachable from the entry point, in both module formats.

@@ -1,4 +1,5 @@
-// Copies the built dashboard and the systemd units, which live elsewhere in a checkout, into the package before it is published.
+// Copies the built dashboard and the systemd units, which live elsewhere in a checkout, into the package before it is
+// published.
 import { cpSync, existsSync, rmSync } from 'node:fs';
 import { fileURLToPath } from 'node:url';
 

@@ -148,7 +148,8 @@ spec:
     spec:
       terminationGracePeriodSeconds: 60
       # Modes of the data are widened once, not at each start; PostgreSQL's own are put right again by the member.
-      securityContext: { runAsNonRoot: true, runAsUser: 999, runAsGroup: 999, fsGroup: 999, fsGroupChangePolicy: OnRootMismatch }
+      securityContext:
+        { runAsNonRoot: true, runAsUser: 999, runAsGroup: 999, fsGroup: 999, fsGroupChangePolicy: OnRootMismatch }
 
       affinity:
         podAntiAffinity:

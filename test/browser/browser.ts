@@ -24,7 +24,9 @@ export interface Appearance {
   readonly scheme: 'light' | 'dark';
 }
 
-export const APPEARANCES: readonly Appearance[] = [1600, 360].flatMap(width => (['light', 'dark'] as const).map(scheme => ({ width, scheme })));
+export const APPEARANCES: readonly Appearance[] = [1600, 360].flatMap(width =>
+  (['light', 'dark'] as const).map(scheme => ({ width, scheme })),
+);
 
 export function launch(): Promise<Browser> {
   const [executablePath] = findPrograms('chromium');
@@ -57,7 +59,11 @@ export async function screenshot(page: Page, name: string): Promise<void> {
 }
 
 interface AxeResult {
-  readonly violations: readonly { readonly id: string; readonly impact: string; readonly nodes: readonly { readonly html: string }[] }[];
+  readonly violations: readonly {
+    readonly id: string;
+    readonly impact: string;
+    readonly nodes: readonly { readonly html: string }[];
+  }[];
 }
 
 /** Returns the serious and critical accessibility violations that axe-core finds. */

@@ -37,7 +37,11 @@ describe('the checker', () => {
     ['a write that is there twice', { final: new Map([[1, ['1:1', '1:1']]]) }, { doubled: ['1:1'] }],
     ['a write that came back', { appends: [append('1:1', { outcome: 'rolled-back' })] }, { undead: ['1:1'] }],
     ['a stale read', { reads: [{ key: 1, sentAtMs: 11, items: [] }] }, { stale: ['key 1 at 11 ms misses 1:1'] }],
-    ['something shown that is gone', { reads: [{ key: 1, sentAtMs: 5, items: ['2:1'] }] }, { contradicted: ['key 1 at 5 ms'] }],
+    [
+      'something shown that is gone',
+      { reads: [{ key: 1, sentAtMs: 5, items: ['2:1'] }] },
+      { contradicted: ['key 1 at 5 ms'] },
+    ],
     [
       'two primaries of a term',
       {
@@ -80,8 +84,16 @@ describe('the fault plan', () => {
 });
 
 describe('a cluster under faults', () => {
-  it('G2, G3, G4, G6: loses no acknowledged write, serves no stale read, and reports outcomes correctly', { timeout: 200_000 }, async () => {
-    const report = await runChaos({ seed: 20, durationMs: Infinity, maxFaults: SIMPLE_FAULTS.length, replicas: 2, scope: 'simple' });
+  it('G2, G3, G4, G6: loses no acknowledged write, serves no stale read, and reports outcomes correctly', {
+    timeout: 200_000,
+  }, async () => {
+    const report = await runChaos({
+      seed: 20,
+      durationMs: Infinity,
+      maxFaults: SIMPLE_FAULTS.length,
+      replicas: 2,
+      scope: 'simple',
+    });
     if (!report.clean) {
       const { appends: _, ...summary } = report;
       process.stderr.write(`chaos was not clean: ${JSON.stringify(summary)}\n`);

@@ -1,4 +1,5 @@
-// Checks the history of a list-append workload for lost, duplicated and stale data, and for split brain. The chaos and multi-machine tests both use it.
+// Checks the history of a list-append workload for lost, duplicated and stale data, and for split brain. The chaos and
+// multi-machine tests both use it.
 
 /** The outcome of one append, as reported to its client. */
 export type AppendOutcome = 'acknowledged' | 'rolled-back' | 'unknown' | 'pending';

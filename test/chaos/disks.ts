@@ -8,7 +8,10 @@ import type { TestCluster } from '../support/cluster.ts';
 /** Twice what the workload writes in an hour, because a new clone is made next to the old data. */
 const SIZE = '2g';
 
-/** Moves each member of a stopped cluster onto its own tmpfs. Returns a function that unmounts them, or null if mounting is not permitted. */
+/**
+ * Moves each member of a stopped cluster onto its own tmpfs. Returns a function that unmounts them, or null if mounting
+ * is not permitted.
+ */
 export function mountDisks(cluster: TestCluster): (() => void) | null {
   const members = join(cluster.data, 'members');
   const mounted: string[] = [];

@@ -3,7 +3,7 @@
 import { closeSync, openSync, rmSync, writeSync } from 'node:fs';
 import { join } from 'node:path';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
-import { type TestCluster, primaryOf } from '../support/cluster.ts';
+import { primaryOf, type TestCluster } from '../support/cluster.ts';
 import { postgresPids, signalAll } from '../support/freeze.ts';
 
 export const FAULTS = [
@@ -32,13 +32,20 @@ export type FaultStep = readonly [Fault] | readonly [Fault, Fault];
 /** The faults of the short run. */
 export const SIMPLE_FAULTS: readonly Fault[] = FAULTS.filter(fault => fault !== 'kill-clone' && fault !== 'fill-disk');
 
-/** Yields an endless plan that depends only on the seed. Each round has every fault once plus some pairs, shuffled. A full disk is never combined with another fault, because a member without space cannot recover until the space is back. */
+/**
+ * Yields an endless plan that depends only on the seed. Each round has every fault once plus some pairs, shuffled. A
+ * full disk is never combined with another fault, because a member without space cannot recover until the space is
+ * back.
+ */
 export function* planFaults(seed: number, kinds: readonly Fault[], pairs: number): Generator<FaultStep, never> {
   const random = mulberry32(seed);
   const combinable = kinds.filter(fault => fault !== 'fill-disk');
   const draw = (): Fault => combinable[Math.floor(random() * combinable.length)]!;
   for (;;) {
-    const steps = [...kinds.map((fault): FaultStep => [fault]), ...Array.from({ length: pairs }, (): FaultStep => [draw(), draw()])];
+    const steps = [
+      ...kinds.map((fault): FaultStep => [fault]),
+      ...Array.from({ length: pairs }, (): FaultStep => [draw(), draw()]),
+    ];
     yield* shuffled(steps, random);
   }
 }
@@ -66,7 +73,12 @@ export async function injectFaults(step: FaultStep, cluster: TestCluster, status
   await Promise.all(step.map(fault => injectFault(fault, cluster, status, step.length === 1)));
 }
 
-async function injectFault(fault: Fault, cluster: TestCluster, status: StatusDocument, isAlone: boolean): Promise<void> {
+async function injectFault(
+  fault: Fault,
+  cluster: TestCluster,
+  status: StatusDocument,
+  isAlone: boolean,
+): Promise<void> {
   const primary = primaryOf(status);
   const replica = status.members.find(m => m.role === 'replica')!;
   switch (fault) {
@@ -112,7 +124,10 @@ async function killClone(cluster: TestCluster, { id, agentPid }: StatusDocument[
   const isCloning = (s: StatusDocument): boolean => s.members.find(m => m.id === id)?.state === 'cloning';
   const found = await cluster.waitForStatus('a copy is being made', isCloning, STOPPED_MS * 4).catch(() => null);
   // Combined with another fault, there may be no member to clone from yet.
-  signalAll(found?.members.find(m => m.id === id)?.agentPid ? [found.members.find(m => m.id === id)!.agentPid!] : [], 'SIGKILL');
+  signalAll(
+    found?.members.find(m => m.id === id)?.agentPid ? [found.members.find(m => m.id === id)!.agentPid!] : [],
+    'SIGKILL',
+  );
 }
 
 /** Fills the disk completely for a while. */

@@ -1,14 +1,14 @@
 // The command-line entry point of the long chaos runs.
 //
-//     npm run chaos -- [--minutes 10] [--seed 1] [--replicas 2] [--acts ordinary|starving] [--report DIR]
-//     npm run chaos -- --workload orms [--driver prisma] [--minutes 10] [--seed 1] [--replicas 2]
-//     npm run chaos -- --workload pgbench [--mode simple|extended|prepared] [--minutes 10] [--seed 1] [--replicas 2]
+//     npm run check -- chaos [--minutes 10] [--seed 1] [--replicas 2] [--acts ordinary|starving] [--report DIR]
+//     npm run check -- chaos --workload orms [--driver prisma] [--minutes 10] [--seed 1] [--replicas 2]
+//     npm run check -- chaos --workload pgbench [--mode simple|extended|prepared] [--minutes 10] [--seed 1] [--replicas 2]
 
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
-import { runDbaActions } from './ordinary.ts';
-import { DBA_ACTIONS } from './ordinary-acts.ts';
+import { DBA_ACTIONS } from './dba-actions.ts';
+import { runDbaActions } from './dba-run.ts';
 import { runOrms } from './orms.ts';
 import { PGBENCH_MODES, runPgbench } from './pgbench.ts';
 import { renderReportPage } from './report.ts';

@@ -4,11 +4,11 @@ import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { join } from 'node:path';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
-import { CLIENTS_DIRECTORY, installDrivers, IN_PROCESS_DRIVERS, ROUTER_DRIVERS } from '../clients/drivers.ts';
-import { TestCluster, primaryOf } from '../support/cluster.ts';
+import { CLIENTS_DIRECTORY, IN_PROCESS_DRIVERS, installDrivers, ROUTER_DRIVERS } from '../clients/drivers.ts';
+import { primaryOf, TestCluster } from '../support/cluster.ts';
 import { waitForExit } from '../support/program.ts';
 import type { Fault } from './faults.ts';
-import { LAST_FAULT_MARGIN_MS, planPrimaryFaults, injectPrimaryFaults } from './strikes.ts';
+import { injectPrimaryFaults, LAST_FAULT_MARGIN_MS, planPrimaryFaults } from './primary-faults.ts';
 
 export interface OrmsOptions {
   readonly seed: number;
@@ -36,7 +36,10 @@ export interface OrmsReport {
   readonly clean: boolean;
 }
 
-/** Runs each ORM's transactions, through the proxy and in process, while the primary is killed, lost, hung and switched over. */
+/**
+ * Runs each ORM's transactions, through the proxy and in process, while the primary is killed, lost, hung and switched
+ * over.
+ */
 export async function runOrms({ seed, durationMs, replicas, onLine, driverFilter }: OrmsOptions): Promise<OrmsReport> {
   installDrivers();
   const cluster = await TestCluster.start('--replicas', String(replicas));

@@ -1,4 +1,5 @@
-// Runs pgbench against a cluster during repeated failovers, and checks that it sees no error and that every transaction is applied exactly once.
+// Runs pgbench against a cluster during repeated failovers, and checks that it sees no error and that every transaction
+// is applied exactly once.
 
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -6,7 +7,7 @@ import { TestCluster } from '../support/cluster.ts';
 import { expectSuccess, type ProcessResult, run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 import type { Fault } from './faults.ts';
-import { LAST_FAULT_MARGIN_MS, planPrimaryFaults, injectPrimaryFaults } from './strikes.ts';
+import { injectPrimaryFaults, LAST_FAULT_MARGIN_MS, planPrimaryFaults } from './primary-faults.ts';
 
 export const PGBENCH_MODES = ['simple', 'extended', 'prepared'] as const;
 export type PgbenchMode = (typeof PGBENCH_MODES)[number];
@@ -14,7 +15,9 @@ export type PgbenchMode = (typeof PGBENCH_MODES)[number];
 const CLIENTS = 16;
 const SCALE = 5;
 
-/** pgbench's TPC-B transaction, extended with a unique ID so that missing and duplicated transactions can be detected. */
+/**
+ * pgbench's TPC-B transaction, extended with a unique ID so that missing and duplicated transactions can be detected.
+ */
 const TRANSACTION = `\\set n :n + 1
 \\set aid random(1, 100000 * :scale)
 \\set bid random(1, 1 * :scale)
@@ -64,8 +67,17 @@ export interface PgbenchReport {
   readonly clean: boolean;
 }
 
-/** Runs pgbench with 16 clients while the primary is killed, lost, hung and switched over. It must notice nothing but pauses. */
-export async function runPgbench({ seed, durationMs, replicas, modes, onLine }: PgbenchOptions): Promise<PgbenchReport> {
+/**
+ * Runs pgbench with 16 clients while the primary is killed, lost, hung and switched over. It must notice nothing but
+ * pauses.
+ */
+export async function runPgbench({
+  seed,
+  durationMs,
+  replicas,
+  modes,
+  onLine,
+}: PgbenchOptions): Promise<PgbenchReport> {
   const cluster = await TestCluster.start('--replicas', String(replicas));
   try {
     expectSuccess(await run('pgbench', ['-i', '-s', String(SCALE), '-q', cluster.url], { timeoutMs: 300_000 }));
@@ -74,7 +86,8 @@ export async function runPgbench({ seed, durationMs, replicas, modes, onLine }: 
     writeFileSync(join(cluster.parent, 'statement.sql'), STATEMENT);
     const blows = planPrimaryFaults(seed);
     const rounds: PgbenchRound[] = [];
-    for (const mode of modes) rounds.push(await runRound(cluster, mode, rounds.length, durationMs / modes.length, blows, onLine));
+    for (const mode of modes)
+      rounds.push(await runRound(cluster, mode, rounds.length, durationMs / modes.length, blows, onLine));
     return { seed, rounds, retries: await readRetryCounts(cluster), clean: rounds.every(isClean) };
   } finally {
     await cluster.destroy();
@@ -107,7 +120,9 @@ async function runRound(
   await cluster.waitUntilHealthy();
   const found = { mode, blows: injected, ...(await compare(cluster, round, outcome)) };
   for (const error of found.errors) onLine(`  ${error}`);
-  onLine(`${mode}: ${isClean(found) ? 'clean' : 'NOT CLEAN'}, ${found.acknowledged} transactions, ${injected.length} blows`);
+  onLine(
+    `${mode}: ${isClean(found) ? 'clean' : 'NOT CLEAN'}, ${found.acknowledged} transactions, ${injected.length} blows`,
+  );
   return found;
 }
 
@@ -115,12 +130,29 @@ function pgbench(cluster: TestCluster, mode: PgbenchMode, round: number, duratio
   const variables = ['n=0', `round=${round}`, `scale=${SCALE}`].flatMap(each => ['-D', each]);
   const scripts = ['transaction.sql@3', 'statement.sql@1'].flatMap(each => ['-f', join(cluster.parent, each)]);
   const seconds = Math.round(durationMs / 1000);
-  const args = ['-n', '-c', String(CLIENTS), '-j', '2', '-M', mode, '-T', String(seconds), ...variables, ...scripts, cluster.url];
+  const args = [
+    '-n',
+    '-c',
+    String(CLIENTS),
+    '-j',
+    '2',
+    '-M',
+    mode,
+    '-T',
+    String(seconds),
+    ...variables,
+    ...scripts,
+    cluster.url,
+  ];
   return run('pgbench', args, { timeoutMs: durationMs + 120_000 });
 }
 
 /** Each client numbers its transactions consecutively, so every number up to its last must be present exactly once. */
-async function compare(cluster: TestCluster, round: number, { code, stdout, stderr }: ProcessResult): Promise<Omit<PgbenchRound, 'mode' | 'blows'>> {
+async function compare(
+  cluster: TestCluster,
+  round: number,
+  { code, stdout, stderr }: ProcessResult,
+): Promise<Omit<PgbenchRound, 'mode' | 'blows'>> {
   const acknowledged = Number(/actually processed: (\d+)/.exec(stdout)?.[1] ?? 0);
   const errors = stderr.split('\n').filter(line => /error|detail|abort|fatal|lost/i.test(line));
   const doubled = await queryPrimary(
@@ -144,7 +176,8 @@ async function compare(cluster: TestCluster, round: number, { code, stdout, stde
     errors: [
       ...errors,
       ...(code === 0 ? [] : [`pgbench ended with ${code}`]),
-      // The counts must match only if every client finished, because only then was each one's last transaction acknowledged.
+      // The counts must match only if every client finished, because only then was each one's last transaction
+      // acknowledged.
       ...(code === 0 && stored !== acknowledged ? [`${acknowledged} were acknowledged, and ${stored} are there`] : []),
     ],
     lost: names(lost),
@@ -154,7 +187,9 @@ async function compare(cluster: TestCluster, round: number, { code, stdout, stde
 }
 
 async function count(cluster: TestCluster, round: number): Promise<number> {
-  return Number((await queryPrimary(cluster, `SELECT count(*) AS n FROM pgbench_history WHERE round = ${round}`))[0]?.['n']);
+  return Number(
+    (await queryPrimary(cluster, `SELECT count(*) AS n FROM pgbench_history WHERE round = ${round}`))[0]?.['n'],
+  );
 }
 
 async function queryPrimary(cluster: TestCluster, text: string): Promise<Record<string, unknown>[]> {
@@ -170,5 +205,7 @@ async function queryPrimary(cluster: TestCluster, text: string): Promise<Record<
 /** Reads `understudy_router_retries_total` by cause. */
 async function readRetryCounts(cluster: TestCluster): Promise<Record<string, number>> {
   const text = await (await fetch(`http://127.0.0.1:${cluster.httpPort}/metrics`)).text();
-  return Object.fromEntries([...text.matchAll(/retries_total\{[^}]*cause="([^"]+)"[^}]*\} (\d+)/g)].map(([, why, n]) => [why, Number(n)]));
+  return Object.fromEntries(
+    [...text.matchAll(/retries_total\{[^}]*cause="([^"]+)"[^}]*\} (\d+)/g)].map(([, why, n]) => [why, Number(n)]),
+  );
 }

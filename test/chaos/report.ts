@@ -16,7 +16,10 @@ const EVENT_COLORS: Readonly<Record<string, string>> = {
   'wal-archived': '#06c',
 };
 
-/** Returns a self-contained page with the acknowledged writes over time, each fault with its outage, the cluster's events and the verdict. */
+/**
+ * Returns a self-contained page with the acknowledged writes over time, each fault with its outage, the cluster's
+ * events and the verdict.
+ */
 export function renderReportPage(report: ChaosReport): string {
   const begin = report.appends[0]?.sentAtMs ?? 0;
   const end = Math.max(begin + 1, report.appends.at(-1)?.endedAtMs ?? 1);

@@ -3,7 +3,7 @@
 import pg from 'pg';
 import type { ClusterEvent } from '../../packages/core/src/cluster/events.ts';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
-import { TestCluster, primaryOf } from '../support/cluster.ts';
+import { primaryOf, TestCluster } from '../support/cluster.ts';
 import { isSettled } from '../support/settled.ts';
 import { until } from '../support/wait.ts';
 import { type Append, checkHistory, type History, isClean, longestGapMs, type Violations } from './checker.ts';
@@ -22,7 +22,10 @@ export interface ChaosOptions {
   /** The maximum number of faults. */
   readonly maxFaults?: number;
   readonly replicas: number;
-  /** `simple` injects single faults, with all clients behind the router. `all` adds interrupted clones, pairs of faults, a writer that bypasses the router and, where mounting is possible, full disks. */
+  /**
+   * `simple` injects single faults, with all clients behind the router. `all` adds interrupted clones, pairs of faults,
+   * a writer that bypasses the router and, where mounting is possible, full disks.
+   */
   readonly scope: 'simple' | 'all';
   readonly onLine?: (line: string) => void;
 }
@@ -57,7 +60,10 @@ export interface ChaosReport {
   readonly appends: readonly Append[];
 }
 
-/** Injects one fault after another while writers and readers run, and then compares what they observed with the final state. */
+/**
+ * Injects one fault after another while writers and readers run, and then compares what they observed with the final
+ * state.
+ */
 export async function runChaos(options: ChaosOptions): Promise<ChaosReport> {
   const cluster = await TestCluster.start('--replicas', String(options.replicas));
   let unmount: (() => void) | null = null;
@@ -83,7 +89,9 @@ async function runOnCluster(cluster: TestCluster, options: ChaosOptions, canFill
   const workload = new Workload(cluster.url, () => directUrl(cluster));
   await workload.prepare();
   workload.start({ writers: 4, readers: 3, direct: scope === 'all' ? 1 : 0 });
-  const faults = await injectAll(cluster, workload, planForScope(scope, seed, canFillDisks), options).finally(() => workload.stop());
+  const faults = await injectAll(cluster, workload, planForScope(scope, seed, canFillDisks), options).finally(() =>
+    workload.stop(),
+  );
   const events = await fetchAllEvents(cluster);
   const history: History = {
     appends: workload.appends,
@@ -108,7 +116,11 @@ async function runOnCluster(cluster: TestCluster, options: ChaosOptions, canFill
   };
 }
 
-function planForScope(scope: ChaosOptions['scope'], seed: number, canFillDisks: boolean): ReturnType<typeof planFaults> {
+function planForScope(
+  scope: ChaosOptions['scope'],
+  seed: number,
+  canFillDisks: boolean,
+): ReturnType<typeof planFaults> {
   if (scope === 'simple') return planFaults(seed, SIMPLE_FAULTS, 0);
   return planFaults(
     seed,
@@ -139,10 +151,14 @@ async function injectAll(
     const atMs = performance.now();
     await injectFaults(step, cluster, status);
     const noticeMs = atMs + NOTICE_TIMEOUT_MS - performance.now();
-    await cluster.waitForStatus('a sign of the fault', s => statusFingerprint(s) !== statusFingerprint(status), noticeMs).catch(() => undefined);
+    await cluster
+      .waitForStatus('a sign of the fault', s => statusFingerprint(s) !== statusFingerprint(status), noticeMs)
+      .catch(() => undefined);
     await cluster.waitUntilHealthy(120_000);
     faults.push({ fault, atMs, healthyAtMs: performance.now() });
-    onLine(`${fault}: healthy again after ${Math.round(performance.now() - atMs)} ms, term ${(await cluster.status()).term}`);
+    onLine(
+      `${fault}: healthy again after ${Math.round(performance.now() - atMs)} ms, term ${(await cluster.status()).term}`,
+    );
   }
   return faults;
 }
@@ -161,7 +177,9 @@ function statusFingerprint({ verdict, term, members }: StatusDocument): string {
 export async function readFinalLists(connectionString: string): Promise<ReadonlyMap<number, readonly string[]>> {
   const client = new pg.Client({ connectionString });
   await client.connect();
-  const { rows } = await client.query<{ key: number; items: string[] }>('/* understudy:primary */ select key, items from lists');
+  const { rows } = await client.query<{ key: number; items: string[] }>(
+    '/* understudy:primary */ select key, items from lists',
+  );
   await client.end();
   return new Map(rows.map(row => [row.key, row.items]));
 }
@@ -172,5 +190,7 @@ export async function fetchAllEvents(cluster: TestCluster): Promise<readonly Clu
 }
 
 export function elections(events: readonly ClusterEvent[]): History['elections'] {
-  return events.filter(e => e.kind === 'primary-elected').map(e => ({ term: e.term!, primary: String(e.inputs['primary']) }));
+  return events
+    .filter(e => e.kind === 'primary-elected')
+    .map(e => ({ term: e.term!, primary: String(e.inputs['primary']) }));
 }

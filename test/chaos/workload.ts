@@ -1,22 +1,30 @@
 // The list-append workload, whose recorded history the checker verifies.
 
 import pg from 'pg';
-import type { Append, ListRead, AppendOutcome } from './checker.ts';
+import type { Append, AppendOutcome, ListRead } from './checker.ts';
 
 /** The number of lists that are appended to at the same time. */
 const KEYS = 8;
-/** After this many appends, a writer moves on to new lists. Every read records the whole list, so long lists would exhaust memory in a long run. */
+/**
+ * After this many appends, a writer moves on to new lists. Every read records the whole list, so long lists would
+ * exhaust memory in a long run.
+ */
 const ERA_APPENDS = 1000;
 const ERAS = 1000;
 
 export interface WorkloadSize {
   readonly writers: number;
   readonly readers: number;
-  /** Writers that bypass the router. They connect to the primary directly, and look for a new one only after an error. */
+  /**
+   * Writers that bypass the router. They connect to the primary directly, and look for a new one only after an error.
+   */
   readonly direct: number;
 }
 
-/** Appends to lists through the cluster's endpoint and reads whole lists on other connections, recording every operation. */
+/**
+ * Appends to lists through the cluster's endpoint and reads whole lists on other connections, recording every
+ * operation.
+ */
 export class Workload {
   readonly appends: Append[] = [];
   readonly reads: ListRead[] = [];
@@ -64,7 +72,8 @@ export class Workload {
     let isLost = false;
     client.on('error', () => (isLost = true));
     for (let n = 1; !this.#stopped; n++) {
-      // A lost connection has already been recorded as a surprise. Reconnect, so that the writer does not spin on errors.
+      // A lost connection has already been recorded as a surprise. Reconnect, so that the writer does not spin on
+      // errors.
       if (isLost) {
         isLost = false;
         client = await this.#connect();
@@ -122,7 +131,8 @@ export class Workload {
       } catch (error) {
         const { code, message } = error as Error & { code?: string };
         // Once rows have started to arrive, the router cannot retry the read transparently.
-        if (code !== '57P01' || !message.includes('while it sent the rows')) this.surprises.push(`read: ${code ?? 'no code'} ${message}`);
+        if (code !== '57P01' || !message.includes('while it sent the rows'))
+          this.surprises.push(`read: ${code ?? 'no code'} ${message}`);
       }
       await new Promise(resolve => setTimeout(resolve, 20));
     }

@@ -4,16 +4,19 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { basename, join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest';
-import { TestCluster, primaryOf } from '../support/cluster.ts';
-import { useRelaxedTimeouts } from '../support/patient.ts';
-import { waitForExit, run } from '../support/program.ts';
-import { until } from '../support/wait.ts';
-import { CLIENTS_DIRECTORY, installDrivers, IN_PROCESS_DRIVERS, ROUTER_DRIVERS } from './drivers.ts';
+import { primaryOf, TestCluster } from '../support/cluster.ts';
+import { run, waitForExit } from '../support/program.ts';
+import { useRelaxedTimeouts } from '../support/relaxed-timeouts.ts';
 import { DEBIAN_BIN, findPython, has, JDBC_JAR } from '../support/requirements.ts';
+import { until } from '../support/wait.ts';
+import { CLIENTS_DIRECTORY, IN_PROCESS_DRIVERS, installDrivers, ROUTER_DRIVERS } from './drivers.ts';
 
 useRelaxedTimeouts();
 
-/** pg_dump and related programs support only servers of their own version or older, so Debian's programs are tested against Debian's server. */
+/**
+ * pg_dump and related programs support only servers of their own version or older, so Debian's programs are tested
+ * against Debian's server.
+ */
 const withServerPrograms = has('postgresql-15', 'pg_dump', 'pg_restore');
 /** These programs finish before the optimising JIT compiler would pay off. */
 const JAVA = ['-XX:TieredStopAtLevel=1', '-XX:+UseSerialGC', '-cp', JDBC_JAR];
@@ -50,14 +53,20 @@ describe.runIf(has('psql'))('real clients through the router', () => {
   const psql = (...args: string[]): Promise<string> =>
     program('psql', '-XAt', '-v', 'ON_ERROR_STOP=1', ...args.flatMap(sql => ['-c', sql]));
 
-  it.each(ROUTER_DRIVERS)('%s: migrations, pools, transactions, reads after writes, errors, large results', async driver => {
-    const outcome = await run(process.execPath, [join(CLIENTS_DIRECTORY, 'drivers', driver), cluster.url]);
-    expect([driver, outcome.code, outcome.stdout, outcome.stderr]).toEqual([driver, 0, 'ok\n', expect.any(String)]);
-    expect(await psql(`SELECT count(*) FROM "books_${basename(driver, '.mjs')}"`)).toBe('50\n');
-  });
+  it.each(ROUTER_DRIVERS)(
+    '%s: migrations, pools, transactions, reads after writes, errors, large results',
+    async driver => {
+      const outcome = await run(process.execPath, [join(CLIENTS_DIRECTORY, 'drivers', driver), cluster.url]);
+      expect([driver, outcome.code, outcome.stdout, outcome.stderr]).toEqual([driver, 0, 'ok\n', expect.any(String)]);
+      expect(await psql(`SELECT count(*) FROM "books_${basename(driver, '.mjs')}"`)).toBe('50\n');
+    },
+  );
 
   describe('with the in-process client, connected directly to the servers', () => {
-    /** Starts a driver program with the URL of the primary, as for any plain server. The in-process client gets the list of servers from the environment. */
+    /**
+     * Starts a driver program with the URL of the primary, as for any plain server. The in-process client gets the list
+     * of servers from the environment.
+     */
     const start = async (driver: string, env: NodeJS.ProcessEnv): Promise<ReturnType<typeof spawn>> => {
       const status = await cluster.waitUntilHealthy();
       const servers = status.members.map(({ host, port }) => `${host}:${port}`).join(',');
@@ -91,26 +100,44 @@ describe.runIf(has('psql'))('real clients through the router', () => {
       child.stdin?.end('dead\n');
       const outcome = await ended;
       expect([driver, outcome.code, outcome.stdout, outcome.stderr]).toEqual([driver, 0, 'half way\nok\n', '']);
-      await cluster.waitForStatus('the old primary back', ({ verdict, term }) => verdict === 'healthy' && term > before.term);
+      await cluster.waitForStatus(
+        'the old primary back',
+        ({ verdict, term }) => verdict === 'healthy' && term > before.term,
+      );
     });
   });
 
-  it.runIf(psycopg2Python !== null)('psycopg2: named cursors, COPY, large objects, read-only transactions, LISTEN', async () => {
-    const outcome = await run(psycopg2Python!, [join(CLIENTS_DIRECTORY, 'psycopg2_client.py'), cluster.url]);
-    expect([outcome.code, outcome.stdout, outcome.stderr]).toEqual([0, 'ok\n', '']);
-  });
+  it.runIf(psycopg2Python !== null)(
+    'psycopg2: named cursors, COPY, large objects, read-only transactions, LISTEN',
+    async () => {
+      const outcome = await run(psycopg2Python!, [join(CLIENTS_DIRECTORY, 'psycopg2_client.py'), cluster.url]);
+      expect([outcome.code, outcome.stdout, outcome.stderr]).toEqual([0, 'ok\n', '']);
+    },
+  );
 
-  it.runIf(withJava)('JDBC: server-prepared statements, batches, fetch size, savepoints, metadata, COPY, time-outs', async () => {
-    const { hostname, port, username, password } = new URL(cluster.url);
-    const args = [...JAVA, join(CLIENTS_DIRECTORY, 'Jdbc.java'), `jdbc:postgresql://${hostname}:${port}/postgres`, username, password];
-    const outcome = await run('java', args);
-    expect([outcome.code, outcome.stdout, outcome.stderr]).toEqual([0, 'ok\n', '']);
-  });
+  it.runIf(withJava)(
+    'JDBC: server-prepared statements, batches, fetch size, savepoints, metadata, COPY, time-outs',
+    async () => {
+      const { hostname, port, username, password } = new URL(cluster.url);
+      const args = [
+        ...JAVA,
+        join(CLIENTS_DIRECTORY, 'Jdbc.java'),
+        `jdbc:postgresql://${hostname}:${port}/postgres`,
+        username,
+        password,
+      ];
+      const outcome = await run('java', args);
+      expect([outcome.code, outcome.stdout, outcome.stderr]).toEqual([0, 'ok\n', '']);
+    },
+  );
 
   describe('drivers that cache statement descriptions get the same results as on a plain server while tables change', () => {
     const program = (name: string): string => join(CLIENTS_DIRECTORY, 'migrations', name);
     /** Runs the program against the router and against the primary, and returns both outputs. */
-    const collectOutputs = async (command: string, argsFor: (url: URL) => readonly string[]): Promise<readonly string[]> => {
+    const collectOutputs = async (
+      command: string,
+      argsFor: (url: URL) => readonly string[],
+    ): Promise<readonly string[]> => {
       const { host, port } = primaryOf(await cluster.waitUntilHealthy());
       const [router, primary] = [new URL(cluster.url), new URL(cluster.url)];
       primary.host = `${host}:${port}`;
@@ -177,7 +204,19 @@ describe.runIf(has('psql'))('real clients through the router', () => {
       await program(recvlogical, '-d', 'postgres', '--slot', 'followers', '--create-slot', '--plugin', 'test_decoding');
       await psql('INSERT INTO followed SELECT generate_series(1, 3)');
       const end = (await psql('/* understudy:primary */ SELECT pg_current_wal_flush_lsn()')).trim();
-      const collectOutputs = await program(recvlogical, '-d', 'postgres', '--slot', 'followers', '--start', '-f', '-', '--endpos', end, '--no-loop');
+      const collectOutputs = await program(
+        recvlogical,
+        '-d',
+        'postgres',
+        '--slot',
+        'followers',
+        '--start',
+        '-f',
+        '-',
+        '--endpos',
+        end,
+        '--no-loop',
+      );
       expect(collectOutputs.match(/table public\.followed: INSERT: i\[integer\]:\d/g)).toHaveLength(3);
       // The walsender may outlive the program, and an active slot cannot be dropped.
       const isActive = "/* understudy:primary */ SELECT active FROM pg_replication_slots WHERE slot_name = 'followers'";
@@ -192,7 +231,9 @@ describe.runIf(has('psql'))('real clients through the router', () => {
       await program(`${DEBIAN_BIN}/dropdb`, 'made');
       expect(await program(`${DEBIAN_BIN}/pg_isready`)).toContain('accepting connections');
       const script = ['\\d+', '\\df', '\\l', '\\du', '\\timing on', 'select 1;', '\\watch i=0.1 c=2'].slice(0, 6);
-      expect((await run('psql', ['-XAt', '-v', 'ON_ERROR_STOP=1'], { env: libpq(), input: `${script.join('\n')}\n` })).code).toBe(0);
+      expect(
+        (await run('psql', ['-XAt', '-v', 'ON_ERROR_STOP=1'], { env: libpq(), input: `${script.join('\n')}\n` })).code,
+      ).toBe(0);
     });
   });
 });

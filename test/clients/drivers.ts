@@ -9,7 +9,10 @@ export const CLIENTS_DIRECTORY: string = fileURLToPath(new URL('.', import.meta.
 const drivers = readdirSync(join(CLIENTS_DIRECTORY, 'drivers')).filter(name => name.endsWith('.mjs'));
 /** The drivers that run on the in-process client. postgres.js does not use pg, so it can only go through the router. */
 export const IN_PROCESS_DRIVERS: readonly string[] = drivers.filter(name => name !== 'postgres.mjs');
-/** The drivers that run through the router. Slonik always uses the pg that is installed for it, which here is the in-process client. */
+/**
+ * The drivers that run through the router. Slonik always uses the pg that is installed for it, which here is the
+ * in-process client.
+ */
 export const ROUTER_DRIVERS: readonly string[] = drivers.filter(name => name !== 'slonik.mjs');
 
 /** Installs the drivers and ORMs, and the in-process client next to them. */
@@ -18,7 +21,10 @@ export function installDrivers(): void {
   installClient();
 }
 
-/** Copies the built in-process client into node_modules as an install would. For Slonik, which has no option to choose its pg module, the client is also linked in place of pg. */
+/**
+ * Copies the built in-process client into node_modules as an install would. For Slonik, which has no option to choose
+ * its pg module, the client is also linked in place of pg.
+ */
 function installClient(): void {
   const from = join(CLIENTS_DIRECTORY, '..', '..', 'packages', 'client');
   const to = join(CLIENTS_DIRECTORY, 'node_modules', '@understudy', 'client');

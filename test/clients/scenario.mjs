@@ -13,7 +13,9 @@ import { once } from 'node:events';
  * - `stream()` reads all titles in batches, with a cursor or whatever the driver offers for large results.
  * - `close()` disconnects.
  *
- * If UNDERSTUDY_SERVERS is set, plain reads must go to replicas. If FAILOVER is set, the scenario reports when it is halfway and waits for input, which signals that the primary is dead. If CONTINUITY is set, it runs only ordinary transactions until its standard input ends, and must see no error whatever happens to the primary.
+ * If UNDERSTUDY_SERVERS is set, plain reads must go to replicas. If FAILOVER is set, the scenario reports when it is
+ * halfway and waits for input, which signals that the primary is dead. If CONTINUITY is set, it runs only ordinary
+ * transactions until its standard input ends, and must see no error whatever happens to the primary.
  */
 export async function scenario(open) {
   let readsOnReplicas = 0;
@@ -58,7 +60,8 @@ export async function scenario(open) {
     assert.deepEqual(await db.titles(), before, 'and leaves nothing');
 
     assert.deepEqual(await db.stream(), before, 'a large result comes in pieces, whole');
-    // Reads go to replicas once the router has loaded the catalog for the new tables. On a slow machine that takes longer than everything above.
+    // Reads go to replicas once the router has loaded the catalog for the new tables. On a slow machine that takes
+    // longer than everything above.
     const endMs = performance.now() + 60_000;
     while (process.env.UNDERSTUDY_SERVERS && !process.env.FAILOVER && readsOnReplicas < 10) {
       assert.ok(performance.now() < endMs, `${readsOnReplicas} reads went to replicas`);
@@ -70,7 +73,10 @@ export async function scenario(open) {
   }
 }
 
-/** Runs eight concurrent callers, each with its own book. A lost or repeated transaction shows in the next price, and a lost or repeated insert shows in the titles. */
+/**
+ * Runs eight concurrent callers, each with its own book. A lost or repeated transaction shows in the next price, and a
+ * lost or repeated insert shows in the titles.
+ */
 async function runContinuously(db) {
   let isStopped = false;
   process.stdin.on('end', () => (isStopped = true)).resume();
@@ -95,7 +101,10 @@ async function runContinuously(db) {
   return counts.reduce((sum, count) => sum + count, 0);
 }
 
-/** Retries on serialization failures. Some drivers run the transaction at SERIALIZABLE, where PostgreSQL itself may abort one of two concurrent ones. */
+/**
+ * Retries on serialization failures. Some drivers run the transaction at SERIALIZABLE, where PostgreSQL itself may
+ * abort one of two concurrent ones.
+ */
 async function raiseWithRetry(db, id) {
   for (;;) {
     try {
@@ -108,7 +117,10 @@ async function raiseWithRetry(db, id) {
 
 let retryCount = 0;
 
-/** Inserts a row. A write in flight when the primary died may have committed (08007) or was rolled back (57P01), so the caller checks and retries, at most once. */
+/**
+ * Inserts a row. A write in flight when the primary died may have committed (08007) or was rolled back (57P01), so the
+ * caller checks and retries, at most once.
+ */
 async function addWithRetry(db, title) {
   try {
     await db.add(title);
@@ -119,7 +131,10 @@ async function addWithRetry(db, title) {
   }
 }
 
-/** Returns the SQLSTATE, however deeply the driver has wrapped the error. Prisma uses its own code for a unique violation. */
+/**
+ * Returns the SQLSTATE, however deeply the driver has wrapped the error. Prisma uses its own code for a unique
+ * violation.
+ */
 function sqlStateOf(error) {
   for (let at = error; at; at = at.cause ?? at.driverError ?? at.original) {
     if (at.code === 'P2002') return '23505';

@@ -20,7 +20,8 @@ export class AcknowledgedCounter {
     if (n <= this.#newest) return;
     this.#newest = n;
     this.#recent.push({ n, atMs });
-    while (this.#recent.length > 1 && (this.#recent[1] as { atMs: number }).atMs < atMs - this.#horizonMs) this.#recent.shift();
+    while (this.#recent.length > 1 && (this.#recent[1] as { atMs: number }).atMs < atMs - this.#horizonMs)
+      this.#recent.shift();
   }
 
   /** Returns the highest value acknowledged before this time, or 0 if none is recorded. */

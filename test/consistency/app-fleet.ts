@@ -2,9 +2,12 @@
 
 import { type ChildProcess, fork } from 'node:child_process';
 import { fileURLToPath } from 'node:url';
-import type { AppResponse, AppRequest } from './app-messages.ts';
+import type { AppRequest, AppResponse } from './app-messages.ts';
 
-/** Several processes of one application, each with its own pool. They share only the tokens that callers pass between them. */
+/**
+ * Several processes of one application, each with its own pool. They share only the tokens that callers pass between
+ * them.
+ */
 export class AppFleet {
   readonly #processes: readonly ChildProcess[];
   readonly #pending = new Map<number, (response: AppResponse) => void>();

@@ -1,8 +1,9 @@
-// An application process for the consistency test. Each request runs in a new session that starts from the request's token and returns a token for the next request, which any process may handle.
+// An application process for the consistency test. Each request runs in a new session that starts from the request's
+// token and returns a token for the next request, which any process may handle.
 
 import { Pool } from '@understudy/client';
+import type { AppRequest, AppResponse } from './app-messages.ts';
 import { describeError } from './app-messages.ts';
-import type { AppResponse, AppRequest } from './app-messages.ts';
 
 const pool = new Pool({ connectionString: process.argv[2], consistency: 'session', max: 10 });
 pool.on('error', () => undefined);

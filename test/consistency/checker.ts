@@ -67,7 +67,10 @@ export function checkCounterRead(read: CounterRead): readonly Anomaly[] {
   return found;
 }
 
-/** Checks a list read. The list may lack its latest values, but must not have gaps at acknowledged values, duplicates or values out of order. */
+/**
+ * Checks a list read. The list may lack its latest values, but must not have gaps at acknowledged values, duplicates or
+ * values out of order.
+ */
 export function checkListRead({ items, acknowledged }: ListRead): readonly Anomaly[] {
   const last = items.at(-1) ?? 0;
   const present = new Set(items);
@@ -89,12 +92,15 @@ export class AnomalyCounts {
   record(level: CheckedLevel, anomalies: readonly Anomaly[], describe: () => string): void {
     for (const anomaly of anomalies) {
       this.counts[level][anomaly] += 1;
-      if (FORBIDDEN_ANOMALIES[level].includes(anomaly) && this.broken.length < 20) this.broken.push(`${level}: ${anomaly}: ${describe()}`);
+      if (FORBIDDEN_ANOMALIES[level].includes(anomaly) && this.broken.length < 20)
+        this.broken.push(`${level}: ${anomaly}: ${describe()}`);
     }
   }
 
   /** True if no level has shown an anomaly that it forbids. */
   get hasNoViolations(): boolean {
-    return CHECKED_LEVELS.every(level => FORBIDDEN_ANOMALIES[level].every(anomaly => this.counts[level][anomaly] === 0));
+    return CHECKED_LEVELS.every(level =>
+      FORBIDDEN_ANOMALIES[level].every(anomaly => this.counts[level][anomaly] === 0),
+    );
   }
 }

@@ -1,9 +1,9 @@
 import { describe, expect, it } from 'vitest';
-import { useRelaxedTimeouts } from '../support/patient.ts';
+import { useRelaxedTimeouts } from '../support/relaxed-timeouts.ts';
 import { AcknowledgedCounter } from './acknowledged.ts';
-import { checkCounterRead, checkListRead, AnomalyCounts } from './checker.ts';
+import { AnomalyCounts, checkCounterRead, checkListRead } from './checker.ts';
 import { scheduleDisturbances } from './disturb.ts';
-import { FRONTENDS } from './doors.ts';
+import { FRONTENDS } from './frontends.ts';
 import { runConsistency } from './run.ts';
 
 describe('the checker', () => {
@@ -23,7 +23,8 @@ describe('the checker', () => {
   });
 
   it('detects lost appends, but accepts a list that ends early or lacks unacknowledged values', () => {
-    const check = (items: number[], acknowledged: number[]) => checkListRead({ level: 'eventual', items, acknowledged: new Set(acknowledged) });
+    const check = (items: number[], acknowledged: number[]) =>
+      checkListRead({ level: 'eventual', items, acknowledged: new Set(acknowledged) });
     expect(check([1, 2], [1, 2, 3])).toEqual([]);
     expect(check([1, 3], [1, 3])).toEqual([]);
     expect(check([1, 3], [1, 2, 3])).toEqual(['lost']);
@@ -78,7 +79,8 @@ describe('a cluster with a delayed replica', () => {
       const { surprises, broken, missing } = report.doors[door]!;
       expect({ door, surprises, broken, missing }).toEqual({ door, surprises: [], broken: [], missing: [] });
     }
-    // The checker must have seen stale reads where they are allowed. Otherwise the absence of violations would prove nothing.
+    // The checker must have seen stale reads where they are allowed. Otherwise the absence of violations would prove
+    // nothing.
     for (const door of ['proxy', 'client'] as const) {
       const { levels } = report.doors[door]!;
       expect(levels.eventual.stale, door).toBeGreaterThan(0);

@@ -2,7 +2,7 @@
 
 import pg from 'pg';
 import type { MemberStatus, StatusDocument } from '../../packages/server/src/api/types.ts';
-import { type TestCluster, primaryOf } from '../support/cluster.ts';
+import { primaryOf, type TestCluster } from '../support/cluster.ts';
 import { until } from '../support/wait.ts';
 
 export const DISTURBANCES = ['pause-replay', 'stop-replica', 'conflict', 'kill-primary', 'switchover'] as const;
@@ -23,14 +23,19 @@ export class Disturber {
     this.#cluster = cluster;
   }
 
-  /** Sets an apply delay on one of the current replicas and clears it on all other members. Resolves with that replica's name. */
+  /**
+   * Sets an apply delay on one of the current replicas and clears it on all other members. Resolves with that replica's
+   * name.
+   */
   async delayOneReplica(status: StatusDocument): Promise<string> {
     const delayed = replicasOf(status).at(-1)!;
     for (const member of status.members) {
       const wanted = member.id === delayed.id ? DELAY : '0';
       if ((await this.#queryMember(member, 'show recovery_min_apply_delay')) === wanted) continue;
       const change =
-        wanted === '0' ? 'alter system reset recovery_min_apply_delay' : `alter system set recovery_min_apply_delay = '${wanted}'`;
+        wanted === '0'
+          ? 'alter system reset recovery_min_apply_delay'
+          : `alter system set recovery_min_apply_delay = '${wanted}'`;
       // Retry, because a member that has just changed role may be rewriting its settings at the same time.
       await until(`a delay of ${wanted}`, async () => {
         await this.#queryMember(member, change);
@@ -70,7 +75,10 @@ export class Disturber {
     }
   }
 
-  /** Resolves when the table exists on every replica. Reads at weak levels may use any replica, including the delayed one. */
+  /**
+   * Resolves when the table exists on every replica. Reads at weak levels may use any replica, including the delayed
+   * one.
+   */
   async waitForTableOnReplicas(table: string): Promise<void> {
     const { members } = await this.#cluster.status();
     for (const replica of members.filter(({ role }) => role === 'replica')) {
@@ -80,7 +88,10 @@ export class Disturber {
     }
   }
 
-  /** Runs long reads on the replicas while a conflicting lock is replayed. The replicas cancel the reads, but the clients must still get results. */
+  /**
+   * Runs long reads on the replicas while a conflicting lock is replayed. The replicas cancel the reads, but the
+   * clients must still get results.
+   */
   async #causeRecoveryConflict(): Promise<void> {
     // Use a new name, because the delayed replica may still have the previous table and be about to drop it.
     const table = `churn_${this.#conflicts++}`;
@@ -93,7 +104,10 @@ export class Disturber {
       const results = Promise.all(
         readers.map(reader => reader.query(`select count(*)::int as n from ${table} where pg_sleep(0.2) is not null`)),
       );
-      const [counted] = await Promise.all([results, writer!.query(`alter table ${table} add column if not exists extra int`)]);
+      const [counted] = await Promise.all([
+        results,
+        writer!.query(`alter table ${table} add column if not exists extra int`),
+      ]);
       if (counted.some(({ rows }) => rows[0].n !== 10)) throw new Error('a long read was answered wrongly');
       await writer!.query(`drop table ${table}`);
     } finally {
@@ -103,7 +117,11 @@ export class Disturber {
 
   /** Queries one value directly from a member, bypassing the router. Waits if the member is starting. */
   #queryMember(member: MemberStatus, sql: string): Promise<string> {
-    return until(`an answer of ${member.id}`, () => this.#queryMemberOnce(member, sql).catch(ignoreIfUnavailable), 60_000);
+    return until(
+      `an answer of ${member.id}`,
+      () => this.#queryMemberOnce(member, sql).catch(ignoreIfUnavailable),
+      60_000,
+    );
   }
 
   async #queryMemberOnce(member: MemberStatus, sql: string): Promise<string> {
@@ -128,11 +146,20 @@ export class Disturber {
 
 /** Returns null if the error means that the server is temporarily unavailable, and rethrows it otherwise. */
 function ignoreIfUnavailable(error: Error & { code?: string }): null {
-  if (error.code?.startsWith('57P') || error.code?.startsWith('ECONN') || error.message.startsWith('Connection terminated')) return null;
+  if (
+    error.code?.startsWith('57P') ||
+    error.code?.startsWith('ECONN') ||
+    error.message.startsWith('Connection terminated')
+  )
+    return null;
   throw error;
 }
 
-/** Yields the disturbances for a seed. The primary is killed at one third and two thirds of the duration, and a switchover happens halfway. In between, replicas are paused, stopped and given recovery conflicts in turn. The caller passes in the elapsed time after each one. */
+/**
+ * Yields the disturbances for a seed. The primary is killed at one third and two thirds of the duration, and a
+ * switchover happens halfway. In between, replicas are paused, stopped and given recovery conflicts in turn. The caller
+ * passes in the elapsed time after each one.
+ */
 export function* scheduleDisturbances(seed: number, durationMs: number): Generator<Disturbance, void, number> {
   const small: readonly Disturbance[] = ['pause-replay', 'stop-replica', 'conflict'];
   const large: { readonly at: number; readonly what: Disturbance }[] = [

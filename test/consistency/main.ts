@@ -1,10 +1,10 @@
 // Checks the consistency levels on a real cluster under lag, recovery conflicts and failovers.
 //
-//     npm run consistency -- [--minutes 10] [--seed 1] [--replicas 3] [--door proxy|client|processes]...
+//     npm run check -- consistency [--minutes 10] [--seed 1] [--replicas 3] [--door proxy|client|processes]...
 
 import { parseArgs } from 'node:util';
 import { CHECKED_LEVELS } from './checker.ts';
-import { FRONTENDS } from './doors.ts';
+import { FRONTENDS } from './frontends.ts';
 import { runConsistency } from './run.ts';
 
 const { values } = parseArgs({
@@ -32,9 +32,16 @@ for (const [door, { levels }] of Object.entries(report.doors)) {
   for (const level of CHECKED_LEVELS) {
     const { reads, stale, staleOwn, nonMonotonic, overBound, lost } = levels[level];
     if (reads === 0) continue;
-    const cells = [String(reads).padStart(7), String(stale).padStart(9), String(staleOwn).padStart(12), String(nonMonotonic).padStart(14)];
+    const cells = [
+      String(reads).padStart(7),
+      String(stale).padStart(9),
+      String(staleOwn).padStart(12),
+      String(nonMonotonic).padStart(14),
+    ];
     const bound = String(overBound).padStart(15);
-    process.stderr.write(`${door.padEnd(11)}${level.padEnd(9)}${cells.join(' ')} ${bound} ${String(lost).padStart(5)}\n`);
+    process.stderr.write(
+      `${door.padEnd(11)}${level.padEnd(9)}${cells.join(' ')} ${bound} ${String(lost).padStart(5)}\n`,
+    );
   }
 }
 process.stderr.write(report.clean ? '\nevery promise was kept\n' : '\nPROMISES WERE BROKEN\n');

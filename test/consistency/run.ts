@@ -2,9 +2,9 @@
 
 import { TestCluster } from '../support/cluster.ts';
 import { until } from '../support/wait.ts';
-import { type CheckedLevel, CHECKED_LEVELS } from './checker.ts';
+import { CHECKED_LEVELS, type CheckedLevel } from './checker.ts';
 import { type Disturbance, Disturber, scheduleDisturbances } from './disturb.ts';
-import { type FrontendName, type LevelReport, type Traffic, createTraffic } from './doors.ts';
+import { createTraffic, type FrontendName, type LevelReport, type Traffic } from './frontends.ts';
 
 export interface ConsistencyOptions {
   readonly seed: number;
@@ -36,7 +36,10 @@ export interface ConsistencyReport {
   readonly clean: boolean;
 }
 
-/** Runs clients of every level through all the given frontends at once, on a real cluster in which one replica is delayed by two seconds and the other members are disturbed. */
+/**
+ * Runs clients of every level through all the given frontends at once, on a real cluster in which one replica is
+ * delayed by two seconds and the other members are disturbed.
+ */
 export async function runConsistency({
   seed,
   durationMs,
@@ -70,7 +73,8 @@ export async function runConsistency({
     const reports: Partial<Record<FrontendName, FrontendReport>> = {};
     for (const [door, traffic] of running) reports[door] = await buildFrontendReport(traffic, nameOf);
     const clean = [...running].every(
-      ([door, { anomalies, surprises }]) => anomalies.hasNoViolations && surprises.length === 0 && reports[door]?.missing.length === 0,
+      ([door, { anomalies, surprises }]) =>
+        anomalies.hasNoViolations && surprises.length === 0 && reports[door]?.missing.length === 0,
     );
     return { seed, seconds, disturbances, doors: reports, clean };
   } finally {
@@ -79,10 +83,15 @@ export async function runConsistency({
   }
 }
 
-/** Returns true once stale reads have been seen where they are allowed. Without them, the absence of violations would prove nothing. */
+/**
+ * Returns true once stale reads have been seen where they are allowed. Without them, the absence of violations would
+ * prove nothing.
+ */
 function hasEnoughCoverage([door, { anomalies, reads }]: readonly [FrontendName, Traffic]): boolean {
   const { eventual, token } = anomalies.counts;
-  return door === 'processes' ? token.stale > 0 : eventual.stale > 0 && CHECKED_LEVELS.every(level => reads[level].size > 0);
+  return door === 'processes'
+    ? token.stale > 0
+    : eventual.stale > 0 && CHECKED_LEVELS.every(level => reads[level].size > 0);
 }
 
 async function stopAll(running: ReadonlyMap<FrontendName, Traffic>): Promise<void> {
@@ -108,7 +117,13 @@ async function disturbAll(
   durationMs: number,
   onLine: (line: string) => void,
 ): Promise<Record<Disturbance, number>> {
-  const counts: Record<Disturbance, number> = { 'pause-replay': 0, 'stop-replica': 0, conflict: 0, 'kill-primary': 0, switchover: 0 };
+  const counts: Record<Disturbance, number> = {
+    'pause-replay': 0,
+    'stop-replica': 0,
+    conflict: 0,
+    'kill-primary': 0,
+    switchover: 0,
+  };
   const startedAtMs = performance.now();
   const elapsedMs = (): number => performance.now() - startedAtMs;
   const steps = scheduleDisturbances(seed, durationMs);

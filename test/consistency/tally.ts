@@ -1,6 +1,6 @@
 // The counters that the workloads of the consistency test have in common.
 
-import { type CheckedLevel, AnomalyCounts } from './checker.ts';
+import { AnomalyCounts, type CheckedLevel } from './checker.ts';
 
 /** The results and errors that the clients of one frontend have observed. */
 export class WorkloadStats {

@@ -3,7 +3,7 @@
 import { AppFleet } from './app-fleet.ts';
 import type { AppResponse } from './app-messages.ts';
 import { checkCounterRead } from './checker.ts';
-import type { Traffic } from './doors.ts';
+import type { Traffic } from './frontends.ts';
 import { pause, WorkloadStats } from './tally.ts';
 
 const PROCESSES = 3;
@@ -20,7 +20,11 @@ interface Cookie {
   readonly seen: Map<number, number>;
 }
 
-/** Each visitor writes 1, 2, 3 and so on to its own counter, and consecutive requests go to different application processes. A process learns of the others' writes only from the request's token. Occasionally a visitor reads with another visitor's token. */
+/**
+ * Each visitor writes 1, 2, 3 and so on to its own counter, and consecutive requests go to different application
+ * processes. A process learns of the others' writes only from the request's token. Occasionally a visitor reads with
+ * another visitor's token.
+ */
 export class Visitors extends WorkloadStats implements Traffic {
   readonly table = TABLE;
   readonly #fleet: AppFleet;
@@ -96,7 +100,11 @@ export class Visitors extends WorkloadStats implements Traffic {
       seen: cookie.seen.get(key) ?? 0,
     };
     const { token } = cookie;
-    const response = await this.#query(`select value, inet_server_port() as port from ${TABLE} where key = $1`, [key], token);
+    const response = await this.#query(
+      `select value, inet_server_port() as port from ${TABLE} where key = $1`,
+      [key],
+      token,
+    );
     const [row] = response.rows;
     if (response.error !== null || row === undefined) {
       this.recordFailedRead(response.error ?? { message: 'no row' });

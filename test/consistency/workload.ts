@@ -2,8 +2,8 @@
 
 import type pg from 'pg';
 import { AcknowledgedCounter } from './acknowledged.ts';
-import { type ReadExpectation, checkCounterRead, checkListRead, type CheckedLevel, CHECKED_LEVELS } from './checker.ts';
-import type { Traffic } from './doors.ts';
+import { CHECKED_LEVELS, type CheckedLevel, checkCounterRead, checkListRead, type ReadExpectation } from './checker.ts';
+import type { Traffic } from './frontends.ts';
 import { pause, WorkloadStats } from './tally.ts';
 
 /** The lag bound of `bounded` sessions. It exceeds the delayed replica's delay, so that replica may serve them. */
@@ -27,12 +27,19 @@ interface Handover {
   readonly token: string;
 }
 
-/** Each writer writes 1, 2, 3 and so on to its own counter and list, and reads them back on the same connection. Readers at every level read all counters and lists on other connections. Each read is checked against the writes acknowledged before it was sent. */
+/**
+ * Each writer writes 1, 2, 3 and so on to its own counter and list, and reads them back on the same connection. Readers
+ * at every level read all counters and lists on other connections. Each read is checked against the writes acknowledged
+ * before it was sent.
+ */
 export class Workload extends WorkloadStats implements Traffic {
   readonly #newClient: () => pg.Client;
   readonly #counterTable: string;
   readonly #listTable: string;
-  readonly #counters: readonly AcknowledgedCounter[] = Array.from({ length: WRITERS }, () => new AcknowledgedCounter(2 * BOUND_MS));
+  readonly #counters: readonly AcknowledgedCounter[] = Array.from(
+    { length: WRITERS },
+    () => new AcknowledgedCounter(2 * BOUND_MS),
+  );
   /** By list key, the values whose append was acknowledged. */
   readonly #lists = new Map<number, Set<number>>();
   readonly #handovers: Handover[] = [];
@@ -61,8 +68,10 @@ export class Workload extends WorkloadStats implements Traffic {
 
   start(): void {
     const levels: readonly CheckedLevel[] = ['strong', 'session', 'eventual'];
-    for (let id = 0; id < WRITERS; id++) this.#running.push(this.#write(id, levels[id % levels.length] as CheckedLevel));
-    for (const level of CHECKED_LEVELS) for (let i = 0; i < READERS_PER_LEVEL; i++) this.#running.push(this.#read(level));
+    for (let id = 0; id < WRITERS; id++)
+      this.#running.push(this.#write(id, levels[id % levels.length] as CheckedLevel));
+    for (const level of CHECKED_LEVELS)
+      for (let i = 0; i < READERS_PER_LEVEL; i++) this.#running.push(this.#read(level));
   }
 
   async stop(): Promise<void> {
@@ -78,7 +87,9 @@ export class Workload extends WorkloadStats implements Traffic {
     );
     await client.end();
     const stored = new Map(rows.map(({ key, items }) => [key, new Set(items)]));
-    return [...this.#lists].flatMap(([key, numbers]) => [...numbers].filter(n => !stored.get(key)?.has(n)).map(n => `${key}:${n}`));
+    return [...this.#lists].flatMap(([key, numbers]) =>
+      [...numbers].filter(n => !stored.get(key)?.has(n)).map(n => `${key}:${n}`),
+    );
   }
 
   async #connect(level: CheckedLevel): Promise<Connection> {
@@ -142,7 +153,8 @@ export class Workload extends WorkloadStats implements Traffic {
     for (let n = 0; !this.#stopped; n++) {
       const key = n % WRITERS;
       if (level === 'token') await this.#takeToken(connection);
-      else if (n % 10 === 9) await this.#readList(connection, listKeyFor(key, Math.max(1, this.#counters[key]!.newest)));
+      else if (n % 10 === 9)
+        await this.#readList(connection, listKeyFor(key, Math.max(1, this.#counters[key]!.newest)));
       else await this.#readCounter(connection, key);
       await pause();
     }

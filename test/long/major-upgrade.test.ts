@@ -5,13 +5,15 @@ import { TestCluster } from '../support/cluster.ts';
 import { expectSuccess, run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 
-const CONTENT = "select (select md5(string_agg(a::text, '' order by aid)) from pgbench_accounts a), count(*) from pgbench_history";
+const CONTENT =
+  "select (select md5(string_agg(a::text, '' order by aid)) from pgbench_accounts a), count(*) from pgbench_history";
 
 // Needs pg_dump 18 or 19, or micromamba.
 it('a cluster is upgraded from 18 to 19, including the writes made during the copy', async () => {
   const [old, next] = [await TestCluster.start(), await TestCluster.prepare()];
   onTestFinished(() => next.destroy().finally(() => old.destroy()));
-  const psql = async (cluster: TestCluster, sql: string): Promise<string> => (await cluster.command('psql', '--', '-Atc', sql)).stdout;
+  const psql = async (cluster: TestCluster, sql: string): Promise<string> =>
+    (await cluster.command('psql', '--', '-Atc', sql)).stdout;
   expectSuccess(await run('pgbench', ['-i', '-q', old.url]));
   const primary = (await old.command('url', '--role', 'primary')).stdout.trim();
   const up = next.up('--postgres', '19', '--from', primary, '--follow').then(expectSuccess);

@@ -2,17 +2,18 @@ import { cpSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { parseAllDocuments } from 'yaml';
-import { canSimulateMachines, createDocRunner } from '../machines/reader.ts';
+import { canSimulateMachines, createDocRunner } from '../machines/doc-runner.ts';
 import { expectSuccess, run } from '../support/program.ts';
-import { until } from '../support/wait.ts';
 import { has } from '../support/requirements.ts';
+import { until } from '../support/wait.ts';
 
 const read = (path: string): string => readFileSync(new URL(`../../packaging/${path}`, import.meta.url), 'utf8');
 
 const MANIFESTS = read('kubernetes/understudy.yaml');
 const objects = parseAllDocuments(MANIFESTS).map(document => document.toJS());
 const podSpec = (role: string) =>
-  objects.find(({ kind, metadata }) => kind === 'StatefulSet' && metadata.name === `understudy-${role}`).spec.template.spec;
+  objects.find(({ kind, metadata }) => kind === 'StatefulSet' && metadata.name === `understudy-${role}`).spec.template
+    .spec;
 const [MAKE_TOOLS = '', ...RUNS] = [
   ...read('docker/Dockerfile')
     .replaceAll('\\\n', '')
@@ -28,7 +29,10 @@ const PODS = new Map([
 ]);
 const MEMBERS = [1, 2, 3];
 
-/** No container engine is used. The Dockerfile's RUN lines prepare machines in namespaces, and the test plays the part of the kubelet for the manifests. */
+/**
+ * No container engine is used. The Dockerfile's RUN lines prepare machines in namespaces, and the test plays the part
+ * of the kubelet for the manifests.
+ */
 describe.skipIf(!canSimulateMachines || !has('micromamba'))('the image and the Kubernetes manifests', () => {
   const reader = createDocRunner();
   const { network, machines, trusted, layer, typeOn } = reader;
@@ -54,11 +58,15 @@ describe.skipIf(!canSimulateMachines || !has('micromamba'))('the image and the K
       [`${name}.crt`]: `${podHost}/machine.crt`,
       [`${name}.key`]: `${podHost}/machine.key`,
     };
-    for (const [file, from] of Object.entries(secret)) cpSync(generated(from), machine(n).path(`/etc/understudy-secret/${file}`));
+    for (const [file, from] of Object.entries(secret))
+      cpSync(generated(from), machine(n).path(`/etc/understudy-secret/${file}`));
     if (etcd) cpSync(generated(etcd), machine(n).path('/srv/etcd'), { recursive: true });
   }
 
-  /** Starts a pod. Its volumes get the `fsGroup` permissions at every start, as with storage drivers that ignore the change policy. */
+  /**
+   * Starts a pod. Its volumes get the `fsGroup` permissions at every start, as with storage drivers that ignore the
+   * change policy.
+   */
   async function start(n: number): Promise<void> {
     const { name, role } = PODS.get(n)!;
     const { securityContext, containers, terminationGracePeriodSeconds } = podSpec(role);
@@ -87,10 +95,16 @@ describe.skipIf(!canSimulateMachines || !has('micromamba'))('the image and the K
 
   beforeAll(async () => {
     await reader.begin([...PODS.keys()]);
-    expectSuccess(await run('sh', ['-c', MAKE_TOOLS.replaceAll('/opt/postgresql', join(layer, 'tools'))], { timeoutMs: 300_000 }));
+    expectSuccess(
+      await run('sh', ['-c', MAKE_TOOLS.replaceAll('/opt/postgresql', join(layer, 'tools'))], { timeoutMs: 300_000 }),
+    );
     const [names, init] = MANIFESTS.split('\n').flatMap(line => (line.startsWith('#   ') ? [line.slice(1)] : []));
     mkdirSync(generated());
-    expectSuccess(await reader.type(`${names}\n${init!.replace('--out machines', `--out ${generated()} --data-dir /srv/etcd-data`)}`));
+    expectSuccess(
+      await reader.type(
+        `${names}\n${init!.replace('--out machines', `--out ${generated()} --data-dir /srv/etcd-data`)}`,
+      ),
+    );
     await Promise.all([...PODS.keys()].map(prepare));
   });
   afterAll(() => network.remove());
@@ -103,7 +117,10 @@ describe.skipIf(!canSimulateMachines || !has('micromamba'))('the image and the K
 
   it('the pods form a cluster using their DNS names', async () => {
     for (const n of MEMBERS)
-      await typeOn(n, 'systemd-run --unit understudy-own-etcd --working-directory /srv/etcd etcd --config-file etcd.yaml');
+      await typeOn(
+        n,
+        'systemd-run --unit understudy-own-etcd --working-directory /srv/etcd etcd --config-file etcd.yaml',
+      );
     for (const n of MEMBERS) await waitForProbe(n, 'readiness');
     await until('the proxy', () => client("psql -c 'select 1'").catch(() => null));
     expect(await client("psql -c 'create table kept(n int)'")).toContain('CREATE TABLE');

@@ -8,7 +8,10 @@ import { fileURLToPath } from 'node:url';
 const SOURCE = fileURLToPath(new URL('clock.c', import.meta.url));
 const POSTGRES = '/usr/lib/postgresql/15/bin';
 
-/** An adjustable clock per machine, which applies to both the agent and PostgreSQL. Needs a C compiler and Debian's PostgreSQL. */
+/**
+ * An adjustable clock per machine, which applies to both the agent and PostgreSQL. Needs a C compiler and Debian's
+ * PostgreSQL.
+ */
 export class Clocks {
   readonly #directory: string;
 
@@ -16,7 +19,9 @@ export class Clocks {
   constructor(directory: string) {
     this.#directory = directory;
     mkdirSync(directory, { mode: 0o755 });
-    const { status, stderr } = spawnSync('cc', ['-shared', '-fPIC', '-O2', '-o', this.#library, SOURCE], { encoding: 'utf8' });
+    const { status, stderr } = spawnSync('cc', ['-shared', '-fPIC', '-O2', '-o', this.#library, SOURCE], {
+      encoding: 'utf8',
+    });
     if (status !== 0) throw new Error(`the clock could not be compiled: ${stderr}`);
   }
 
@@ -56,7 +61,8 @@ export class Clocks {
     const directory = join(this.#directory, `${address}-bin`);
     if (existsSync(directory)) return directory;
     mkdirSync(directory, { mode: 0o755 });
-    for (const name of readdirSync(POSTGRES)) if (name !== 'postgres') symlinkSync(join(POSTGRES, name), join(directory, name));
+    for (const name of readdirSync(POSTGRES))
+      if (name !== 'postgres') symlinkSync(join(POSTGRES, name), join(directory, name));
     const wrapper = join(directory, 'postgres');
     const settings = Object.entries(this.#preload(address)).map(([name, value]) => `${name}='${value}'`);
     writeFileSync(wrapper, `#!/bin/sh\nexport ${settings.join(' ')}\nexec ${POSTGRES}/postgres "$@"\n`);

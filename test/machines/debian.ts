@@ -11,13 +11,18 @@ import type { Network } from './network.ts';
 const BOOT = fileURLToPath(new URL('boot.sh', import.meta.url));
 const PATH = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin';
 
-/** Offline stand-ins for two installers. They only check that the requested packages are already installed, as they are where tests run. */
+/**
+ * Offline stand-ins for two installers. They only check that the requested packages are already installed, as they are
+ * where tests run.
+ */
 const INSTALLERS = {
   'apt-get': '#!/bin/bash\nshift; for name in "$@"; do [[ $name = -* ]] || dpkg-query -W "$name" || exit 1; done\n',
   npm: '#!/bin/bash\n[ "$1 $2" = "install -g" ] && understudy --version\n',
 };
 
-/** A Debian machine in its own namespaces, with systemd, the host's packages, and Understudy's npm packages installed. */
+/**
+ * A Debian machine in its own namespaces, with systemd, the host's packages, and Understudy's npm packages installed.
+ */
 export class DebianMachine {
   readonly address: string;
   readonly #network: Network;
@@ -29,7 +34,10 @@ export class DebianMachine {
     this.#process = process_;
   }
 
-  /** `layer` is a directory filled by `npm install -g --prefix`. `hosts` has the /etc/hosts lines by which the machines resolve each other. */
+  /**
+   * `layer` is a directory filled by `npm install -g --prefix`. `hosts` has the /etc/hosts lines by which the machines
+   * resolve each other.
+   */
   static async boot(
     network: Network,
     address: string,
@@ -41,7 +49,10 @@ export class DebianMachine {
     const log = openSync(join(network.directory, `${name}.log`), 'a');
     // The control group's name must have the prefix that the reaper looks for.
     const group = `${network.prefix}-${name}`;
-    const child = network.spawn(address, ['unshare', '--mount', '--ipc', BOOT, group, network.directory, layer, file], { cwd: '/', log });
+    const child = network.spawn(address, ['unshare', '--mount', '--ipc', BOOT, group, network.directory, layer, file], {
+      cwd: '/',
+      log,
+    });
     const machine = new DebianMachine(network, address, child);
     await until(`the boot of ${name}`, async () =>
       /^(running|degraded)/.test((await machine.run('systemctl is-system-running')).stdout) ? true : null,

@@ -1,4 +1,6 @@
-// A TCP relay that delays traffic by DELAY_MS in each direction. Usage: `delay-relay.mjs DELAY_MS OWN_ADDRESS PORT=HOST:PORT…`. It listens on each loopback PORT and connects to HOST:PORT from OWN_ADDRESS, by which the firewall rules recognize its connections. Prints `ready` once it is listening.
+// A TCP relay that delays traffic by DELAY_MS in each direction. Usage: `delay-relay.mjs DELAY_MS OWN_ADDRESS
+// PORT=HOST:PORT…`. It listens on each loopback PORT and connects to HOST:PORT from OWN_ADDRESS, by which the firewall
+// rules recognize its connections. Prints `ready` once it is listening.
 import { connect, createServer } from 'node:net';
 
 /** The sender is paused while more than this is in transit. */

@@ -5,7 +5,10 @@ import { request as plain } from 'node:http';
 import { request as secure } from 'node:https';
 import { join } from 'node:path';
 
-/** Returns the host that is the etcd leader. `tlsDirectory` holds a machine's certificate, or is null without TLS. Rejects if no node reports being the leader. */
+/**
+ * Returns the host that is the etcd leader. `tlsDirectory` holds a machine's certificate, or is null without TLS.
+ * Rejects if no node reports being the leader.
+ */
 export async function etcdLeader(hosts: readonly string[], tlsDirectory: string | null): Promise<string> {
   return await Promise.any(
     hosts.map(async host => {

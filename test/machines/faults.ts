@@ -10,7 +10,10 @@ interface FaultTargets {
 }
 
 export interface NetworkFault {
-  /** Whether a failover is expected. None is while the primary still has its replicas. With random delays or packet loss, one may happen. */
+  /**
+   * Whether a failover is expected. None is while the primary still has its replicas. With random delays or packet
+   * loss, one may happen.
+   */
   readonly demotes: 'yes' | 'no' | 'perhaps';
   /** Long enough for every member to notice the fault, and for any wrong reaction to occur. */
   readonly durationMs: number;
@@ -34,7 +37,10 @@ function partitionFault(demotes: Demotes, cut: (machines: Machines, targets: Fau
   return { demotes, durationMs: FAULT_DURATION_MS, needs: 'nothing', begin: cut, end };
 }
 
-const machineLossFault = (which: (machines: Machines, targets: FaultTargets) => readonly string[], demotes: Demotes): NetworkFault => ({
+const machineLossFault = (
+  which: (machines: Machines, targets: FaultTargets) => readonly string[],
+  demotes: Demotes,
+): NetworkFault => ({
   demotes,
   durationMs: FAULT_DURATION_MS,
   needs: 'nothing',
@@ -95,7 +101,10 @@ const PRIMARY_LOST = machineLossFault((_, { primary }) => [primary], 'yes');
 
 const STARVED_MS = 120_000;
 
-/** Stops each machine most of the time, at different rhythms, so that every watch on the store falls behind. The loss of the primary must still be detected afterwards. */
+/**
+ * Stops each machine most of the time, at different rhythms, so that every watch on the store falls behind. The loss of
+ * the primary must still be detected afterwards.
+ */
 function starvationThenLossFault(): NetworkFault {
   let lost = '';
   return {
@@ -129,8 +138,11 @@ export const FAULTS = {
   'primary-cut-off': partitionFault('yes', ({ network }, { primary }) => network.cut(primary, 'all')),
   'primary-cut-from-etcd': partitionFault('no', ({ network, etcd }, { primary }) => network.cut(primary, etcd)),
   // All members still reach the store, and the replicas reach each other.
-  'primary-cut-from-replicas': partitionFault('yes', ({ network }, { primary, replicas }) => network.cut(primary, replicas)),
-  // The primary still reaches the store, so it drops the replicas from its cohort and continues alone (whenAlone: continue).
+  'primary-cut-from-replicas': partitionFault('yes', ({ network }, { primary, replicas }) =>
+    network.cut(primary, replicas),
+  ),
+  // The primary still reaches the store, so it drops the replicas from its cohort and continues alone (whenAlone:
+  // continue).
   'members-cut-from-each-other': partitionFault('no', ({ network }, { primary, replicas }) => {
     network.cut(primary, replicas);
     network.cut(replicas[0]!, replicas.slice(1));
@@ -148,7 +160,11 @@ export const FAULTS = {
   'clock-of-primary-forward': clockFault('no', ({ primary }) => ({ [primary]: 1 })),
   'clock-of-primary-back': clockFault('no', ({ primary }) => ({ [primary]: -1 })),
   'clocks-of-replicas-apart': clockFault('no', ({ replicas }) => ({ [replicas[0]!]: 1, [replicas[1]!]: -1 })),
-  'primary-lost-as-clocks-go-back': clockFault('yes', ({ replicas }) => Object.fromEntries(replicas.map(each => [each, -1])), PRIMARY_LOST),
+  'primary-lost-as-clocks-go-back': clockFault(
+    'yes',
+    ({ replicas }) => Object.fromEntries(replicas.map(each => [each, -1])),
+    PRIMARY_LOST,
+  ),
 } as const satisfies Record<string, NetworkFault>;
 
 export type FaultName = keyof typeof FAULTS;

@@ -5,9 +5,9 @@ import { mkdirSync, openSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { ClusterEvent } from '../../packages/core/src/cluster/events.ts';
 import type { HistoryResponse, StatusDocument } from '../../packages/server/src/api/types.ts';
-import { createFetch } from '../../packages/server/src/cli/https-fetch.ts';
+import { createFetch } from '../../packages/server/src/cli/client/https-fetch.ts';
 import { UNDERSTUDY_BIN } from '../support/cluster.ts';
-import { type ProcessResult, waitForExit, run } from '../support/program.ts';
+import { type ProcessResult, run, waitForExit } from '../support/program.ts';
 import { untilStatus } from '../support/wait.ts';
 import { Clocks } from './clocks.ts';
 import { etcdLeader } from './etcd-leader.ts';
@@ -18,7 +18,10 @@ const START_TIMEOUT_MS = 240_000;
 
 type ClockMode = 'one-clock' | 'own-clocks';
 
-/** A cluster as set up in docs/operating/three-machines.md: three etcd nodes, three members and two proxies, each on its own machine. */
+/**
+ * A cluster as set up in docs/operating/three-machines.md: three etcd nodes, three members and two proxies, each on its
+ * own machine.
+ */
 export class Machines {
   readonly network: Network;
   readonly etcd: readonly string[];
@@ -45,8 +48,15 @@ export class Machines {
     this.proxies = [31, 32].map(n => this.network.address(n));
   }
 
-  /** `environment` holds settings for all services. With `own-clocks`, the members run Debian's PostgreSQL, each with an adjustable clock. */
-  static async start(environment: NodeJS.ProcessEnv = {}, clocks: ClockMode = 'one-clock', bin: string = UNDERSTUDY_BIN): Promise<Machines> {
+  /**
+   * `environment` holds settings for all services. With `own-clocks`, the members run Debian's PostgreSQL, each with an
+   * adjustable clock.
+   */
+  static async start(
+    environment: NodeJS.ProcessEnv = {},
+    clocks: ClockMode = 'one-clock',
+    bin: string = UNDERSTUDY_BIN,
+  ): Promise<Machines> {
     const machines = new Machines(environment, clocks, bin);
     try {
       await machines.#start();
@@ -106,11 +116,15 @@ export class Machines {
 
   /** Runs one statement with psql on a proxy's machine, through that proxy. Times out after three seconds. */
   psqlOn(proxy: string, sql: string, pgOptions: string): Promise<ProcessResult> {
-    const child = this.network.spawn(proxy, ['psql', '-X', '-At', '-h', proxy, '-U', 'postgres', '-c', sql, 'postgres'], {
-      cwd: this.network.directory,
-      log: 'pipe',
-      env: { PGPASSWORD: this.#password, PGOPTIONS: pgOptions, PGCONNECT_TIMEOUT: '3' },
-    });
+    const child = this.network.spawn(
+      proxy,
+      ['psql', '-X', '-At', '-h', proxy, '-U', 'postgres', '-c', sql, 'postgres'],
+      {
+        cwd: this.network.directory,
+        log: 'pipe',
+        env: { PGPASSWORD: this.#password, PGOPTIONS: pgOptions, PGCONNECT_TIMEOUT: '3' },
+      },
+    );
     return waitForExit(child, undefined, 3000);
   }
 
@@ -130,13 +144,23 @@ export class Machines {
     return untilStatus(what, predicate, each, timeoutMs);
   }
 
-  /** Waits until all three members report a healthy cluster in the same term. A member that was cut off keeps reporting its old healthy status for a while. */
+  /**
+   * Waits until all three members report a healthy cluster in the same term. A member that was cut off keeps reporting
+   * its old healthy status for a while.
+   */
   async whenHealthy(timeoutMs?: number): Promise<StatusDocument> {
     const isHealthy = ({ verdict, members }: StatusDocument): boolean => verdict === 'healthy' && members.length === 3;
     for (let term = 0; ; ) {
       const statuses: StatusDocument[] = [];
       for (const member of [0, 1, 2])
-        statuses.push(await this.whenStatus(`a healthy status at member ${member}`, s => isHealthy(s) && s.term >= term, timeoutMs, [member]));
+        statuses.push(
+          await this.whenStatus(
+            `a healthy status at member ${member}`,
+            s => isHealthy(s) && s.term >= term,
+            timeoutMs,
+            [member],
+          ),
+        );
       term = Math.max(...statuses.map(s => s.term));
       if (statuses.every(s => s.term === term)) return statuses.at(-1)!;
     }
@@ -168,7 +192,9 @@ export class Machines {
   /** Resolves with the exit code of this machine's service. */
   whenEnded(address: string): Promise<number | null> {
     const service = this.#services.get(address)!;
-    return service.exitCode === null ? new Promise(resolve => service.once('exit', resolve)) : Promise.resolve(service.exitCode);
+    return service.exitCode === null
+      ? new Promise(resolve => service.once('exit', resolve))
+      : Promise.resolve(service.exitCode);
   }
 
   /** Simulates the loss of a machine: kills its processes and drops all its packets. */
@@ -215,7 +241,10 @@ export class Machines {
     ]);
     if (init.code !== 0) throw new Error(`init ended with ${init.code}: ${init.stderr}`);
     mkdirSync(join(this.network.directory, 'data'), { mode: 0o755 });
-    const secrets = JSON.parse(readFileSync(join(out, 'ca', 'secrets.json'), 'utf8')) as { token: string; superuser: string };
+    const secrets = JSON.parse(readFileSync(join(out, 'ca', 'secrets.json'), 'utf8')) as {
+      token: string;
+      superuser: string;
+    };
     this.#token = secrets.token;
     this.#password = secrets.superuser;
     for (const address of [...this.etcd, ...this.members, ...this.proxies]) {
@@ -237,7 +266,10 @@ export class Machines {
   }
 
   #get(member: number, path: string, timeoutMs: number): Promise<Response> {
-    return createFetch(this.authority)(`${this.#api(member)}${path}`, { headers: {}, signal: AbortSignal.timeout(timeoutMs) });
+    return createFetch(this.authority)(`${this.#api(member)}${path}`, {
+      headers: {},
+      signal: AbortSignal.timeout(timeoutMs),
+    });
   }
 
   #api(member: number): string {

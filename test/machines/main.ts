@@ -1,10 +1,10 @@
 // Runs every multi-machine fault, round by round, and prints a JSON report. Needs root.
 //
-//     npm run machines -- [--rounds 1] [--only fault,fault]
+//     npm run check -- machines [--rounds 1] [--only fault,fault]
 
 import { parseArgs } from 'node:util';
 import { Clocks } from './clocks.ts';
-import { type FaultName, FAULTS, isExpected, isFaultName } from './faults.ts';
+import { FAULTS, type FaultName, isExpected, isFaultName } from './faults.ts';
 import { Machines } from './machines.ts';
 import { MachinesRun } from './run.ts';
 
@@ -32,7 +32,9 @@ try {
   process.stdout.write(`${JSON.stringify(report, null, 2)}\n`);
   const unexpected = report.faults.filter(({ fault, termsPassed }) => !isExpected(fault, termsPassed));
   for (const { fault, termsPassed } of unexpected) process.stderr.write(`${fault}: ${termsPassed} terms passed\n`);
-  const clean = report.surprises.length + unexpected.length === 0 && Object.values(report.verdict).every(found => found.length === 0);
+  const clean =
+    report.surprises.length + unexpected.length === 0 &&
+    Object.values(report.verdict).every(found => found.length === 0);
   process.stderr.write(clean ? 'clean\n' : 'NOT CLEAN\n');
   process.exitCode = clean ? 0 : 1;
 } catch (error) {

@@ -15,7 +15,10 @@ const RELAY_ADDRESS_OFFSET = 100;
 /** The direction in which packets are dropped, as seen from the affected machine. */
 export type Direction = 'both' | 'out' | 'in';
 
-/** A private network on the host: a bridge, and one namespace per simulated machine. Needs root. A separate process (reaper.mjs) removes everything however the test ends. */
+/**
+ * A private network on the host: a bridge, and one namespace per simulated machine. Needs root. A separate process
+ * (reaper.mjs) removes everything however the test ends.
+ */
 export class Network {
   readonly directory: string;
   /** The first three bytes of all addresses. */
@@ -75,7 +78,10 @@ export class Network {
     this.#nft(address, rules);
   }
 
-  /** Takes the machine's link down. After a mere `cut` its kernel still answers ARP, even for an address that has moved to another machine. */
+  /**
+   * Takes the machine's link down. After a mere `cut` its kernel still answers ARP, even for an address that has moved
+   * to another machine.
+   */
   unplug(address: string): void {
     ip('-n', this.#namespace(address), 'link', 'set', 'eth0', 'down');
   }
@@ -95,14 +101,20 @@ export class Network {
     this.#nft(address, [`add rule inet cut out oifname eth0 numgen random mod 100 < ${percent} drop`]);
   }
 
-  /** Delays this machine's traffic to those ports of the others, in both directions, and resets open connections. The traffic goes through a relay on the machine, so the kernel does not need netem. */
+  /**
+   * Delays this machine's traffic to those ports of the others, in both directions, and resets open connections. The
+   * traffic goes through a relay on the machine, so the kernel does not need netem.
+   */
   async delay(address: string, others: readonly string[], ports: readonly number[], delayMs: number): Promise<void> {
     const relayAddress = this.#relayAddress(address);
     const routes = others.filter(other => other !== address).flatMap(host => ports.map(port => ({ host, port })));
     const at = (index: number): number => FIRST_RELAY_PORT + index;
     const command = routes.map(({ host, port }, i) => `${at(i)}=${host}:${port}`);
     ip('-n', this.#namespace(address), 'addr', 'add', `${relayAddress}/24`, 'dev', 'eth0');
-    const relay = this.spawn(address, [process.execPath, RELAY, String(delayMs), relayAddress, ...command], { cwd: this.directory, log: 'pipe' });
+    const relay = this.spawn(address, [process.execPath, RELAY, String(delayMs), relayAddress, ...command], {
+      cwd: this.directory,
+      log: 'pipe',
+    });
     await once(relay.stdout!, 'data');
     this.#relays.set(address, relay);
     this.#nft(address, [

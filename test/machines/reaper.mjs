@@ -1,4 +1,6 @@
-// Cleans up after a multi-machine test, however it ended. The test process holds the other end of stdin. When stdin closes, this kills the processes in all namespaces with the prefix, and removes the namespaces, the bridge and the directory.
+// Cleans up after a multi-machine test, however it ended. The test process holds the other end of stdin. When stdin
+// closes, this kills the processes in all namespaces with the prefix, and removes the namespaces, the bridge and the
+// directory.
 import { spawnSync } from 'node:child_process';
 import { readdirSync, readFileSync, rmdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
@@ -21,7 +23,8 @@ process.stdin.once('close', () => {
         // The process has already exited.
       }
     }
-    // Delete the link explicitly. Closing sockets keep a namespace and its link alive for a while, and the test's next network needs the name.
+    // Delete the link explicitly. Closing sockets keep a namespace and its link alive for a while, and the test's next
+    // network needs the name.
     ip('link', 'delete', `v${name.slice(2)}`.slice(0, 15));
     ip('netns', 'delete', name);
   }
@@ -30,13 +33,17 @@ process.stdin.once('close', () => {
   rmSync(directory, { recursive: true, force: true });
 });
 
-/** Removes the control groups of machines that ran their own systemd (boot.sh). A group can be removed only when its subgroups and processes are gone. */
+/**
+ * Removes the control groups of machines that ran their own systemd (boot.sh). A group can be removed only when its
+ * subgroups and processes are gone.
+ */
 function removeGroups() {
   const mounts = readFileSync('/proc/mounts', 'utf8').split('\n');
   const root = mounts.map(line => line.split(' ')).find(([, , type]) => type === 'cgroup2')?.[1];
   if (root === undefined) return;
   const remove = path => {
-    for (const entry of readdirSync(path, { withFileTypes: true })) if (entry.isDirectory()) remove(join(path, entry.name));
+    for (const entry of readdirSync(path, { withFileTypes: true }))
+      if (entry.isDirectory()) remove(join(path, entry.name));
     rmdirSync(path);
   };
   for (const name of readdirSync(root).filter(each => each.startsWith(`${prefix}-`))) {

@@ -7,7 +7,7 @@ import { type Append, checkHistory, type History, longestGapMs, type Violations 
 import { Workload } from '../chaos/workload.ts';
 import { primaryOf } from '../support/cluster.ts';
 import { until } from '../support/wait.ts';
-import { type FaultName, FAULTS, type NetworkFault } from './faults.ts';
+import { FAULTS, type FaultName, type NetworkFault } from './faults.ts';
 import type { Machines } from './machines.ts';
 
 export interface MachinesReport {
@@ -20,7 +20,10 @@ export interface MachinesReport {
   readonly surprises: readonly string[];
 }
 
-/** With `brief`, a fault that should cause a failover ends as soon as the new primary accepts writes. With `whole`, every fault lasts its full duration. */
+/**
+ * With `brief`, a fault that should cause a failover ends as soon as the new primary accepts writes. With `whole`,
+ * every fault lasts its full duration.
+ */
 type Pace = 'brief' | 'whole';
 
 /** The result of a planned restart of the primary's service. */
@@ -32,7 +35,10 @@ export interface RestartReport {
   readonly unacknowledged: History['appends'];
 }
 
-/** Injects one fault after another while writers and readers run, and then compares what they observed with the final state. */
+/**
+ * Injects one fault after another while writers and readers run, and then compares what they observed with the final
+ * state.
+ */
 export class MachinesRun {
   readonly #machines: Machines;
   readonly #pace: Pace;
@@ -76,9 +82,14 @@ export class MachinesRun {
 
   /** Waits until a new primary accepts writes, and returns its term. */
   async #waitForNewPrimary(term: number): Promise<number> {
-    const { term: next } = await this.#machines.whenStatus('another primary', status => status.term > term && status.primary !== null);
+    const { term: next } = await this.#machines.whenStatus(
+      'another primary',
+      status => status.term > term && status.primary !== null,
+    );
     const count = this.#workload.appends.length;
-    await until(`a write in term ${next}`, async () => (this.#workload.appends.slice(count).some(isAcknowledged) ? true : null));
+    await until(`a write in term ${next}`, async () =>
+      this.#workload.appends.slice(count).some(isAcknowledged) ? true : null,
+    );
     return next;
   }
 
@@ -122,7 +133,9 @@ export class MachinesRun {
   async #finalLists(): Promise<ReadonlyMap<number, readonly string[]>> {
     const client = new pg.Client({ connectionString: this.#machines.url(1) });
     await client.connect();
-    const { rows } = await client.query<{ key: number; items: string[] }>('/* understudy:primary */ select key, items from lists');
+    const { rows } = await client.query<{ key: number; items: string[] }>(
+      '/* understudy:primary */ select key, items from lists',
+    );
     await client.end();
     return new Map(rows.map(row => [row.key, row.items]));
   }
@@ -143,7 +156,10 @@ function isAcknowledged({ outcome }: Append): boolean {
   return outcome === 'acknowledged';
 }
 
-function findFaultTargets(machines: Machines, status: StatusDocument): Parameters<(typeof FAULTS)['primary-lost']['begin']>[1] {
+function findFaultTargets(
+  machines: Machines,
+  status: StatusDocument,
+): Parameters<(typeof FAULTS)['primary-lost']['begin']>[1] {
   const replicas = status.members.filter(({ role }) => role === 'replica').map(({ id }) => machines.addressOf(id));
   return { primary: machines.addressOf(primaryOf(status).id), replicas };
 }

@@ -1,8 +1,11 @@
-// Runs PostgreSQL's regression suite directly on the primary and through the router, and requires the same output from both. PostgreSQL's expected output is consulted only where the two differ.
+// Runs PostgreSQL's regression suite directly on the primary and through the router, and requires the same output from
+// both. PostgreSQL's expected output is consulted only where the two differ.
 //
-//     npm run regress -- [--data DIR] [TEST …]
+//     npm run check -- regress [--data DIR] [TEST …]
 //
-// It needs Debian's postgresql-15, a C compiler, and a package archive from which to download the suite on the first run. Tests depend on each other, so name test_setup before a single test. The output is kept in DIR/direct and DIR/router.
+// It needs Debian's postgresql-15, a C compiler, and a package archive from which to download the suite on the first
+// run. Tests depend on each other, so name test_setup before a single test. The output is kept in DIR/direct and
+// DIR/router.
 
 import { chmodSync, mkdirSync, readdirSync } from 'node:fs';
 import { join, resolve } from 'node:path';

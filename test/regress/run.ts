@@ -21,7 +21,13 @@ const SETTINGS: Readonly<Record<string, string>> = {
 };
 
 /** Runs the suite in a new database and moves the output to `outputDirectory`. */
-export async function runSuite(suite: RegressionSuite, tests: readonly string[], directory: string, address: URL, outputDirectory: string): Promise<void> {
+export async function runSuite(
+  suite: RegressionSuite,
+  tests: readonly string[],
+  directory: string,
+  address: URL,
+  outputDirectory: string,
+): Promise<void> {
   await recreateDatabase(address);
   // The output contains this path, so it must be the same for every run.
   const runDirectory = join(directory, 'run');
@@ -44,7 +50,11 @@ export async function runSuite(suite: RegressionSuite, tests: readonly string[],
     `--outputdir=${runDirectory}`,
   ];
   const env = { PGPASSWORD: decodeURIComponent(address.password) };
-  const { stdout } = await run(PG_REGRESS, [...options, ...selection], { cwd: runDirectory, env, timeoutMs: TIMEOUT_MS });
+  const { stdout } = await run(PG_REGRESS, [...options, ...selection], {
+    cwd: runDirectory,
+    env,
+    timeoutMs: TIMEOUT_MS,
+  });
   process.stderr.write(`${stdout.trim().split('\n').slice(-6).join('\n')}\n`);
   renameSync(runDirectory, outputDirectory);
 }
@@ -54,9 +64,12 @@ async function recreateDatabase(address: URL): Promise<void> {
   const client = new pg.Client({ connectionString: address.href });
   await client.connect();
   await client.query(`drop database if exists ${DATABASE} with (force)`);
-  const { rows } = await client.query<{ rolname: string }>(`select rolname from pg_roles where rolname like 'regress%'`);
+  const { rows } = await client.query<{ rolname: string }>(
+    `select rolname from pg_roles where rolname like 'regress%'`,
+  );
   for (const { rolname } of rows) await client.query(`drop role ${client.escapeIdentifier(rolname)}`);
   await client.query(`create database ${DATABASE} template template0 locale 'C'`);
-  for (const [name, value] of Object.entries(SETTINGS)) await client.query(`alter database ${DATABASE} set ${name} = '${value}'`);
+  for (const [name, value] of Object.entries(SETTINGS))
+    await client.query(`alter database ${DATABASE} set ${name} = '${value}'`);
   await client.end();
 }

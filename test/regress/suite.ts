@@ -17,7 +17,10 @@ export interface RegressionSuite {
   readonly libraries: string;
 }
 
-/** Returns the suite, downloading it from the machine's package archive on first use. The tests come from PostgreSQL's source package, and their C functions are built against the development headers. */
+/**
+ * Returns the suite, downloading it from the machine's package archive on first use. The tests come from PostgreSQL's
+ * source package, and their C functions are built against the development headers.
+ */
 export async function getSuite(directory: string): Promise<RegressionSuite> {
   const suite = { inputs: join(directory, 'regress'), libraries: join(directory, 'libraries') };
   if (existsSync(join(suite.libraries, 'regress.so'))) return suite;
@@ -31,13 +34,24 @@ export async function getSuite(directory: string): Promise<RegressionSuite> {
   await downloadSource(directory, apt);
   const archive = readdirSync(directory).find(name => /^postgresql-15_.*\.orig\.tar/.test(name)) ?? '';
   expectSuccess(
-    await run('tar', ['-xf', join(directory, archive), '-C', suite.inputs, '--strip-components=4', '--wildcards', '*/src/test/regress/*']),
+    await run('tar', [
+      '-xf',
+      join(directory, archive),
+      '-C',
+      suite.inputs,
+      '--strip-components=4',
+      '--wildcards',
+      '*/src/test/regress/*',
+    ]),
   );
   await build(directory, suite);
   return suite;
 }
 
-/** Returns apt options that use the source archives of the configured repositories, without touching the system's apt state. */
+/**
+ * Returns apt options that use the source archives of the configured repositories, without touching the system's apt
+ * state.
+ */
 function aptSourceOptions(directory: string): string[] {
   const parts = join(directory, 'sources');
   mkdirSync(parts, { recursive: true });
@@ -52,7 +66,14 @@ function aptSourceOptions(directory: string): string[] {
       .replaceAll(/^deb(?=\s)/gm, 'deb-src');
     writeFileSync(join(parts, `${i}${extension}`), text);
   }
-  return ['-o', 'Dir::Etc::sourcelist=/dev/null', '-o', `Dir::Etc::sourceparts=${parts}`, '-o', `Dir::State::lists=${directory}/lists`];
+  return [
+    '-o',
+    'Dir::Etc::sourcelist=/dev/null',
+    '-o',
+    `Dir::Etc::sourceparts=${parts}`,
+    '-o',
+    `Dir::State::lists=${directory}/lists`,
+  ];
 }
 
 /** Downloads the newest version whose source is available. Security archives do not keep all versions. */

@@ -21,7 +21,9 @@ export const SCHEMA = `
 
 const pause = (ms: number): Promise<void> => new Promise(resolve => setTimeout(resolve, ms));
 
-/** A client with its own settings, prepared statements, locks and rows. It checks every result against what it expects. */
+/**
+ * A client with its own settings, prepared statements, locks and rows. It checks every result against what it expects.
+ */
 export class SoakClient {
   readonly #id: number;
   readonly #url: string;
@@ -94,7 +96,8 @@ export class SoakClient {
   }
 
   #check(what: string, actual: unknown, expected: unknown): void {
-    if (JSON.stringify(actual) !== JSON.stringify(expected)) this.#reportProblem(`${what}: ${JSON.stringify(actual)}, not ${JSON.stringify(expected)}`);
+    if (JSON.stringify(actual) !== JSON.stringify(expected))
+      this.#reportProblem(`${what}: ${JSON.stringify(actual)}, not ${JSON.stringify(expected)}`);
   }
 
   async #step(client: pg.Client): Promise<void> {
@@ -115,20 +118,28 @@ export class SoakClient {
     const { rows } = await client.query(
       "SELECT current_setting('work_mem') AS mem, current_setting('soak.owner') AS owner, current_setting('application_name') AS name",
     );
-    this.#check('settings', rows, [{ mem: formatMemorySetting(1024 + this.#id), owner: String(this.#id), name: `soak ${this.#id}` }]);
+    this.#check('settings', rows, [
+      { mem: formatMemorySetting(1024 + this.#id), owner: String(this.#id), name: `soak ${this.#id}` },
+    ]);
   }
 
   /** All clients use the same statement name for different SQL. */
   async #checkPreparedStatement(client: pg.Client): Promise<void> {
     const n = Math.floor(this.#random() * 1000);
-    const { rows } = await client.query({ name: 'mine', text: `SELECT ${this.#id} AS owner, $1::int AS n`, values: [n] });
+    const { rows } = await client.query({
+      name: 'mine',
+      text: `SELECT ${this.#id} AS owner, $1::int AS n`,
+      values: [n],
+    });
     this.#check('prepared statement', rows, [{ owner: this.#id, n }]);
   }
 
   async #writeAndRead(client: pg.Client): Promise<void> {
     await client.query('INSERT INTO soak_rows VALUES ($1, $2)', [this.#id, this.#rows]);
     this.#rows += 1;
-    const { rows } = await client.query('SELECT count(*)::int AS n, max(n) AS last FROM soak_rows WHERE owner = $1', [this.#id]);
+    const { rows } = await client.query('SELECT count(*)::int AS n, max(n) AS last FROM soak_rows WHERE owner = $1', [
+      this.#id,
+    ]);
     this.#check('own rows', rows, [{ n: this.#rows, last: this.#rows - 1 }]);
   }
 
@@ -142,7 +153,10 @@ export class SoakClient {
     await this.#readSettings(client);
   }
 
-  /** Increments a counter with a separate read and write under an advisory lock. If the lock fails to exclude other clients, updates are lost. */
+  /**
+   * Increments a counter with a separate read and write under an advisory lock. If the lock fails to exclude other
+   * clients, updates are lost.
+   */
   async #incrementCounter(client: pg.Client): Promise<void> {
     await client.query('BEGIN');
     await client.query('SELECT pg_advisory_xact_lock(1000000 + $1)', [this.counter]);
@@ -158,7 +172,9 @@ export class SoakClient {
       (error: { code: string }) => error.code,
     );
     this.#check('division by zero', code, '22012');
-    const both = (await client.query(`SELECT ${this.#id} AS a; SELECT ${this.#id + 1} AS b`)) as unknown as pg.QueryResult[];
+    const both = (await client.query(
+      `SELECT ${this.#id} AS a; SELECT ${this.#id + 1} AS b`,
+    )) as unknown as pg.QueryResult[];
     this.#check(
       'two statements',
       both.map(result => result.rows),

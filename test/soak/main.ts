@@ -1,12 +1,13 @@
-// Runs many clients over few backend connections for a long time and checks every result. It exits with 1 if a check fails or the proxy's memory grows.
+// Runs many clients over few backend connections for a long time and checks every result. It exits with 1 if a check
+// fails or the proxy's memory grows.
 //
-//     npm run soak -- --minutes 10 --clients 2000
+//     npm run check -- soak --minutes 10 --clients 2000
 
 import { readFileSync } from 'node:fs';
 import { parseArgs } from 'node:util';
 import { TestCluster } from '../support/cluster.ts';
 import { until } from '../support/wait.ts';
-import { COUNTERS, type SoakProblem, SCHEMA, SoakClient } from './client.ts';
+import { COUNTERS, SCHEMA, SoakClient, type SoakProblem } from './client.ts';
 import { runSlowReader } from './slow-reader.ts';
 
 const { values } = parseArgs({
@@ -26,7 +27,10 @@ const [minutes, count, poolSize, thinkMs, seed] = [
   values.seed,
 ].map(Number) as [number, number, number, number, number];
 
-/** The proxy's memory may grow this much between the second and last third of the run. Less than this is normal heap variation rather than a leak. */
+/**
+ * The proxy's memory may grow this much between the second and last third of the run. Less than this is normal heap
+ * variation rather than a leak.
+ */
 const ALLOWED_GROWTH_BYTES = 48 * 1024 * 1024;
 const SAMPLE_MS = 2_000;
 const MAX_SHOWN_PROBLEMS = 20;
@@ -86,20 +90,29 @@ async function main(): Promise<boolean> {
       `a reader that stops in a result of ${megabytes(slow.resultBytes)} costs ${megabytes(slow.costBytes)}, and then got all of it: ${slow.complete}`,
     );
     await admin.end();
-    return problems.length === 0 && late - early < ALLOWED_GROWTH_BYTES && slow.costBytes < 10 * 1024 * 1024 && slow.complete;
+    return (
+      problems.length === 0 && late - early < ALLOWED_GROWTH_BYTES && slow.costBytes < 10 * 1024 * 1024 && slow.complete
+    );
   } finally {
     await cluster.destroy();
   }
 }
 
 /** Checks the counters, and that no lock or open transaction remains after all clients have disconnected. */
-async function checkFinalState(cluster: TestCluster, clients: readonly SoakClient[], problems: SoakProblem[]): Promise<void> {
+async function checkFinalState(
+  cluster: TestCluster,
+  clients: readonly SoakClient[],
+  problems: SoakProblem[],
+): Promise<void> {
   const admin = cluster.client();
   await admin.connect();
   const check = (what: string, actual: unknown, expected: unknown): void => {
-    if (JSON.stringify(actual) !== JSON.stringify(expected)) problems.push({ client: -1, what: `${what}: ${JSON.stringify(actual)}` });
+    if (JSON.stringify(actual) !== JSON.stringify(expected))
+      problems.push({ client: -1, what: `${what}: ${JSON.stringify(actual)}` });
   };
-  const expected = Array.from({ length: COUNTERS }, (_, id) => clients.filter(c => c.counter === id).reduce((sum, c) => sum + c.counted, 0));
+  const expected = Array.from({ length: COUNTERS }, (_, id) =>
+    clients.filter(c => c.counter === id).reduce((sum, c) => sum + c.counted, 0),
+  );
   const { rows } = await admin.query('SELECT value::int FROM soak_counters ORDER BY id');
   check(
     'counters',

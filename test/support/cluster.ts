@@ -7,14 +7,19 @@ import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import pg from 'pg';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
-import { type ProcessResult, run } from './program.ts';
-import { untilStatus } from './wait.ts';
 import { freePort } from './free-port.ts';
+import { type ProcessResult, run } from './program.ts';
 import { reportMissing } from './requirements.ts';
+import { untilStatus } from './wait.ts';
 
-export const UNDERSTUDY_BIN: string = fileURLToPath(new URL('../../packages/server/bin/understudy.mjs', import.meta.url));
+export const UNDERSTUDY_BIN: string = fileURLToPath(
+  new URL('../../packages/server/bin/understudy.mjs', import.meta.url),
+);
 
-/** A cluster that is operated as a user would operate it: through the command line, with its own data directory and free ports. */
+/**
+ * A cluster that is operated as a user would operate it: through the command line, with its own data directory and free
+ * ports.
+ */
 export class TestCluster {
   readonly parent: string;
   readonly data: string;
@@ -46,10 +51,20 @@ export class TestCluster {
     return cluster;
   }
 
-  /** Mounts a small tmpfs as the data directory, so that a test can fill it. Must be called before the cluster is created. Returns false if mounting is not permitted; in CI it throws instead. */
+  /**
+   * Mounts a small tmpfs as the data directory, so that a test can fill it. Must be called before the cluster is
+   * created. Returns false if mounting is not permitted; in CI it throws instead.
+   */
   mountDisk(sizeMb: number): boolean {
     mkdirSync(this.data, { mode: 0o755 });
-    const { status, stderr } = spawnSync('mount', ['-t', 'tmpfs', '-o', `size=${sizeMb}m,mode=755`, 'understudy-e2e', this.data]);
+    const { status, stderr } = spawnSync('mount', [
+      '-t',
+      'tmpfs',
+      '-o',
+      `size=${sizeMb}m,mode=755`,
+      'understudy-e2e',
+      this.data,
+    ]);
     this.#isMounted = status === 0;
     if (!this.#isMounted) reportMissing([`permission to mount (${String(stderr).trim()})`]);
     return this.#isMounted;
@@ -87,7 +102,11 @@ export class TestCluster {
   }
 
   /** Waits for a status that satisfies `matches`, and returns it. */
-  async waitForStatus(description: string, matches: (status: StatusDocument) => boolean, timeoutMs?: number): Promise<StatusDocument> {
+  async waitForStatus(
+    description: string,
+    matches: (status: StatusDocument) => boolean,
+    timeoutMs?: number,
+  ): Promise<StatusDocument> {
     return untilStatus(description, matches, [() => this.status()], timeoutMs);
   }
 
@@ -116,7 +135,8 @@ export class TestCluster {
   }
 
   #environment(args: readonly string[]): NodeJS.ProcessEnv {
-    // If this variable is set, every process of the cluster reads all certificates at startup. They are needed only to download another PostgreSQL version.
+    // If this variable is set, every process of the cluster reads all certificates at startup. They are needed only to
+    // download another PostgreSQL version.
     const offline = args.includes('--postgres') ? {} : { NODE_EXTRA_CA_CERTS: '' };
     return { UNDERSTUDY_MEMBER_PORT: String(this.memberPort), NO_COLOR: '1', ...offline };
   }

@@ -1,4 +1,5 @@
-// A background writer that connects straight to the given ports, for tests that check that no acknowledged write is lost.
+// A background writer that connects straight to the given ports, for tests that check that no acknowledged write is
+// lost.
 
 import { setTimeout as pause } from 'node:timers/promises';
 import pg from 'pg';
@@ -7,7 +8,10 @@ import { until } from './wait.ts';
 /** Pause between rows and between logins. Without it the writer would take a CPU core from the system under test. */
 const PACE_MS = 5;
 
-/** An application that inserts one row at a time into whichever of its servers accepts writes, and records which rows were acknowledged. */
+/**
+ * An application that inserts one row at a time into whichever of its servers accepts writes, and records which rows
+ * were acknowledged.
+ */
 export class DirectWriter {
   readonly acknowledged: number[] = [];
   readonly errors: string[] = [];
@@ -60,15 +64,17 @@ export class DirectWriter {
 
   async #run(): Promise<void> {
     for (let turn = 0; !this.#stopped; turn++) {
-      await this.#withClient(this.#ports[turn % this.#ports.length]!, client => this.#write(client)).catch((error: Error) =>
-        this.errors.push(error.message),
+      await this.#withClient(this.#ports[turn % this.#ports.length]!, client => this.#write(client)).catch(
+        (error: Error) => this.errors.push(error.message),
       );
       await pause(PACE_MS);
     }
   }
 
   async #write(client: pg.Client): Promise<void> {
-    const { rows } = await client.query<{ replica: boolean }>('/* understudy:primary */ select pg_is_in_recovery() as replica');
+    const { rows } = await client.query<{ replica: boolean }>(
+      '/* understudy:primary */ select pg_is_in_recovery() as replica',
+    );
     while (!rows[0]!.replica && !this.#stopped) {
       const n = this.#next++;
       await client.query('insert into ledger values ($1)', [n]);

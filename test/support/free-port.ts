@@ -2,7 +2,11 @@
 
 import { createServer, type Server } from 'node:net';
 
-/** The range ends below Linux's ephemeral ports (32768 and up), because an outgoing connection could take one of those before the server starts. It begins above 10080, the highest port that `fetch` and browsers refuse to connect to (Fetch Standard, "Port blocking"). */
+/**
+ * The range ends below Linux's ephemeral ports (32768 and up), because an outgoing connection could take one of those
+ * before the server starts. It begins above 10080, the highest port that `fetch` and browsers refuse to connect to
+ * (Fetch Standard, "Port blocking").
+ */
 const FIRST = 10_088;
 const END = 32_000;
 /** Ports are reserved in blocks, because a cluster's members use consecutive ports. */
@@ -11,7 +15,10 @@ const STRIDE = 8;
 /** Reservations are held until this process exits. */
 const reservations: Server[] = [];
 
-/** Returns a free port. It and the seven ports after it are reserved against other tests for the lifetime of this process. Throws if none is free. */
+/**
+ * Returns a free port. It and the seven ports after it are reserved against other tests for the lifetime of this
+ * process. Throws if none is free.
+ */
 export async function freePort(): Promise<number> {
   const slots = (END - FIRST) / STRIDE;
   for (let i = 0; i < slots; i++) {
@@ -25,7 +32,10 @@ export async function freePort(): Promise<number> {
   throw new Error(`no port from ${FIRST} to ${END} is free`);
 }
 
-/** Reserves a port with a socket in Linux's abstract namespace, which disappears when the process exits. On other systems nothing is reserved, and only the port itself is checked. */
+/**
+ * Reserves a port with a socket in Linux's abstract namespace, which disappears when the process exits. On other
+ * systems nothing is reserved, and only the port itself is checked.
+ */
 async function reserve(port: number): Promise<boolean> {
   if (process.platform !== 'linux') return true;
   const reservation = await tryListen({ path: `\0understudy-test-port-${port}` });

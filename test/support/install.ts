@@ -9,6 +9,9 @@ export function installFromLockFile(directory: string): void {
   const lock = readFileSync(join(directory, 'package-lock.json'), 'utf8');
   const marker = join(directory, 'node_modules', '.understudy-lock');
   if (existsSync(marker) && readFileSync(marker, 'utf8') === lock) return;
-  execFileSync('npm', ['ci', '--ignore-scripts', '--no-audit', '--no-fund', '--prefer-offline'], { cwd: directory, stdio: 'pipe' });
+  execFileSync('npm', ['ci', '--ignore-scripts', '--no-audit', '--no-fund', '--prefer-offline'], {
+    cwd: directory,
+    stdio: 'pipe',
+  });
   writeFileSync(marker, lock);
 }

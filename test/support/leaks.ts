@@ -20,7 +20,11 @@ export interface RunningProcess {
  */
 export function findProcessesUsing(directory: string): RunningProcess[] {
   return listPids()
-    .filter(pid => orEmpty(() => readlinkSync(`/proc/${pid}/cwd`)).startsWith(directory) || readProc(pid, 'environ').includes(`${directory}/path-`))
+    .filter(
+      pid =>
+        orEmpty(() => readlinkSync(`/proc/${pid}/cwd`)).startsWith(directory) ||
+        readProc(pid, 'environ').includes(`${directory}/path-`),
+    )
     .map(pid => ({ pid: Number(pid), command: readProc(pid, 'cmdline').replaceAll('\0', ' ').trim() }));
 }
 
@@ -34,7 +38,11 @@ export function trackSharedMemory(): () => void {
   const before = new Set([...listOrphanedSystemV(), ...listPosix()]);
   return () => {
     const ids = listOrphanedSystemV().filter(id => !before.has(id));
-    if (ids.length > 0) spawnSync('ipcrm', ids.flatMap(id => ['-m', id]));
+    if (ids.length > 0)
+      spawnSync(
+        'ipcrm',
+        ids.flatMap(id => ['-m', id]),
+      );
     for (const path of listOrphanedPosix()) if (!before.has(path)) orEmpty(() => String(rmSync(path)));
   };
 }
@@ -43,7 +51,10 @@ function listOrphanedSystemV(): string[] {
   return orEmpty(() => readFileSync('/proc/sysvipc/shm', 'utf8'))
     .split('\n')
     .map(line => line.trim().split(/\s+/))
-    .filter(([, , , bytes, creator, , attached]) => bytes === HEADER_BYTES && attached === '0' && readProc(creator!, 'cmdline') === '')
+    .filter(
+      ([, , , bytes, creator, , attached]) =>
+        bytes === HEADER_BYTES && attached === '0' && readProc(creator!, 'cmdline') === '',
+    )
     .map(([, id]) => id!);
 }
 
@@ -56,7 +67,12 @@ function listPosix(): string[] {
 function listOrphanedPosix(): string[] {
   const mapped = new Set(listPids().flatMap(pid => readProc(pid, 'maps').match(/\/dev\/shm\/PostgreSQL\.\d+/g) ?? []));
   const controls = [...mapped]
-    .map(path => Buffer.from(orEmpty(() => readFileSync(path, 'latin1')), 'latin1'))
+    .map(path =>
+      Buffer.from(
+        orEmpty(() => readFileSync(path, 'latin1')),
+        'latin1',
+      ),
+    )
     .filter(bytes => bytes.length >= 4 && bytes.readUInt32LE(0) === CONTROL_MAGIC);
   return listPosix().filter(path => {
     const handle = Buffer.alloc(4);

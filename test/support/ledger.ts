@@ -2,7 +2,10 @@
 
 import type pg from 'pg';
 
-/** Inserts numbered rows, one per commit, and records which were acknowledged. A row whose insert failed has an unknown outcome: it may or may not exist, but never twice. */
+/**
+ * Inserts numbered rows, one per commit, and records which were acknowledged. A row whose insert failed has an unknown
+ * outcome: it may or may not exist, but never twice.
+ */
 export class LedgerWriter {
   readonly #client: pg.Client;
   readonly #writer: number;

@@ -6,11 +6,11 @@ import { join } from 'node:path';
 import { stringify } from 'yaml';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 import { createAuthority, issueMachineCertificate } from '../../packages/server/src/certificates/authority.ts';
-import { createSecrets, type ClusterSecrets } from '../../packages/server/src/supervisor/secrets.ts';
+import { type ClusterSecrets, createSecrets } from '../../packages/server/src/cluster-dir/secrets.ts';
 import { UNDERSTUDY_BIN } from './cluster.ts';
-import { type ProcessResult, waitForExit, run } from './program.ts';
-import { untilStatus } from './wait.ts';
 import { freePort } from './free-port.ts';
+import { type ProcessResult, run, waitForExit } from './program.ts';
+import { untilStatus } from './wait.ts';
 
 /** One member: its configuration file, and its service process while that runs. */
 export class MemberService {
@@ -23,7 +23,14 @@ export class MemberService {
   #service: ChildProcess | null = null;
   #ended: Promise<ProcessResult> | null = null;
 
-  constructor(options: { name: string; file: string; data: string; port: number; httpPort: number; secrets: ClusterSecrets }) {
+  constructor(options: {
+    name: string;
+    file: string;
+    data: string;
+    port: number;
+    httpPort: number;
+    secrets: ClusterSecrets;
+  }) {
     this.name = options.name;
     this.file = options.file;
     this.data = options.data;
@@ -53,7 +60,9 @@ export class MemberService {
   }
 
   start(): void {
-    this.#service = spawn(process.execPath, [UNDERSTUDY_BIN, 'member', '--config', this.file], { env: { ...process.env, NO_COLOR: '1' } });
+    this.#service = spawn(process.execPath, [UNDERSTUDY_BIN, 'member', '--config', this.file], {
+      env: { ...process.env, NO_COLOR: '1' },
+    });
     this.#ended = waitForExit(this.#service, '', 600_000);
   }
 
@@ -86,7 +95,10 @@ export class MemberService {
 
 type Programs = { readonly provider: 'embedded' } | { readonly provider: 'system'; readonly binDir: string };
 
-/** Writes configuration files for members that all run on this machine. They resemble those of `understudy init`, by default without certificates. */
+/**
+ * Writes configuration files for members that all run on this machine. They resemble those of `understudy init`, by
+ * default without certificates.
+ */
 export class MemberServiceFactory {
   readonly #directory: string;
   readonly #etcd: readonly string[];
@@ -114,8 +126,15 @@ export class MemberServiceFactory {
     this.#machineTls = { ca: at('ca.crt'), cert: at('machine.crt'), key: at('machine.key') };
   }
 
-  /** Writes a member's configuration file. `server` is an existing server to adopt, or null if Understudy should create one. `overrides` adds to or replaces the default settings. */
-  async write(name: string, server: { readonly data: string; readonly port: number } | null, overrides: object = {}): Promise<MemberService> {
+  /**
+   * Writes a member's configuration file. `server` is an existing server to adopt, or null if Understudy should create
+   * one. `overrides` adds to or replaces the default settings.
+   */
+  async write(
+    name: string,
+    server: { readonly data: string; readonly port: number } | null,
+    overrides: object = {},
+  ): Promise<MemberService> {
     const home = join(this.#directory, name);
     mkdirSync(home, { mode: 0o755 });
     const [httpPort, port] = [await freePort(), server?.port ?? (await freePort())];

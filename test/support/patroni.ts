@@ -4,15 +4,18 @@ import { type ChildProcess, spawn } from 'node:child_process';
 import { chownSync, closeSync, mkdirSync, mkdtempSync, openSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { PATRONI_DEFAULTS, patroniConfig, type PatroniNode } from '../../bench/failover/patroni-config.ts';
-import { type Account, chooseAccount } from '../../packages/server/src/postgres/account.ts';
-import { listServerProcesses } from '../../packages/server/src/postgres/processes.ts';
+import { PATRONI_DEFAULTS, type PatroniNode, patroniConfig } from '../../bench/failover/patroni-config.ts';
+import { type Account, chooseAccount } from '../../packages/server/src/postgres/os/account.ts';
+import { listServerProcesses } from '../../packages/server/src/postgres/os/processes.ts';
+import { freePort } from './free-port.ts';
 import { signalAll } from './freeze.ts';
 import { type ProcessResult, run } from './program.ts';
 import { until } from './wait.ts';
-import { freePort } from './free-port.ts';
 
-/** A short loop makes Patroni react quickly. The default lock timeout stays, so that a busy machine does not make it fail over. */
+/**
+ * A short loop makes Patroni react quickly. The default lock timeout stays, so that a busy machine does not make it
+ * fail over.
+ */
 const TIMINGS = { ...PATRONI_DEFAULTS, loopWait: 1 };
 
 interface Node extends PatroniNode {
@@ -49,7 +52,9 @@ export class PatroniCluster {
       `${name} in ${state}`,
       async () => {
         const response = await fetch(`http://127.0.0.1:${node.restPort}/cluster`).catch(() => null);
-        const { members } = response?.ok ? ((await response.json()) as { members: { name: string; state: string }[] }) : { members: [] };
+        const { members } = response?.ok
+          ? ((await response.json()) as { members: { name: string; state: string }[] })
+          : { members: [] };
         return state.test(members.find(member => member.name === name)?.state ?? '') ? true : null;
       },
       60_000,

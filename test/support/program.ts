@@ -24,8 +24,15 @@ export function run(
   );
 }
 
-/** Collects a child's output until it exits, and kills it after `timeoutMs`. If `input` is null, stdin stays open for the caller to write to. */
-export function waitForExit(child: ChildProcess, input: string | null | undefined, timeoutMs: number): Promise<ProcessResult> {
+/**
+ * Collects a child's output until it exits, and kills it after `timeoutMs`. If `input` is null, stdin stays open for
+ * the caller to write to.
+ */
+export function waitForExit(
+  child: ChildProcess,
+  input: string | null | undefined,
+  timeoutMs: number,
+): Promise<ProcessResult> {
   return new Promise((resolve, reject) => {
     let stdout = '';
     let stderr = '';

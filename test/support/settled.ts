@@ -2,7 +2,13 @@
 
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 
-/** Returns true if the cluster is healthy, no member is busy, and both ends of each replication connection report that it is streaming. A cluster counts as merely healthy even while a synchronous standby reconnects. */
+/**
+ * Returns true if the cluster is healthy, no member is busy, and both ends of each replication connection report that
+ * it is streaming. A cluster counts as merely healthy even while a synchronous standby reconnects.
+ */
 export function isSettled({ verdict, members }: StatusDocument): boolean {
-  return verdict === 'healthy' && members.every(m => m.detail === null && (m.role === 'primary' || m.lagStages !== undefined));
+  return (
+    verdict === 'healthy' &&
+    members.every(m => m.detail === null && (m.role === 'primary' || m.lagStages !== undefined))
+  );
 }

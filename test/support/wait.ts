@@ -5,7 +5,10 @@ import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 /** Generous, because test machines can be slow. */
 const DEFAULT_TIMEOUT_MS = 120_000;
 
-/** Polls until the result is not null, and returns it. Throws after `timeoutMs`; the message includes `lastSeen()`, which describes the last observed state. */
+/**
+ * Polls until the result is not null, and returns it. Throws after `timeoutMs`; the message includes `lastSeen()`,
+ * which describes the last observed state.
+ */
 export async function until<T>(
   description: string,
   poll: () => T | null | Promise<T | null>,
@@ -41,6 +44,8 @@ export function untilStatus(
 }
 
 function describeStatus({ verdict, summary, alarms, members }: StatusDocument): string {
-  const each = members.map(({ id, role, state, detail }) => `${id}: ${role}, ${state}${detail === null ? '' : ` (${detail})`}`);
+  const each = members.map(
+    ({ id, role, state, detail }) => `${id}: ${role}, ${state}${detail === null ? '' : ` (${detail})`}`,
+  );
   return `Last seen: ${verdict}. ${summary} ${alarms.map(({ message }) => message).join(' ')} ${each.join('; ')}`;
 }

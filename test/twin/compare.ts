@@ -1,17 +1,24 @@
-// Compares the protocol messages from the plain server with those from the router, after masking values that legitimately differ, such as OIDs and process IDs.
+// Compares the protocol messages from the plain server with those from the router, after masking values that
+// legitimately differ, such as OIDs and process IDs.
 
 import { Backend, backend, HEADER_BYTES, MessageReader } from '@understudy/wire';
 
 /** OIDs from this value on are assigned as objects are created, so they differ between the two sides. */
 const FIRST_NORMAL_OID = 16_384;
 
-/** The error and notice fields for source file, line and routine. Errors that the router generates itself do not have them. */
+/**
+ * The error and notice fields for source file, line and routine. Errors that the router generates itself do not have
+ * them.
+ */
 const SOURCE_LOCATION_FIELDS = 'FLR';
 
 /** The name of an exported snapshot, which consists of server-specific numbers. */
 const SNAPSHOT = /[0-9A-F]{8}-[0-9A-F]{8}-\d+/g;
 
-/** The schema of a function in an error context. Whether it appears depends on the function's first call on the connection, which may have come from another client. */
+/**
+ * The schema of a function in an error context. Whether it appears depends on the function's first call on the
+ * connection, which may have come from another client.
+ */
 const FUNCTION_SCHEMA = /(?<=function )[\w$#]+\.(?=[\w$#]+\()/g;
 
 /** A tuple ID in an error context. */
@@ -49,7 +56,9 @@ function normalizeMessage(frame: Buffer): NormalizedMessage {
       return { text: `${type} ${oids.map(oid => (oid < FIRST_NORMAL_OID ? oid : 'own')).join(' ')}`, oids };
     }
     case Backend.dataRow: {
-      const values = backend.readDataRow(frame).map(value => JSON.stringify(value?.replace(SNAPSHOT, 'a snapshot') ?? null));
+      const values = backend
+        .readDataRow(frame)
+        .map(value => JSON.stringify(value?.replace(SNAPSHOT, 'a snapshot') ?? null));
       return { text: `${type} ${values.join(' ')}`, oids: [] };
     }
     case Backend.errorResponse:
@@ -58,7 +67,8 @@ function normalizeMessage(frame: Buffer): NormalizedMessage {
       for (let field = r.byte(); field !== 0; field = r.byte()) {
         const value = r.cstring();
         const letter = String.fromCharCode(field);
-        if (!SOURCE_LOCATION_FIELDS.includes(letter) && letter !== 'S') fields.push(`${letter}:${letter === 'C' ? value : maskErrorField(letter, value)}`);
+        if (!SOURCE_LOCATION_FIELDS.includes(letter) && letter !== 'S')
+          fields.push(`${letter}:${letter === 'C' ? value : maskErrorField(letter, value)}`);
       }
       return { text: `${type} ${fields.join(' ')}`, oids: [] };
     }
@@ -69,27 +79,45 @@ function normalizeMessage(frame: Buffer): NormalizedMessage {
     case Backend.readyForQuery:
       return { text: `${type} ${backend.readReadyForQuery(frame)}`, oids: [] };
     default:
-      return { text: `${type} ${frame.toString('utf8', HEADER_BYTES).replaceAll('\0', ' ').trimEnd()}`.trimEnd(), oids: [] };
+      return {
+        text: `${type} ${frame.toString('utf8', HEADER_BYTES).replaceAll('\0', ' ').trimEnd()}`.trimEnd(),
+        oids: [],
+      };
   }
 }
 
 function maskErrorField(field: string, value: string): string {
-  const masked = value.replace(SNAPSHOT, 'a snapshot').replace(NUMBER, '#').replace(TUPLE_ID, '(#)').replace(DURATION, '#');
+  const masked = value
+    .replace(SNAPSHOT, 'a snapshot')
+    .replace(NUMBER, '#')
+    .replace(TUPLE_ID, '(#)')
+    .replace(DURATION, '#');
   return field === 'W' ? masked.replace(FUNCTION_SCHEMA, '') : masked;
 }
 
 /** Formats messages as readable lines. */
-export const formatMessages = (frames: readonly Buffer[]): string[] => frames.map(frame => normalizeMessage(frame).text);
+export const formatMessages = (frames: readonly Buffer[]): string[] =>
+  frames.map(frame => normalizeMessage(frame).text);
 
-/** Compares the responses of both sides message by message. It maps OIDs between the sides and requires that mapping to stay consistent for the whole run. */
+/**
+ * Compares the responses of both sides message by message. It maps OIDs between the sides and requires that mapping to
+ * stay consistent for the whole run.
+ */
 export class ResponseComparator {
   readonly #toRouter = new Map<number, number>();
   readonly #toPlain = new Map<number, number>();
 
   same(plain: readonly Buffer[], router: readonly Buffer[]): boolean {
-    const [plainFrames, routerFrames] = [sortUnorderedRuns(plain.filter(isComparable)), sortUnorderedRuns(router.filter(isComparable))];
+    const [plainFrames, routerFrames] = [
+      sortUnorderedRuns(plain.filter(isComparable)),
+      sortUnorderedRuns(router.filter(isComparable)),
+    ];
     if (plainFrames.length !== routerFrames.length) return false;
-    return plainFrames.every((frame, i) => frame.equals(routerFrames[i]!) || this.#sameMessage(normalizeMessage(frame), normalizeMessage(routerFrames[i]!)));
+    return plainFrames.every(
+      (frame, i) =>
+        frame.equals(routerFrames[i]!) ||
+        this.#sameMessage(normalizeMessage(frame), normalizeMessage(routerFrames[i]!)),
+    );
   }
 
   #sameMessage(plain: NormalizedMessage, router: NormalizedMessage): boolean {
@@ -109,9 +137,13 @@ export class ResponseComparator {
 }
 
 /** Excludes DEBUG notices, which describe the backend's caches and so depend on its earlier clients. */
-const isComparable = (frame: Buffer): boolean => frame[0] !== Backend.noticeResponse || !/\0V(?:DEBUG\d?)\0/.test(frame.toString('latin1'));
+const isComparable = (frame: Buffer): boolean =>
+  frame[0] !== Backend.noticeResponse || !/\0V(?:DEBUG\d?)\0/.test(frame.toString('latin1'));
 
-/** Sorts consecutive DataRow messages, since a query without ORDER BY guarantees no order. Consecutive ParameterStatus messages are sorted too. */
+/**
+ * Sorts consecutive DataRow messages, since a query without ORDER BY guarantees no order. Consecutive ParameterStatus
+ * messages are sorted too.
+ */
 function sortUnorderedRuns(frames: readonly Buffer[]): readonly Buffer[] {
   const isAlike = (a: Buffer | undefined, b: Buffer | undefined): boolean =>
     (a?.[0] === Backend.dataRow || a?.[0] === Backend.parameterStatus) && a[0] === b?.[0];

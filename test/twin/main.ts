@@ -1,8 +1,9 @@
-// The differential test. It runs the same random sessions on a plain PostgreSQL server and through the router of a real cluster, and compares every response.
+// The differential test. It runs the same random sessions on a plain PostgreSQL server and through the router of a real
+// cluster, and compares every response.
 //
-//     npm run twin -- [--statements 10000] [--seed 1] [--only FEATURE,… | --without FEATURE,…] [--shrink 1] [--findings DIR]
-//     npm run twin -- --script FILE
-//     npm run twin -- --scripts [--named WORD]
+//     npm run check -- twin [--statements 10000] [--seed 1] [--only FEATURE,… | --without FEATURE,…] [--shrink 1] [--findings DIR]
+//     npm run check -- twin --script FILE
+//     npm run check -- twin --scripts [--named WORD]
 //
 // - `--script` runs the scenarios in a file, in the format described in scenario.ts.
 // - `--scripts` runs the regression scenarios in ./scripts; `--named` filters them by name.
@@ -16,7 +17,7 @@ import { join } from 'node:path';
 import { parseArgs } from 'node:util';
 import { selectFeatures } from './generate/features.ts';
 import { generateScenario } from './generate/index.ts';
-import { reportFileName, formatDifferenceReport, formatDifference } from './report.ts';
+import { formatDifference, formatDifferenceReport, reportFileName } from './report.ts';
 import type { Difference, Scenario } from './scenario.ts';
 import { ISOLATED_SCRIPT_FILES, readScripts, SCRIPT_FILES } from './scripts.ts';
 import { TwinServers } from './servers.ts';
@@ -78,7 +79,8 @@ async function runSeeds(twin: Twin): Promise<void> {
     const differences = await twin.runAll(scenarios);
     statements += twin.statements - before.statements;
     ms += performance.now() - before.ms;
-    for (const [i, difference] of differences.entries()) if (difference !== null) await recordDifference(twin, scenarios[i]!, difference);
+    for (const [i, difference] of differences.entries())
+      if (difference !== null) await recordDifference(twin, scenarios[i]!, difference);
     const perSecond = Math.round((statements / ms) * 1000);
     log(
       `up to seed ${seed + batch - 1}: ${statements} statements, ${perSecond} a second, ${[...seedsByKind.values()].flat().length} differences`,

@@ -1,4 +1,5 @@
-// The complete list of allowed differences between a plain PostgreSQL server and the router. The differential test accepts only these, and `npm run reference` generates part of docs/compatibility.md from them.
+// The complete list of allowed differences between a plain PostgreSQL server and the router. The differential test
+// accepts only these, and `npm run docs -- reference` generates part of docs/compatibility.md from them.
 
 /** One allowed difference, with its documentation and the predicate that recognizes it. */
 export interface AllowedDifference {
@@ -32,7 +33,8 @@ const hasError = (lines: readonly string[], code: string): boolean =>
 
 /** Returns true if the responses differ only in extra matching rows from the router, and in the row counts. */
 function isSameExceptExtraRows(row: RegExp, plain: readonly string[], router: readonly string[]): boolean {
-  const rest = (lines: readonly string[]): string => lines.filter(line => !row.test(line) && !/^(?:C SELECT \d+|s)$/.test(line)).join('\n');
+  const rest = (lines: readonly string[]): string =>
+    lines.filter(line => !row.test(line) && !/^(?:C SELECT \d+|s)$/.test(line)).join('\n');
   return router.length > plain.length && rest(plain) === rest(router);
 }
 
@@ -42,25 +44,33 @@ const isSameExceptErrors =
   ({ plain, router }: ObservedDifference): boolean =>
     router.length === plain.length &&
     router.every(
-      (line, i) => line === plain[i] || (routerCodes.some(code => hasError([line], code)) && plainCodes.some(code => hasError([plain[i]!], code))),
+      (line, i) =>
+        line === plain[i] ||
+        (routerCodes.some(code => hasError([line], code)) && plainCodes.some(code => hasError([plain[i]!], code))),
     );
 
-const withoutLockErrorPosition = (line: string): string => (hasError([line], '55P03') ? line.replace(/ P:\d+$/, '') : line);
+const withoutLockErrorPosition = (line: string): string =>
+  hasError([line], '55P03') ? line.replace(/ P:\d+$/, '') : line;
 
-const withoutRows = (lines: readonly string[]): string => lines.filter(line => !/^(?:[Dd] |C (?:SELECT|FETCH|COPY) |s$)/.test(line)).join();
+const withoutRows = (lines: readonly string[]): string =>
+  lines.filter(line => !/^(?:[Dd] |C (?:SELECT|FETCH|COPY) |s$)/.test(line)).join();
 
 const LOGIN_SETTING_ROW = /^D "(search_path|TimeZone|DateStyle|application_name|transaction_\w+)" /;
 
 const withoutSources = (lines: readonly string[]): readonly string[] =>
   lines.filter(line => !/^(?:D "transaction_(?:isolation|read_only|deferrable)" |C SELECT |s$)/.test(line));
 
-/** Accepts differences in pg_settings.source. One response may combine those for transaction modes, login settings and old role defaults. */
+/**
+ * Accepts differences in pg_settings.source. One response may combine those for transaction modes, login settings and
+ * old role defaults.
+ */
 function isSameExceptSettingSources({ plain, router, step, altered = [] }: ObservedDifference): boolean {
   const more = new RegExp([LOGIN_SETTING_ROW.source, ...altered.map(name => `^D "${name}" `)].join('|'));
   const [ours, theirs] = [withoutSources(plain), withoutSources(router)];
   if (!step.includes("source = 'session'")) return false;
   // With a row limit, an extra row displaces another one.
-  if (router.includes('s') && router.some(line => more.test(line)) && withoutRows(plain) === withoutRows(router)) return true;
+  if (router.includes('s') && router.some(line => more.test(line)) && withoutRows(plain) === withoutRows(router))
+    return true;
   return ours.join() === theirs.join() || isSameExceptExtraRows(more, ours, theirs);
 }
 
@@ -68,11 +78,17 @@ const ANSWERED_BY_ROUTER = /^C (BEGIN|START TRANSACTION|COMMIT|ROLLBACK|SET)$/;
 
 const isLog = (line: string): boolean => line.startsWith('N V:LOG ');
 
-/** Removes the log messages next to the command tag of a statement that the router answers, or next to its Parse and Bind responses. */
+/**
+ * Removes the log messages next to the command tag of a statement that the router answers, or next to its Parse and
+ * Bind responses.
+ */
 const withoutLogOfControl = (lines: readonly string[]): string => {
-  const nextResponse = (i: number): string => lines.slice(i).find(line => !isLog(line) && !/^[12nt] ?$/.test(line)) ?? '';
+  const nextResponse = (i: number): string =>
+    lines.slice(i).find(line => !isLog(line) && !/^[12nt] ?$/.test(line)) ?? '';
   return lines
-    .filter((line, i) => !(isLog(line) && [lines[i - 1] ?? '', nextResponse(i)].some(near => ANSWERED_BY_ROUTER.test(near))))
+    .filter(
+      (line, i) => !(isLog(line) && [lines[i - 1] ?? '', nextResponse(i)].some(near => ANSWERED_BY_ROUTER.test(near))),
+    )
     .join();
 };
 
@@ -86,7 +102,10 @@ const isFromUnknownSender = (router: string, plain: string): boolean =>
 
 /** Returns true if all the plain server's notifications appear among the router's, in order. */
 const isSubsequence = (plain: readonly string[], router: readonly string[]): boolean =>
-  router.reduce((at, line) => at + Number(at < plain.length && (line === plain[at] || isFromUnknownSender(line, plain[at]!))), 0) === plain.length;
+  router.reduce(
+    (at, line) => at + Number(at < plain.length && (line === plain[at] || isFromUnknownSender(line, plain[at]!))),
+    0,
+  ) === plain.length;
 
 export const MAY_DIFFER: readonly AllowedDifference[] = [
   {
@@ -250,7 +269,8 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     how: "A client's own notifications carry the process ID that it knows. Notifications from other clients carry server process IDs, which no client was given.",
     why: 'By the time a notification arrives, another client may be using the connection that sent it.',
     allows: ({ plain, router }) =>
-      router.length === plain.length && router.every((line, i) => line === plain[i] || isFromUnknownSender(line, plain[i]!)),
+      router.length === plain.length &&
+      router.every((line, i) => line === plain[i] || isFromUnknownSender(line, plain[i]!)),
   },
   {
     what: '`UNLISTEN` in a transaction',
@@ -277,7 +297,8 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     why: 'Only then does the router know which server the transaction needs. This also saves a round trip.',
     allows: ({ plain, router }) =>
       router.some(line => ANSWERED_BY_ROUTER.test(line)) &&
-      (plain.filter(line => !isLog(line)).join() === router.join() || withoutLogOfControl(plain) === withoutLogOfControl(router)),
+      (plain.filter(line => !isLog(line)).join() === router.join() ||
+        withoutLogOfControl(plain) === withoutLogOfControl(router)),
   },
   {
     what: 'A prepared statement whose table or column is gone, late in a group of an open transaction',
@@ -302,7 +323,8 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     what: 'A prepared statement whose parameter type has been dropped',
     how: 'The error may lack the context that names the parameter.',
     why: 'The statement has to be prepared on this connection first, and that fails.',
-    allows: ({ plain, router }) => plain.map(line => line.replace(/(?<=cache lookup failed for type #) W:.*/, '')).join() === router.join(),
+    allows: ({ plain, router }) =>
+      plain.map(line => line.replace(/(?<=cache lookup failed for type #) W:.*/, '')).join() === router.join(),
   },
   {
     what: 'A prepared statement that a server would not parse again',
@@ -329,7 +351,8 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     what: 'A prepared statement that times out waiting for a table lock',
     how: 'The error may have a position in the query text where a server gives none, or the other way round.',
     why: 'Only a statement that is being parsed has a position, and each connection parses it for itself.',
-    allows: ({ plain, router }) => plain.map(withoutLockErrorPosition).join() === router.map(withoutLockErrorPosition).join(),
+    allows: ({ plain, router }) =>
+      plain.map(withoutLockErrorPosition).join() === router.map(withoutLockErrorPosition).join(),
   },
   {
     what: 'A malformed Bind in a failed transaction',
@@ -364,7 +387,8 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     why: 'On a server any Parse makes them visible (findings/rows-behind-a-row-limit.sh), and the router may have to prepare the statement again.',
     allows: ({ plain, router, step }) => {
       const upToLimit = plain.indexOf('s') + 1;
-      const rest = (lines: readonly string[]): string => withoutRows(lines.map(line => line.replace(/^(C [A-Z]+)[ \d]+$/, '$1 ')));
+      const rest = (lines: readonly string[]): string =>
+        withoutRows(lines.map(line => line.replace(/^(C [A-Z]+)[ \d]+$/, '$1 ')));
       const isSameBefore = upToLimit > 0 && plain.slice(0, upToLimit).join() === router.slice(0, upToLimit).join();
       return (
         isSameBefore &&
@@ -384,7 +408,8 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     how: 'When a transaction reaches a statement that needs the primary, it is replayed there and continues. If other commits have changed its results in the meantime, it fails with 40001. One that cannot be replayed, such as a very long one, waits for a late replica instead, for up to `proxy.holdTimeoutMs`.',
     why: 'The router may learn only partway through that a transaction needs the primary.',
     allows: ({ plain, router }) =>
-      !hasError(plain, '40001') && router.some(line => line.includes('C:40001') && line.includes('could not continue on another server')),
+      !hasError(plain, '40001') &&
+      router.some(line => line.includes('C:40001') && line.includes('could not continue on another server')),
   },
   {
     what: 'The snapshot of a `REPEATABLE READ` transaction that moves',
@@ -473,16 +498,22 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
 ];
 
 /** Returns the entry that allows this difference, or null if none does. */
-export const findAllowedDifference = (observed: ObservedDifference): AllowedDifference | null => MAY_DIFFER.find(({ allows }) => allows?.(observed)) ?? null;
+export const findAllowedDifference = (observed: ObservedDifference): AllowedDifference | null =>
+  MAY_DIFFER.find(({ allows }) => allows?.(observed)) ?? null;
 
-/** Like {@link findAllowedDifference}, for a step with several groups that may each differ for their own reason. Returns null if any difference is not allowed. */
+/**
+ * Like {@link findAllowedDifference}, for a step with several groups that may each differ for their own reason. Returns
+ * null if any difference is not allowed.
+ */
 export function findAllowedDifferences(observed: ObservedDifference): readonly AllowedDifference[] | null {
   const forWholeStep = findAllowedDifference(observed);
   if (forWholeStep !== null) return [forWholeStep];
   const [plain, router] = [splitIntoGroups(observed.plain), splitIntoGroups(observed.router)];
   if (plain.length !== router.length) return null;
   const each = plain.flatMap((lines, i) =>
-    lines.join() === router[i]!.join() ? [] : [findAllowedDifference({ ...observed, plain: lines, router: router[i]! })],
+    lines.join() === router[i]!.join()
+      ? []
+      : [findAllowedDifference({ ...observed, plain: lines, router: router[i]! })],
   );
   return each.length > 1 && each.every(exception => exception !== null) ? each : null;
 }

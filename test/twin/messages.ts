@@ -1,7 +1,7 @@
 // Encodes the messages of a scenario in PostgreSQL's wire protocol.
 
 import { Frontend, frontend, MessageWriter } from '@understudy/wire';
-import { type Message, type Placeholders, fillPlaceholders } from './scenario.ts';
+import { fillPlaceholders, type Message, type Placeholders } from './scenario.ts';
 
 /** Returns the bytes of a message, with its placeholders replaced. */
 export function encodeMessage(message: Message, names: Placeholders): Buffer {
@@ -51,4 +51,5 @@ function bind(portal: string, statement: string, values: readonly (string | null
 }
 
 /** Returns the number of ReadyForQuery messages that these messages produce. */
-export const countExpectedReady = (messages: readonly Message[]): number => messages.filter(({ type }) => type === 'Q' || type === 'S').length;
+export const countExpectedReady = (messages: readonly Message[]): number =>
+  messages.filter(({ type }) => type === 'Q' || type === 'S').length;

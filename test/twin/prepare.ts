@@ -3,19 +3,24 @@
 import { setTimeout as pause } from 'node:timers/promises';
 import { frontend } from '@understudy/wire';
 import { formatMessages } from './compare.ts';
-import { type TwinEndpoint, WireClient } from './peer.ts';
-import { type Placeholders, fillPlaceholders, type Scenario } from './scenario.ts';
+import { fillPlaceholders, type Placeholders, type Scenario } from './scenario.ts';
+import { type TwinEndpoint, WireClient } from './wire-client.ts';
 
 /** Longer than a router takes to notice new functions. */
 const CATALOG_TIMEOUT_MS = 30_000;
 
-/** Runs each scenario's setup on both sides and waits until the router has loaded the new objects. `refusals` holds each setup's error, or null if it succeeded. */
+/**
+ * Runs each scenario's setup on both sides and waits until the router has loaded the new objects. `refusals` holds each
+ * setup's error, or null if it succeeded.
+ */
 export async function prepareRuns(
   plain: TwinEndpoint,
   other: TwinEndpoint,
   runs: readonly { readonly scenario: Scenario; readonly names: Placeholders }[],
 ): Promise<{ readonly refusals: readonly (string | null)[]; readonly usesReplicas: boolean }> {
-  const sides = await Promise.all([plain, other].map(async endpoint => (await WireClient.login(endpoint, 'postgres', {})).peer));
+  const sides = await Promise.all(
+    [plain, other].map(async endpoint => (await WireClient.login(endpoint, 'postgres', {})).peer),
+  );
   const refusals: (string | null)[] = [];
   for (const { scenario, names } of runs) {
     const text = ['begin', ...scenario.setup, 'commit'].map(sql => fillPlaceholders(sql, names)).join(';\n');
@@ -30,7 +35,8 @@ export async function prepareRuns(
 }
 
 /**
- * Waits until the router's catalog snapshot includes the new objects. Until then it sends statements that use them to the primary, which would hide routing bugs. Once a replica runs the function created last, the others are loaded too.
+ * Waits until the router's catalog snapshot includes the new objects. Until then it sends statements that use them to
+ * the primary, which would hide routing bugs. Once a replica runs the function created last, the others are loaded too.
  *
  * Returns false if even that read does not go to a replica, or if the endpoint is not a router.
  */
@@ -40,7 +46,8 @@ async function waitForCatalogRefresh(endpoint: TwinEndpoint, creator: WireClient
   await creator.send([frontend.query(`create function ${name}() returns int stable language sql as 'select 1'`)], 1);
   // Use a new session, because one that ran DDL may be kept on the primary.
   const { peer: reader } = await WireClient.login(endpoint, 'postgres', {});
-  const query = async (sql: string): Promise<string> => formatMessages(await reader.send([frontend.query(sql)], 1)).join(' ');
+  const query = async (sql: string): Promise<string> =>
+    formatMessages(await reader.send([frontend.query(sql)], 1)).join(' ');
   try {
     for (const end = performance.now() + CATALOG_TIMEOUT_MS; performance.now() < end; await pause(50)) {
       await query(`select ${name}()`);

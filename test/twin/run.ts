@@ -2,12 +2,20 @@
 
 import { setTimeout as pause } from 'node:timers/promises';
 import { Backend, backend, frontend } from '@understudy/wire';
-import { ResponseComparator, formatMessages } from './compare.ts';
+import { formatMessages, ResponseComparator } from './compare.ts';
 import { findAllowedDifference, findAllowedDifferences } from './may-differ.ts';
-import { encodeMessage, countExpectedReady } from './messages.ts';
-import { type TwinEndpoint, WireClient } from './peer.ts';
-import { type Difference, type Message, type Placeholders, fillPlaceholders, printStep, type Scenario, type Step } from './scenario.ts';
+import { countExpectedReady, encodeMessage } from './messages.ts';
+import {
+  type Difference,
+  fillPlaceholders,
+  type Message,
+  type Placeholders,
+  printStep,
+  type Scenario,
+  type Step,
+} from './scenario.ts';
 import type { TwinServers } from './servers.ts';
+import { type TwinEndpoint, WireClient } from './wire-client.ts';
 
 export interface TwinRunResult {
   /** Number of statements that the clients ran. */
@@ -18,7 +26,10 @@ export interface TwinRunResult {
 interface SessionPair {
   readonly plain: WireClient;
   readonly router: WireClient;
-  /** Tracks a REPEATABLE READ transaction: `asked` once requested, `moved` once it has changed servers, and `over` if it then ended in the last step. */
+  /**
+   * Tracks a REPEATABLE READ transaction: `asked` once requested, `moved` once it has changed servers, and `over` if it
+   * then ended in the last step.
+   */
   snapshot?: 'asked' | 'moved' | 'over';
   inTransaction?: boolean;
   hidesTable?: boolean;
@@ -71,7 +82,10 @@ export class TwinRun {
         if (verdict !== 'goes on') return { statements: this.#statements, difference: verdict };
       }
       const at = scenario.steps.length;
-      return { statements: this.#statements, difference: (await this.#compareNotifications(at)) ?? (await this.#compareConnectionStates(at)) };
+      return {
+        statements: this.#statements,
+        difference: (await this.#compareNotifications(at)) ?? (await this.#compareConnectionStates(at)),
+      };
     } finally {
       this.#servers.resumeReplay();
       for (const session of this.#sessions.keys()) this.#disconnect(session);
@@ -107,7 +121,10 @@ export class TwinRun {
     }
   }
 
-  /** Waits until the router has finished auditing each idle session's connection, which can continue after the response. A Sync queues behind the audit. */
+  /**
+   * Waits until the router has finished auditing each idle session's connection, which can continue after the response.
+   * A Sync queues behind the audit.
+   */
   async #whenSettled(): Promise<void> {
     for (const { router, inTransaction } of this.#sessions.values())
       if (inTransaction === false && !router.closed) await router.send([frontend.SYNC], 1);
@@ -115,14 +132,19 @@ export class TwinRun {
 
   async #connect({ session, user, settings }: Step & { kind: 'connect' }): Promise<Responses> {
     this.#disconnect(session);
-    const given = Object.fromEntries(Object.entries(settings).map(([name, value]) => [name, fillPlaceholders(value, this.#names)]));
+    const given = Object.fromEntries(
+      Object.entries(settings).map(([name, value]) => [name, fillPlaceholders(value, this.#names)]),
+    );
     const [plain, router] = await this.#login(this.#other, fillPlaceholders(user, this.#names), given);
     this.#sessions.set(session, { plain: plain.peer, router: router.peer });
     return [plain.frames, router.frames];
   }
 
   #login(other: TwinEndpoint, user: string, settings: Readonly<Record<string, string>>) {
-    return Promise.all([WireClient.login(this.#servers.plain, user, settings), WireClient.login(other, user, settings)]);
+    return Promise.all([
+      WireClient.login(this.#servers.plain, user, settings),
+      WireClient.login(other, user, settings),
+    ]);
   }
 
   #disconnect(session: string): void {
@@ -138,8 +160,10 @@ export class TwinRun {
     this.#statements += messages.filter(({ type }) => type === 'Q' || type === 'E').length;
     const ready = countExpectedReady(messages);
     const sides = ['plain', 'router'] as const;
-    const includesSql = (words: string): boolean => messages.some(message => 'sql' in message && message.sql.includes(words));
-    if (pair.snapshot === 'over' || (includesSql('repeatable read') && pair.snapshot === undefined)) pair.snapshot = 'asked';
+    const includesSql = (words: string): boolean =>
+      messages.some(message => 'sql' in message && message.sql.includes(words));
+    if (pair.snapshot === 'over' || (includesSql('repeatable read') && pair.snapshot === undefined))
+      pair.snapshot = 'asked';
     pair.hidesTable ||= includesSql('create temp table item ');
     pair.hasUnlistened ||= pair.inTransaction === true && includesSql('unlisten ');
     const moves = pair.snapshot === 'asked' ? await this.#servers.countMovedTransactions() : null;
@@ -161,7 +185,10 @@ export class TwinRun {
     return splitAtWaits(messages).map(group => Buffer.concat(group.map(message => encodeMessage(message, names))));
   }
 
-  /** Writes through a direct connection to the primary. A session that is notified of the write must then be able to read it. */
+  /**
+   * Writes through a direct connection to the primary. A session that is notified of the write must then be able to
+   * read it.
+   */
   async #writeDirectly(sql: string): Promise<void> {
     if (this.#job === null) {
       const [plain, primary] = await this.#login(this.#servers.primary, 'postgres', {});
@@ -172,10 +199,18 @@ export class TwinRun {
     await this.#waitForNotifications();
   }
 
-  /** Returns the difference if it is not allowed. An allowed one returns `goes on`, or null to end the run if the two sessions are no longer in the same state. */
-  async #evaluateDifference(at: number, step: Step, [plain, router]: Responses): Promise<Difference | 'goes on' | null> {
+  /**
+   * Returns the difference if it is not allowed. An allowed one returns `goes on`, or null to end the run if the two
+   * sessions are no longer in the same state.
+   */
+  async #evaluateDifference(
+    at: number,
+    step: Step,
+    [plain, router]: Responses,
+  ): Promise<Difference | 'goes on' | null> {
     const formatted = { plain: formatMessages(plain), router: formatMessages(router) };
-    const failures = (lines: readonly string[]): string => lines.flatMap(line => /^E .*?C:\w+|^Z ./.exec(line) ?? []).join();
+    const failures = (lines: readonly string[]): string =>
+      lines.flatMap(line => /^E .*?C:\w+|^Z ./.exec(line) ?? []).join();
     const { snapshot, hidesTable = false } = ('session' in step ? this.#sessions.get(step.session) : undefined) ?? {};
     const hasNewSnapshot = snapshot === 'moved' || snapshot === 'over';
     const context = { step: printStep(step), setup: this.#setup, hasNewSnapshot, hidesTable, altered: this.#altered };
@@ -184,7 +219,12 @@ export class TwinRun {
       this.allowed.push(...exceptions.map(({ what }) => what));
       return failures(formatted.plain) === failures(formatted.router) ? 'goes on' : null;
     }
-    return { at, step: fillPlaceholders(printStep(step), this.#names), ...formatted, route: await this.#queryLastRoute('session' in step ? step.session : '') };
+    return {
+      at,
+      step: fillPlaceholders(printStep(step), this.#names),
+      ...formatted,
+      route: await this.#queryLastRoute('session' in step ? step.session : ''),
+    };
   }
 
   /** Returns the router's explanation of the session's last route. */
@@ -196,7 +236,8 @@ export class TwinRun {
 
   async #waitForNotifications(): Promise<void> {
     const end = performance.now() + NOTIFICATION_TIMEOUT_MS;
-    const isEven = (): boolean => [...this.#sessions.values()].every(({ plain, router }) => plain.notificationCount === router.notificationCount);
+    const isEven = (): boolean =>
+      [...this.#sessions.values()].every(({ plain, router }) => plain.notificationCount === router.notificationCount);
     while (!isEven() && performance.now() < end) await pause(2);
   }
 
@@ -208,7 +249,9 @@ export class TwinRun {
     const uneven = pairs.find(([, { plain, router }]) => plain.closed !== router.closed);
     if (uneven === undefined) return null;
     const [session, sides] = uneven;
-    const formatted = (side: Side): string[] => [sides[side].closed ? 'the connection was closed' : 'the connection is open'];
+    const formatted = (side: Side): string[] => [
+      sides[side].closed ? 'the connection was closed' : 'the connection is open',
+    ];
     return { at, step: `${session} is left`, plain: formatted('plain'), router: formatted('router'), route: '' };
   }
 
@@ -216,12 +259,19 @@ export class TwinRun {
   async #compareNotifications(at: number): Promise<Difference | null> {
     // A notification in flight when a transaction began is delivered only after it ends.
     for (const [session, { plain, router, inTransaction }] of this.#sessions)
-      if (inTransaction && plain.notificationCount !== router.notificationCount) await this.#send(session, [{ type: 'Q', sql: 'rollback' }]);
+      if (inTransaction && plain.notificationCount !== router.notificationCount)
+        await this.#send(session, [{ type: 'Q', sql: 'rollback' }]);
     await this.#waitForNotifications();
     for (const [session, pair] of this.#sessions) {
       const [plain, router] = [this.#notifications(pair, 'plain'), this.#notifications(pair, 'router')];
       if (plain.join() === router.join()) continue;
-      const exception = findAllowedDifference({ plain, router, step: '', setup: this.#setup, hasUnlistened: pair.hasUnlistened ?? false });
+      const exception = findAllowedDifference({
+        plain,
+        router,
+        step: '',
+        setup: this.#setup,
+        hasUnlistened: pair.hasUnlistened ?? false,
+      });
       if (exception === null) return { at, step: `${session} is notified`, plain, router, route: '' };
       this.allowed.push(exception.what);
     }

@@ -1,4 +1,6 @@
-// The scenarios of the differential test and their text format. Sessions take turns, one line per step. Minimized differences are printed in this format and `npm run twin -- --script FILE` reads it, so a scenario can be edited and rerun by hand.
+// The scenarios of the differential test and their text format. Sessions take turns, one line per step. Minimized
+// differences are printed in this format and `npm run check -- twin --script FILE` reads it, so a scenario can be
+// edited and rerun by hand.
 //
 //     setup create table w§a.item(id int)        on both sides, as superuser, in one transaction
 //     a connect twin_app application_name=web
@@ -8,12 +10,15 @@
 //     - release                                  resumes replay
 //     - cut                                      terminates the router's idle backend connections
 //
-// `§` stands for a number unique to the run, so that a script can be repeated. `¤` stands for a small number, for names that persist on backend connections. `£` stands for the last exported snapshot.
+// `§` stands for a number unique to the run, so that a script can be repeated. `¤` stands for a small number, for names
+// that persist on backend connections. `£` stands for the last exported snapshot.
 
 /** A client message. The type letters are those of the protocol. */
 export type Message =
   | { readonly type: 'Q'; readonly sql: string }
-  /** `types` holds the OIDs of the leading parameters, with 0 for unspecified. It is written after the name: `s1{23,0}`. */
+  /**
+   * `types` holds the OIDs of the leading parameters, with 0 for unspecified. It is written after the name: `s1{23,0}`.
+   */
   | { readonly type: 'P'; readonly name: string; readonly sql: string; readonly types?: readonly number[] }
   /** `binary` selects the result format. */
   | {
@@ -31,7 +36,12 @@ export type Message =
   | { readonly type: 'wait' };
 
 export type Step =
-  | { readonly kind: 'connect'; readonly session: string; readonly user: string; readonly settings: Readonly<Record<string, string>> }
+  | {
+      readonly kind: 'connect';
+      readonly session: string;
+      readonly user: string;
+      readonly settings: Readonly<Record<string, string>>;
+    }
   | { readonly kind: 'leave'; readonly session: string }
   | { readonly kind: 'say'; readonly session: string; readonly messages: readonly Message[] }
   /** `cut` terminates the router's idle backend connections, as an administrator might. */
@@ -65,7 +75,9 @@ export interface Placeholders {
   readonly snapshot?: string;
 }
 
-/** Number of distinct values of `¤`, which limits how many custom setting prefixes accumulate on a backend connection. */
+/**
+ * Number of distinct values of `¤`, which limits how many custom setting prefixes accumulate on a backend connection.
+ */
 export const PLACEHOLDER_SLOTS = 50;
 
 export const fillPlaceholders = (text: string, { run, slot, snapshot = '' }: Placeholders): string =>
@@ -106,7 +118,12 @@ function parseMessage(text: string): Message {
       return { type, sql: after(0) };
     case 'P': {
       const [name = '', types] = (words[0] ?? '').replace('}', '').split('{');
-      return { type, name: parseName(name), sql: after(1), ...(types === undefined ? {} : { types: types.split(',').map(Number) }) };
+      return {
+        type,
+        name: parseName(name),
+        sql: after(1),
+        ...(types === undefined ? {} : { types: types.split(',').map(Number) }),
+      };
     }
     case 'B': {
       const binary = words[2] === 'binary';
@@ -134,7 +151,12 @@ function parseMessage(text: string): Message {
 export function printStep(step: Step): string {
   switch (step.kind) {
     case 'connect':
-      return [step.session, 'connect', step.user, ...Object.entries(step.settings).map(([name, value]) => `${name}=${value}`)].join(' ');
+      return [
+        step.session,
+        'connect',
+        step.user,
+        ...Object.entries(step.settings).map(([name, value]) => `${name}=${value}`),
+      ].join(' ');
     case 'leave':
       return `${step.session} leave`;
     case 'say':
@@ -148,11 +170,17 @@ export function printStep(step: Step): string {
 
 function parseStep(line: string): Step {
   const [session = '', verb = '', ...rest] = line.split(' ');
-  if (session === '-') return verb === 'past' ? { kind: 'past', sql: rest.join(' ') } : { kind: verb as 'hold' | 'release' | 'cut' };
+  if (session === '-')
+    return verb === 'past' ? { kind: 'past', sql: rest.join(' ') } : { kind: verb as 'hold' | 'release' | 'cut' };
   if (verb === 'leave') return { kind: 'leave', session };
   if (verb === 'connect') {
     const [user = '', ...settings] = rest;
-    return { kind: 'connect', session, user, settings: Object.fromEntries(settings.map(each => each.split(/=(.*)/s).slice(0, 2))) };
+    return {
+      kind: 'connect',
+      session,
+      user,
+      settings: Object.fromEntries(settings.map(each => each.split(/=(.*)/s).slice(0, 2))),
+    };
   }
   return {
     kind: 'say',

@@ -5,7 +5,10 @@ import { basename, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { parseScenario, type Scenario } from './scenario.ts';
 
-/** A named scenario. In a file, each starts with `== NAME`. The suffix `(open)` marks a known, unfixed difference, and `(exact)` forbids even the allowed differences. */
+/**
+ * A named scenario. In a file, each starts with `== NAME`. The suffix `(open)` marks a known, unfixed difference, and
+ * `(exact)` forbids even the allowed differences.
+ */
 export interface Script {
   readonly name: string;
   readonly isOpen: boolean;
@@ -17,13 +20,20 @@ const EXACT = ' (exact)';
 
 /** The files with scenarios for past bugs and related cases. */
 export const SCRIPT_FILES: readonly string[] = filesIn(fileURLToPath(new URL('./scripts', import.meta.url)));
-/** Files whose definitions make the router cautious with every statement in the database. That would mask bugs in other scripts, so each of these files gets its own database. */
-export const ISOLATED_SCRIPT_FILES: readonly string[] = filesIn(fileURLToPath(new URL('./scripts/careful', import.meta.url)));
+/**
+ * Files whose definitions make the router cautious with every statement in the database. That would mask bugs in other
+ * scripts, so each of these files gets its own database.
+ */
+export const ISOLATED_SCRIPT_FILES: readonly string[] = filesIn(
+  fileURLToPath(new URL('./scripts/careful', import.meta.url)),
+);
 
 /** Reads the scripts in a file. A file without a heading is a single script named after the file. */
 export function readScripts(file: string): readonly Script[] {
   const text = readFileSync(file, 'utf8');
-  const parts = text.startsWith('== ') ? text.slice('== '.length).split(/\n== /) : [`${basename(file, '.txt')}\n${text}`];
+  const parts = text.startsWith('== ')
+    ? text.slice('== '.length).split(/\n== /)
+    : [`${basename(file, '.txt')}\n${text}`];
   return parts.map(part => {
     const [heading = '', ...lines] = part.split('\n');
     const isOpen = heading.endsWith(OPEN);

@@ -14,13 +14,13 @@ import {
   PostgresServer,
   type ServerSpec,
 } from '../../packages/server/src/postgres/index.ts';
-import { listServerProcesses } from '../../packages/server/src/postgres/processes.ts';
+import { listServerProcesses } from '../../packages/server/src/postgres/os/processes.ts';
 import { UNDERSTUDY_BIN } from '../support/cluster.ts';
+import { freePort } from '../support/free-port.ts';
 import { signalAll } from '../support/freeze.ts';
 import { expectSuccess, type ProcessResult, run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
-import type { TwinEndpoint } from './peer.ts';
-import { freePort } from '../support/free-port.ts';
+import type { TwinEndpoint } from './wire-client.ts';
 
 const PASSWORD = 'twin';
 
@@ -51,7 +51,10 @@ interface Ports {
   readonly members: number;
 }
 
-/** A plain server, and a real cluster with the compiled router. Both can be left running and reused by the next run with the same `directory`. */
+/**
+ * A plain server, and a real cluster with the compiled router. Both can be left running and reused by the next run with
+ * the same `directory`.
+ */
 export class TwinServers {
   readonly #directory: string;
   readonly #ports: Ports;
@@ -138,9 +141,12 @@ export class TwinServers {
     for (const operator of [this.#plainAdmin!, this.#adminClients[0]!]) {
       const { rowCount } = await operator.query('select from pg_roles where rolname = $1', [ROLES[0]]);
       if (rowCount === 0) for (const sql of MAKE_ROLES) await operator.query(sql);
-      const { rows } = await operator.query<{ datname: string }>(`select datname from pg_database where datname like 'twin\\_%'`);
+      const { rows } = await operator.query<{ datname: string }>(
+        `select datname from pg_database where datname like 'twin\\_%'`,
+      );
       await operator.query(`create database ${this.#database} owner ${ROLES[0]}`);
-      // Sessions take turns, so a lock holder cannot continue while another session waits. Lock waits must therefore time out.
+      // Sessions take turns, so a lock holder cannot continue while another session waits. Lock waits must therefore
+      // time out.
       await operator.query(`alter database ${this.#database} set lock_timeout = '12ms'`);
       await rollBackPreparedTransactions(operator);
       for (const { datname } of rows) await operator.query(`drop database ${datname} with (force)`);
@@ -189,7 +195,9 @@ export class TwinServers {
     writeFileSync(join(this.#directory, 'understudy.yaml'), stringify(settings));
     const { router, http } = this.#ports;
     if ((await this.#healthy()) === null)
-      expectSuccess(await this.#command('up', '--detach', '--json', '--port', String(router), '--http-port', String(http)));
+      expectSuccess(
+        await this.#command('up', '--detach', '--json', '--port', String(router), '--http-port', String(http)),
+      );
     this.#password = decodeURIComponent(new URL((await this.#command('url')).stdout.trim()).password);
     const status = await until('a healthy cluster', () => this.#healthy(), 60_000);
     for (const member of status.members) {
@@ -213,14 +221,19 @@ export class TwinServers {
 
   async #startupProcess(member: string): Promise<number> {
     const processes = await listServerProcesses(join(this.#directory, 'data', 'members', member, 'data'));
-    const found = processes.find(({ pid }) => readFileSync(`/proc/${pid}/cmdline`, 'latin1').startsWith('postgres: startup'));
+    const found = processes.find(({ pid }) =>
+      readFileSync(`/proc/${pid}/cmdline`, 'latin1').startsWith('postgres: startup'),
+    );
     if (found === undefined) throw new Error(`${member} replays nothing`);
     return found.pid;
   }
 
   #command(...args: string[]): Promise<ProcessResult> {
     const env = { UNDERSTUDY_MEMBER_PORT: String(this.#ports.members), NO_COLOR: '1' };
-    return run(process.execPath, [UNDERSTUDY_BIN, ...args, '--data', join(this.#directory, 'data')], { cwd: this.#directory, env });
+    return run(process.execPath, [UNDERSTUDY_BIN, ...args, '--data', join(this.#directory, 'data')], {
+      cwd: this.#directory,
+      env,
+    });
   }
 }
 
@@ -228,7 +241,12 @@ export class TwinServers {
 async function loadPorts(directory: string): Promise<Ports> {
   const file = join(directory, 'ports.json');
   if (existsSync(file)) return JSON.parse(readFileSync(file, 'utf8')) as Ports;
-  const ports: Ports = { plain: await freePort(), router: await freePort(), http: await freePort(), members: await freePort() };
+  const ports: Ports = {
+    plain: await freePort(),
+    router: await freePort(),
+    http: await freePort(),
+    members: await freePort(),
+  };
   writeFileSync(file, JSON.stringify(ports));
   return ports;
 }
@@ -242,7 +260,9 @@ async function connect(port: number, password: string, database = 'postgres'): P
 
 /** Rolls back leftover prepared transactions, which outlive their sessions and prevent dropping their database. */
 async function rollBackPreparedTransactions(operator: pg.Client): Promise<void> {
-  const { rows } = await operator.query<{ gid: string; database: string }>('select gid, database from pg_prepared_xacts');
+  const { rows } = await operator.query<{ gid: string; database: string }>(
+    'select gid, database from pg_prepared_xacts',
+  );
   for (const { gid, database } of rows) {
     const client = await connect(operator.port, String(operator.password), database);
     await client.query(`rollback prepared ${client.escapeLiteral(gid)}`);

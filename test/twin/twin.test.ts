@@ -3,7 +3,7 @@ import { tmpdir } from 'node:os';
 import { basename, join } from 'node:path';
 import { backend } from '@understudy/wire';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { useRelaxedTimeouts } from '../support/patient.ts';
+import { useRelaxedTimeouts } from '../support/relaxed-timeouts.ts';
 import { until } from '../support/wait.ts';
 import { ResponseComparator } from './compare.ts';
 import { selectFeatures } from './generate/features.ts';
@@ -39,7 +39,11 @@ describe('the comparison', () => {
   it('accepts rows in any order, but not different or additional rows', () => {
     const [one, two] = [backend.dataRow(['1']), backend.dataRow(['2'])];
     const same = (plain: Buffer[], router: Buffer[]): boolean => new ResponseComparator().same(plain, router);
-    expect([same([one, two], [two, one]), same([one, two], [two, two]), same([one], [one, one])]).toEqual([true, false, false]);
+    expect([same([one, two], [two, one]), same([one, two], [two, two]), same([one], [one, one])]).toEqual([
+      true,
+      false,
+      false,
+    ]);
   });
 
   it('requires a consistent mapping between the table OIDs of both sides', () => {
@@ -53,14 +57,17 @@ describe('the comparison', () => {
   it('accepts only the listed differences', () => {
     const refused = ['E S:ERROR C:55P03 M:could not obtain lock on row in relation "t"', 'Z I'];
     const answered = ['D "1"', 'C SELECT 1', 'Z I'];
-    expect(findAllowedDifference({ step: '', setup: '', plain: refused, router: answered })?.what).toBe('Locks and reads');
+    expect(findAllowedDifference({ step: '', setup: '', plain: refused, router: answered })?.what).toBe(
+      'Locks and reads',
+    );
     expect(findAllowedDifference({ step: '', setup: '', plain: answered, router: refused })).toBeNull();
   });
 
   it('accepts a step with several groups only if the difference in each is allowed', () => {
     const invalid = ['E V:ERROR C:0A000 M:cached plan must not change result type', 'Z I'];
     const plain = ['E V:ERROR C:08P01 M:bind message supplies 0 parameters', 'Z I', 't 23', ...invalid, 'D "1"', 'Z I'];
-    const endingWith = (row: string) => findAllowedDifferences({ step: '', setup: '', plain, router: [...invalid, ...invalid, row, 'Z I'] });
+    const endingWith = (row: string) =>
+      findAllowedDifferences({ step: '', setup: '', plain, router: [...invalid, ...invalid, row, 'Z I'] });
     expect([endingWith('D "1"')?.length, endingWith('D "2"')]).toEqual([2, null]);
   });
 
@@ -68,11 +75,11 @@ describe('the comparison', () => {
     const [one, two] = ['A from somebody: c 1', 'A from somebody: c 2'];
     const allows = (plain: string[], router: string[], hasUnlistened: boolean): boolean =>
       findAllowedDifference({ step: '', setup: '', plain, router, hasUnlistened }) !== null;
-    expect([allows([one], [one, two], true), allows([one], [one, two], false), allows([one], [two, two], true)]).toEqual([
-      true,
-      false,
-      false,
-    ]);
+    expect([
+      allows([one], [one, two], true),
+      allows([one], [one, two], false),
+      allows([one], [two, two], true),
+    ]).toEqual([true, false, false]);
   });
 
   it('accepts different rows after a row limit only if the limit interrupted a write', () => {
@@ -82,8 +89,13 @@ describe('the comparison', () => {
       router: ['2', 'D "6"', 's', '2', 'D "6"', 'C UPDATE 1', 'Z I'],
     };
     const allowedAfter = (sql: string) =>
-      findAllowedDifference({ ...seen, step: `a P '' ${sql} | D S '' | B '' '' [] | E '' 1 | B '' s2 [] | E '' 0 | S` });
-    expect([allowedAfter('update t set n = 6 returning n') !== null, allowedAfter('select n from t') !== null]).toEqual([true, false]);
+      findAllowedDifference({
+        ...seen,
+        step: `a P '' ${sql} | D S '' | B '' '' [] | E '' 1 | B '' s2 [] | E '' 0 | S`,
+      });
+    expect([allowedAfter('update t set n = 6 returning n') !== null, allowedAfter('select n from t') !== null]).toEqual(
+      [true, false],
+    );
   });
 });
 
@@ -97,7 +109,9 @@ describe('the shrinker', () => {
       const text = printScenario({ setup, steps: left });
       return /setup needed/.test(text) && /a Q one\n(.*\n)*a Q (two; )?three/.test(text);
     };
-    const minimized = await shrinkScenario(full, difference(steps.length - 1), async all => all.map(each => (differs(each) ? difference(0) : null)));
+    const minimized = await shrinkScenario(full, difference(steps.length - 1), async all =>
+      all.map(each => (differs(each) ? difference(0) : null)),
+    );
     expect(printScenario(minimized)).toBe('setup needed\na Q one\na Q three');
   });
 });
@@ -125,7 +139,10 @@ b Q select * from t§
 a Q insert into t§ values (1)
 b Q select * from t§`;
     // Retry, because the router may send such a read to the primary.
-    const difference = await until('a read on a replica', async () => (await twin.runAll([parseScenario(script)]))[0] ?? null);
+    const difference = await until(
+      'a read on a replica',
+      async () => (await twin.runAll([parseScenario(script)]))[0] ?? null,
+    );
     expect(difference).toMatchObject({
       at: 5,
       plain: ['T i(23 1 4 -1 0)', 'D "1"', 'C SELECT 1', 'Z I'],
@@ -141,7 +158,8 @@ b Q select * from t§`;
     expect(scripts.length).toBeGreaterThan(least);
     const first = await twin.runAll(scripts.map(({ scenario }) => scenario));
     expect(twin.usesReplicas).toBe(!what.startsWith('every-'));
-    // Rerun the scripts that differed. Traces of a connection's earlier clients, such as portal numbers, vary between runs, whereas a real bug persists.
+    // Rerun the scripts that differed. Traces of a connection's earlier clients, such as portal numbers, vary between
+    // runs, whereas a real bug persists.
     const suspects = scripts.filter((_, i) => first[i] !== null);
     const again = await twin.runAll(suspects.map(({ scenario }) => scenario));
     expect(suspects.flatMap(({ name }, i) => (again[i] === null ? [] : [{ name, ...again[i] }]))).toEqual([]);
@@ -156,5 +174,9 @@ b Q select * from t§`;
   });
 });
 
-/** The features of the short run. `npm run twin` uses all features; with some of the others, differences depend on which connection a client gets. */
-const DETERMINISTIC_FEATURES = 'transactions,isolation,chains,texts,extended,prepared,names,copy,cursors,sql-prepared,unlogged,errors,blocks,hold,overtaken';
+/**
+ * The features of the short run. `npm run check -- twin` uses all features; with some of the others, differences depend
+ * on which connection a client gets.
+ */
+const DETERMINISTIC_FEATURES =
+  'transactions,isolation,chains,texts,extended,prepared,names,copy,cursors,sql-prepared,unlogged,errors,blocks,hold,overtaken';

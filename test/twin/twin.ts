@@ -2,7 +2,7 @@
 
 import { prepareRuns } from './prepare.ts';
 import { TwinRun } from './run.ts';
-import { type Difference, type Scenario, PLACEHOLDER_SLOTS } from './scenario.ts';
+import { type Difference, PLACEHOLDER_SLOTS, type Scenario } from './scenario.ts';
 import type { TwinServers } from './servers.ts';
 
 /** Runs scenarios, each on its own database objects. */
@@ -25,13 +25,20 @@ export class Twin {
     this.#against = against;
   }
 
-  /** Returns each scenario's difference, or null if it had none. A failed setup counts as a difference, because nothing was compared. */
+  /**
+   * Returns each scenario's difference, or null if it had none. A failed setup counts as a difference, because nothing
+   * was compared.
+   */
   async runAll(scenarios: readonly Scenario[]): Promise<(Difference | null)[]> {
-    // Use a new database, because definitions from earlier batches would make the router more cautious than these alone do.
+    // Use a new database, because definitions from earlier batches would make the router more cautious than these alone
+    // do.
     if (this.#isUsed) await this.#servers.recreateDatabase();
     this.#isUsed = true;
     const other = this.#servers[this.#against];
-    const runs = scenarios.map(scenario => ({ scenario, names: { run: this.#nextRunId++, slot: this.#nextRunId % PLACEHOLDER_SLOTS } }));
+    const runs = scenarios.map(scenario => ({
+      scenario,
+      names: { run: this.#nextRunId++, slot: this.#nextRunId % PLACEHOLDER_SLOTS },
+    }));
     const startedMs = performance.now();
     const { refusals, usesReplicas } = await prepareRuns(this.#servers.plain, other, runs);
     this.usesReplicas = usesReplicas;

@@ -68,7 +68,9 @@ function drawServers(servers, writes) {
       const name = part('div', 'name', '');
       name.append(part('b', '', id), part('small', '', ` ${state !== 'running' ? state : role}`));
       column.append(part('b', '', round(reads)), part('small', '', 'reads/s'), bar, name);
-      column.append(part('small', isPrimary ? 'writes' : '', isPrimary ? `all ${round(writes)} writes/s` : 'no writes'));
+      column.append(
+        part('small', isPrimary ? 'writes' : '', isPrimary ? `all ${round(writes)} writes/s` : 'no writes'),
+      );
       return column;
     }),
   );
@@ -119,7 +121,9 @@ function answer(servers, writes, total, stale, { eventual, late }) {
 for (const button of document.querySelectorAll('[data-do]'))
   button.addEventListener('click', () => ask(`/lab/${button.dataset.do}`, { method: 'POST' }));
 for (const box of document.querySelectorAll('[data-switch]'))
-  box.addEventListener('change', () => ask(`/lab/${box.dataset.switch}/${box.checked ? 'on' : 'off'}`, { method: 'POST' }));
+  box.addEventListener('change', () =>
+    ask(`/lab/${box.dataset.switch}/${box.checked ? 'on' : 'off'}`, { method: 'POST' }),
+  );
 at('crowd').addEventListener('change', () => ask(`/lab/crowd/${2 ** at('crowd').value}`, { method: 'POST' }));
 
 setInterval(async () => {

@@ -8,7 +8,10 @@ import { atomFeed, frontPage, listPage, missingPage, postPage, writePage } from 
 
 const STYLE = readFileSync(new URL('../public/letters.css', import.meta.url), 'utf8');
 
-/** Creates the blog's HTTP application. Each request is a session, and a cookie carries its token, so that a visitor always sees their own earlier writes and reads. */
+/**
+ * Creates the blog's HTTP application. Each request is a session, and a cookie carries its token, so that a visitor
+ * always sees their own earlier writes and reads.
+ */
 export function createApp(blog: Blog, pool: Pool): Hono {
   const app = new Hono();
   app.use(honoSessions(pool) as never);
@@ -21,7 +24,9 @@ export function createApp(blog: Blog, pool: Pool): Hono {
     const query = c.req.query('q') ?? '';
     return c.html(listPage(`Letters with “${query}”`, await blog.search(query)));
   });
-  app.get('/authors/:author', async c => c.html(listPage(`Letters by ${c.req.param('author')}`, await blog.byAuthor(c.req.param('author')))));
+  app.get('/authors/:author', async c =>
+    c.html(listPage(`Letters by ${c.req.param('author')}`, await blog.byAuthor(c.req.param('author')))),
+  );
   app.get('/write', c => c.html(writePage()));
   app.get('/posts/:id{[0-9]{1,9}}', async c => {
     const id = Number(c.req.param('id'));
@@ -44,5 +49,8 @@ const MAX_LENGTH = 20_000;
 
 async function readFormFields<K extends string>(c: Context, ...names: K[]): Promise<Record<K, string>> {
   const form = await c.req.parseBody();
-  return Object.fromEntries(names.map(name => [name, String(form[name] ?? '').slice(0, MAX_LENGTH)])) as Record<K, string>;
+  return Object.fromEntries(names.map(name => [name, String(form[name] ?? '').slice(0, MAX_LENGTH)])) as Record<
+    K,
+    string
+  >;
 }

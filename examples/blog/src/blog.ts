@@ -51,11 +51,21 @@ export class Blog {
   }
 
   comments(postId: number): Promise<Comment[]> {
-    return this.#db.selectFrom('comments').select(['id', 'author', 'body']).where('post_id', '=', postId).orderBy('id').limit(50).execute();
+    return this.#db
+      .selectFrom('comments')
+      .select(['id', 'author', 'body'])
+      .where('post_id', '=', postId)
+      .orderBy('id')
+      .limit(50)
+      .execute();
   }
 
   async publish(author: string, title: string, body: string): Promise<number> {
-    const { id } = await this.#db.insertInto('posts').values({ author, title, body }).returning('id').executeTakeFirstOrThrow();
+    const { id } = await this.#db
+      .insertInto('posts')
+      .values({ author, title, body })
+      .returning('id')
+      .executeTakeFirstOrThrow();
     return id;
   }
 
@@ -69,6 +79,8 @@ export class Blog {
   }
 
   #selectSummaries() {
-    return this.#db.selectFrom('posts').select(['id', 'author', 'title', 'published_at', sql<string>`left(body, 180)`.as('excerpt')]);
+    return this.#db
+      .selectFrom('posts')
+      .select(['id', 'author', 'title', 'published_at', sql<string>`left(body, 180)`.as('excerpt')]);
   }
 }

@@ -2,7 +2,7 @@
 
 import type { Pool } from '@understudy/client';
 import { type Generated, Kysely, PostgresDialect, sql } from 'kysely';
-import { sampleAuthor, sampleBody, sampleTitle } from './words.ts';
+import { sampleAuthor, sampleBody, sampleTitle } from './sample-text.ts';
 
 /** Number of posts in a new database. */
 export const SEED_POST_COUNT = 500;
@@ -37,7 +37,11 @@ export async function prepareDatabase(db: Database): Promise<void> {
   await sql`create index if not exists comments_post on comments (post_id, id)`.execute(db);
   const isEmpty = (await db.selectFrom('posts').select('id').limit(1).execute()).length === 0;
   if (isEmpty) {
-    const posts = Array.from({ length: SEED_POST_COUNT }, (_, n) => ({ author: sampleAuthor(n), title: sampleTitle(n), body: sampleBody(n) }));
+    const posts = Array.from({ length: SEED_POST_COUNT }, (_, n) => ({
+      author: sampleAuthor(n),
+      title: sampleTitle(n),
+      body: sampleBody(n),
+    }));
     await db.insertInto('posts').values(posts).execute();
   }
   await sql`analyze posts`.execute(db);

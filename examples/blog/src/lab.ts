@@ -1,17 +1,21 @@
-// The interactive lab at /lab. It runs simulated visitors against the blog, shows each server's load, and lets the user add traffic, add replicas, delay replay or kill the primary.
+// The interactive lab at /lab. It runs simulated visitors against the blog, shows each server's load, and lets the user
+// add traffic, add replicas, delay replay or kill the primary.
 
 import { readFileSync } from 'node:fs';
 import type { Hono } from 'hono';
 import type { BlogCluster, Member } from './cluster.ts';
-import { BlogSite } from './door.ts';
-import { delayReplay } from './late.ts';
-import { quantile } from './live.ts';
+import { delayReplay } from './replay-delay.ts';
+import { BlogSite } from './site.ts';
+import { quantile } from './stats.ts';
 import { TrafficGenerator } from './traffic.ts';
 
 /** Number of visitors before a post goes viral. */
 const VISITORS = 40;
 const MAX_MULTIPLIER = 16;
-/** The servers, the blog, the visitors and the browser share one machine, so the default of 20 ms would often expire while waiting for a CPU. */
+/**
+ * The servers, the blog, the visitors and the browser share one machine, so the default of 20 ms would often expire
+ * while waiting for a CPU.
+ */
 const FRESH_WAIT_MS = 500;
 const TICK_MS = 1000;
 const SAMPLES_KEPT = 60;
@@ -50,7 +54,9 @@ export class Lab {
   constructor(cluster: BlogCluster, log: (line: string) => void) {
     this.#cluster = cluster;
     this.#log = log;
-    const [strong, eventual] = (['strong', 'eventual'] as const).map(level => new BlogSite(cluster.clientUrl, level, FRESH_WAIT_MS));
+    const [strong, eventual] = (['strong', 'eventual'] as const).map(
+      level => new BlogSite(cluster.clientUrl, level, FRESH_WAIT_MS),
+    );
     this.#sites = { strong: strong!, eventual: eventual! };
     const plan = { visitors: VISITORS, thinkMs: 100, readsPerWrite: 100, cookies: false };
     this.#traffic = new TrafficGenerator(request => this.#sites[this.#level].handle(request), plan);
@@ -68,7 +74,9 @@ export class Lab {
     this.#timer = setInterval(() => {
       const [now, seconds] = [this.#readCounts(), (performance.now() - at) / 1000];
       at = performance.now();
-      const reads = Object.fromEntries(Object.entries(now).map(([id, count]) => [id, (count - (before[id] ?? 0)) / seconds]));
+      const reads = Object.fromEntries(
+        Object.entries(now).map(([id, count]) => [id, (count - (before[id] ?? 0)) / seconds]),
+      );
       before = now;
       this.#recordSample(reads, seconds);
       void this.#cluster.members().then(
@@ -89,7 +97,9 @@ export class Lab {
   setTrafficMultiplier(multiplier: number): void {
     this.#multiplier = Math.min(MAX_MULTIPLIER, Math.max(1, Math.round(multiplier) || 1));
     this.#traffic.change({ visitors: VISITORS * this.#multiplier });
-    this.#addNote(this.#multiplier === 1 ? 'The usual readers' : `A post goes viral: ${this.#multiplier} times the readers`);
+    this.#addNote(
+      this.#multiplier === 1 ? 'The usual readers' : `A post goes viral: ${this.#multiplier} times the readers`,
+    );
   }
 
   get times(): number {

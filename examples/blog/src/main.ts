@@ -1,8 +1,10 @@
-// Starts a cluster, the blog and simulated visitors, and prints statistics every second. The page /lab shows them as charts.
+// Starts a cluster, the blog and simulated visitors, and prints statistics every second. The page /lab shows them as
+// charts.
 //
 //     npm run blog -- [--data ./blog-data] [--port 3000] [--seconds N]
 //
-// Keys in a terminal: v doubles the visitors, c halves them, r adds a replica, k kills the primary, q quits. With `--seconds` it quits by itself.
+// Keys in a terminal: v doubles the visitors, c halves them, r adds a replica, k kills the primary, q quits. With
+// `--seconds` it quits by itself.
 
 import { parseArgs } from 'node:util';
 import { serve } from '@hono/node-server';
@@ -27,7 +29,9 @@ async function main(): Promise<void> {
   lab.registerRoutes(lab.app);
   await lab.start();
   const server = serve({ fetch: lab.app.fetch, port: Number(values.port), hostname: '127.0.0.1' });
-  log(`\n  the blog with its lab  http://127.0.0.1:${values.port}/lab\n  the blog alone         http://127.0.0.1:${values.port}\n`);
+  log(
+    `\n  the blog with its lab  http://127.0.0.1:${values.port}/lab\n  the blog alone         http://127.0.0.1:${values.port}\n`,
+  );
   await waitForQuit(lab);
   await lab.stop();
   server.close();

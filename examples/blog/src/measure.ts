@@ -1,18 +1,19 @@
 // Produces the numbers for the README's three questions.
 //
-//     npm run blog:measure -- [--seconds 8]
+//     npm run bench -- blog [--seconds 8]
 //
-// All servers share one machine, so this shows the load on each, not their combined capacity. For that, see `npm run bench:scaling`, which gives each server a fixed share of a core.
+// All servers share one machine, so this shows the load on each, not their combined capacity. For that, see `npm run
+// bench -- scaling`, which gives each server a fixed share of a core.
 
-import { mkdtempSync, rmSync, chmodSync } from 'node:fs';
+import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import { BlogCluster } from './cluster.ts';
-import { BlogSite } from './door.ts';
-import { delayReplay } from './late.ts';
-import { formatReadsPerServer, quantile } from './live.ts';
+import { delayReplay } from './replay-delay.ts';
+import { BlogSite } from './site.ts';
+import { formatReadsPerServer, quantile } from './stats.ts';
 import type { TrafficPlan } from './traffic.ts';
 
 const { values } = parseArgs({ options: { seconds: { type: 'string', default: '8' } } });
@@ -35,7 +36,9 @@ async function measure(cluster: BlogCluster, site: BlogSite, name: string, plan:
     `${name}: ${(reads / seconds).toFixed(0)} pages/s, p50 ${ms(latenciesMs, 0.5)}, p99 ${ms(latenciesMs, 0.99)}; ${(writes / seconds).toFixed(1)} writes/s; stale ${stale}`,
   );
   log(`    reads/s answered: ${formatReadsPerServer(before, after, seconds)}`);
-  const kilobytes = [...written].map(([id, at]) => `${id} ${(Number(at - (wal.get(id) ?? at)) / 1024 / walSeconds).toFixed(1)}`);
+  const kilobytes = [...written].map(
+    ([id, at]) => `${id} ${(Number(at - (wal.get(id) ?? at)) / 1024 / walSeconds).toFixed(1)}`,
+  );
   log(`    kB/s of WAL written (${await cluster.primary()}) or replayed: ${kilobytes.join('  ')}`);
 }
 
@@ -74,7 +77,9 @@ async function delayReplayFor(cluster: BlogCluster, forMs: number): Promise<void
 }
 
 async function measureFreshness(cluster: BlogCluster): Promise<void> {
-  log('\nThe author who publishes and looks (replicas replay late for 200 ms, again and again; every other request is a write)');
+  log(
+    '\nThe author who publishes and looks (replicas replay late for 200 ms, again and again; every other request is a write)',
+  );
   const configurations = [
     ['eventual', true],
     ['session', true],

@@ -27,7 +27,8 @@ function page(title: string, content: Html): Html {
 }
 
 /** A cover picture of a sun over hills, with colours derived from the post's ID. */
-const cover = (id: number): Html => html`<span class="cover" style="--hue:${(id * 47) % 360};--x:${18 + ((id * 29) % 64)}%"></span>`;
+const cover = (id: number): Html =>
+  html`<span class="cover" style="--hue:${(id * 47) % 360};--x:${18 + ((id * 29) % 64)}%"></span>`;
 
 const byline = ({ author, published_at }: PostSummary): Html => {
   const day = published_at.toLocaleDateString('en-GB', { day: 'numeric', month: 'long', year: 'numeric' });

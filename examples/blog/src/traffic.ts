@@ -2,7 +2,7 @@
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import { SEED_POST_COUNT } from './database.ts';
-import { sampleAuthor, sampleBody, sampleSentence, sampleTitle, sampleSearchTerm } from './words.ts';
+import { sampleAuthor, sampleBody, sampleSearchTerm, sampleSentence, sampleTitle } from './sample-text.ts';
 
 /** Handles an HTTP request. The generator calls the application directly, so that it does not measure sockets. */
 export type RequestHandler = (request: Request) => Response | Promise<Response>;
@@ -84,7 +84,9 @@ export class TrafficGenerator {
   }
 
   #addVisitor(number: number): void {
-    const visit = this.#visit(new Browser(this.#handle, sampleAuthor(number))).finally(() => this.#visits.delete(visit));
+    const visit = this.#visit(new Browser(this.#handle, sampleAuthor(number))).finally(() =>
+      this.#visits.delete(visit),
+    );
     this.#visits.add(visit);
   }
 
@@ -125,7 +127,10 @@ export class TrafficGenerator {
     const marker = `letter ${Math.random().toString(36).slice(2, 8)}`;
     const isComment = Math.random() < 0.5;
     const [path, form] = isComment
-      ? [`/posts/${1 + Math.floor(Math.random() * SEED_POST_COUNT)}/comments`, { author: browser.name, body: `${sampleSentence(dice)} (${marker})` }]
+      ? [
+          `/posts/${1 + Math.floor(Math.random() * SEED_POST_COUNT)}/comments`,
+          { author: browser.name, body: `${sampleSentence(dice)} (${marker})` },
+        ]
       : ['/posts', { author: browser.name, title: sampleTitle(dice), body: `${sampleBody(dice)}\n\n(${marker})` }];
     let response = await browser.post(path, form);
     if (response.status >= 500) {

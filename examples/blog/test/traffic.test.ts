@@ -14,7 +14,9 @@ function blog(showsWrites: boolean): { handle: RequestHandler; events: EventEmit
     cookies.push(request.headers.get('cookie'));
     if (request.method === 'GET') {
       events.emit('read');
-      return new Response(showsWrites ? texts.join(' ') : 'nothing', { headers: { 'set-cookie': 'understudy=seen; Path=/' } });
+      return new Response(showsWrites ? texts.join(' ') : 'nothing', {
+        headers: { 'set-cookie': 'understudy=seen; Path=/' },
+      });
     }
     texts.push(decodeURIComponent((await request.text()).replaceAll('+', ' ')));
     return new Response(null, { status: 303, headers: { location: '/posts/501#c1' } });

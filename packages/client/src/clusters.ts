@@ -1,13 +1,19 @@
-// Process-wide cluster definitions. They let a pool or client that is configured with a single host find the other servers of its cluster.
+// Process-wide cluster definitions. They let a pool or client that is configured with a single host find the other
+// servers of its cluster.
 
 import { formatAddress, parseAddress } from '@understudy/core/routing';
 import type { RoutingConfig } from './options.ts';
 
 /** The servers of one cluster and the routing options to use with them. */
 export interface ClusterDefinition extends RoutingConfig {
-  /** Each entry is `host`, `host:port` or a connection string. Only the host and port of a connection string are used. */
+  /**
+   * Each entry is `host`, `host:port` or a connection string. Only the host and port of a connection string are used.
+   */
   readonly servers: readonly string[];
-  /** `host:port` addresses of an Understudy cluster's HTTP API. If set, the API reports which server is the primary, and lets the client determine the status of a commit whose server was lost. */
+  /**
+   * `host:port` addresses of an Understudy cluster's HTTP API. If set, the API reports which server is the primary, and
+   * lets the client determine the status of a commit whose server was lost.
+   */
   readonly api?: readonly string[];
 }
 
@@ -19,9 +25,11 @@ interface RegisteredCluster {
 const registeredClusters: RegisteredCluster[] = [];
 
 /**
- * Registers a cluster for the whole process. Every pool or client whose `host` and `port` match one of the servers, and that has no `servers` option, then uses all of them.
+ * Registers a cluster for the whole process. Every pool or client whose `host` and `port` match one of the servers, and
+ * that has no `servers` option, then uses all of them.
  *
- * Use this with libraries that create their own clients and do not pass extra options through. The environment variable `UNDERSTUDY_SERVERS` (a comma-separated list) does the same without code.
+ * Use this with libraries that create their own clients and do not pass extra options through. The environment variable
+ * `UNDERSTUDY_SERVERS` (a comma-separated list) does the same without code.
  *
  * @example
  * defineCluster({ servers: ['db1', 'db2', 'db3:5433'] });

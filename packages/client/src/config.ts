@@ -1,13 +1,21 @@
-// Turns the options of a pool or client, including multi-host and `understudy://` connection strings, into the router's configuration and pg's connection options.
+// Turns the options of a pool or client, including multi-host and `understudy://` connection strings, into the router's
+// configuration and pg's connection options.
 
-import { type Address, formatAddress, DEFAULT_PORT, parseAddress, type ReadPolicy, CONNECTION_URL_PATTERN } from '@understudy/core/routing';
+import {
+  type Address,
+  CONNECTION_URL_PATTERN,
+  DEFAULT_PORT,
+  formatAddress,
+  parseAddress,
+  type ReadPolicy,
+} from '@understudy/core/routing';
 import type { ConsistencyLevelName } from '@understudy/core/sql';
-import type { ServerSource } from '@understudy/router/topology/asked-topology';
+import type { ServerSource } from '@understudy/router';
 import pg from 'pg';
 import { parse as parseConnectionString } from 'pg-connection-string';
-import type { ApiTransport } from './topology/http.ts';
 import { findClusterDefinition } from './clusters.ts';
 import type { PoolConfig, RoutingConfig } from './options.ts';
+import type { ApiTransport } from './topology/http.ts';
 
 /** Specifies how the topology is discovered. */
 export type TopologySourceConfig =
@@ -69,8 +77,12 @@ const DEFAULT_API_PORT = 8008;
 export function resolveClientConfig(config: PoolConfig): ResolvedClientConfig {
   const { scheme, addresses, base } = parseConnectionOptions(config);
   const [only] = addresses;
-  const definition = scheme === 'postgres' && addresses.length === 1 && only && !config.servers ? findClusterDefinition(formatAddress(only)) : null;
-  const option = <K extends keyof RoutingConfig>(key: K): RoutingConfig[K] | undefined => config[key] ?? definition?.[key];
+  const definition =
+    scheme === 'postgres' && addresses.length === 1 && only && !config.servers
+      ? findClusterDefinition(formatAddress(only))
+      : null;
+  const option = <K extends keyof RoutingConfig>(key: K): RoutingConfig[K] | undefined =>
+    config[key] ?? definition?.[key];
   const extra = (option('servers') ?? []).map(text => parseAddress(text));
   return {
     source: definition?.api
@@ -123,7 +135,10 @@ function toTopologySource(scheme: Scheme, addresses: readonly Address[], base: p
   }
 }
 
-/** Returns the CA certificates from pg's TLS options, or null. One CA signs the certificates of both a cluster's servers and its API. */
+/**
+ * Returns the CA certificates from pg's TLS options, or null. One CA signs the certificates of both a cluster's servers
+ * and its API.
+ */
 function extractCaCertificates({ ssl }: pg.ClientConfig): string | null {
   const ca = typeof ssl === 'object' ? ssl.ca : undefined;
   return ca === undefined ? null : [ca].flat().map(String).join('\n');
@@ -144,9 +159,14 @@ interface ParsedConnection {
   readonly base: pg.ClientConfig;
 }
 
-/** Accepts everything that pg does, plus `postgres://user@host1,host2:5433/db`, `understudy://…`, `understudy+https://…` and `patroni://…`. */
+/**
+ * Accepts everything that pg does, plus `postgres://user@host1,host2:5433/db`, `understudy://…`, `understudy+https://…`
+ * and `patroni://…`.
+ */
 function parseConnectionOptions(config: PoolConfig): ParsedConnection {
-  const pgOptions = Object.fromEntries(Object.entries(config).filter(([key]) => !ROUTING_KEYS.has(key) && !POOL_KEYS.has(key))) as pg.ClientConfig;
+  const pgOptions = Object.fromEntries(
+    Object.entries(config).filter(([key]) => !ROUTING_KEYS.has(key) && !POOL_KEYS.has(key)),
+  ) as pg.ClientConfig;
   // pg makes the password non-enumerable in a pool's options.
   if (config.password !== undefined) pgOptions.password = config.password;
   const parts = CONNECTION_URL_PATTERN.exec(config.connectionString ?? '');
@@ -164,7 +184,8 @@ function parseConnectionOptions(config: PoolConfig): ParsedConnection {
 function parseSingleServer(pgOptions: pg.ClientConfig): Omit<ParsedConnection, 'scheme'> {
   const { host, port } = new pg.Client(pgOptions);
   const { connectionString, host: _host, port: _port, ...base } = pgOptions;
-  const parsed = connectionString === undefined ? {} : (parseConnectionString(connectionString) as unknown as pg.ClientConfig);
+  const parsed =
+    connectionString === undefined ? {} : (parseConnectionString(connectionString) as unknown as pg.ClientConfig);
   const { host: _h, port: _p, ...rest } = parsed;
   return { addresses: [{ host, port }], base: { ...base, ...rest } };
 }

@@ -7,12 +7,11 @@
 // const { rows } = await pool.query('SELECT * FROM orders WHERE id = $1', [42]);
 
 import pg from 'pg';
-import { RoutedClient } from './door/routed-client.ts';
+import { RoutedClient } from './driver/routed-client.ts';
 import type { ClientConfig } from './options.ts';
 import { Pool } from './pool.ts';
 
 export { type ClusterDefinition, defineCluster } from './clusters.ts';
-export type { ClientConfig, PoolConfig, RoutingConfig } from './options.ts';
 export {
   expressSessions,
   fastifySessions,
@@ -24,12 +23,14 @@ export {
   type TokenOptions,
   withSession,
 } from './middleware.ts';
+export type { ClientConfig, PoolConfig, RoutingConfig } from './options.ts';
 export { Pool } from './pool.ts';
 export { type Explanation, type RouteCounts, type RouteInfo, routeAttributes } from './route.ts';
 export { currentSession, outsideSessions, Session } from './session.ts';
 
 /**
- * A `pg.Client` that routes each statement individually. Clients with the same options share one router, and with it the topology and the backend connections.
+ * A `pg.Client` that routes each statement individually. Clients with the same options share one router, and with it
+ * the topology and the backend connections.
  *
  * @example
  * const client = new Client('postgres://app@db1,db2/shop');
@@ -51,7 +52,10 @@ export const defaults: typeof pg.defaults = pg.defaults;
 export const escapeIdentifier: typeof pg.escapeIdentifier = pg.escapeIdentifier;
 export const escapeLiteral: typeof pg.escapeLiteral = pg.escapeLiteral;
 
-/** The module as one object, in the shape of `require('pg')`. `native` is null because connections made by libpq cannot be routed. */
+/**
+ * The module as one object, in the shape of `require('pg')`. `native` is null because connections made by libpq cannot
+ * be routed.
+ */
 interface PgModule {
   readonly Pool: typeof Pool;
   readonly Client: typeof Client;

@@ -1,4 +1,5 @@
-// Integrations for web frameworks and job queues. Each runs a request or job in a `Session` and passes its token on, which gives read-your-writes consistency across processes.
+// Integrations for web frameworks and job queues. Each runs a request or job in a `Session` and passes its token on,
+// which gives read-your-writes consistency across processes.
 
 import type { Session } from './session.ts';
 
@@ -13,7 +14,10 @@ export interface TokenOptions {
   readonly cookie?: string | null;
   /** Header name, in both requests and responses. Default `x-understudy-token`. */
   readonly header?: string;
-  /** Lifetime of the cookie in seconds. By then every replica is expected to have replayed the token's position. Default 60. */
+  /**
+   * Lifetime of the cookie in seconds. By then every replica is expected to have replayed the token's position. Default
+   * 60.
+   */
   readonly maxAgeSeconds?: number;
 }
 
@@ -23,12 +27,19 @@ interface TokenTransport {
   readonly maxAgeSeconds: number;
 }
 
-function resolveTokenOptions({ cookie = 'understudy', header = 'x-understudy-token', maxAgeSeconds = 60 }: TokenOptions): TokenTransport {
+function resolveTokenOptions({
+  cookie = 'understudy',
+  header = 'x-understudy-token',
+  maxAgeSeconds = 60,
+}: TokenOptions): TokenTransport {
   return { cookie, header: header.toLowerCase(), maxAgeSeconds };
 }
 
 /** Returns the request's token, or null. The header takes precedence over the cookie. */
-function readRequestToken(header: (name: string) => string | null | undefined, transport: TokenTransport): string | null {
+function readRequestToken(
+  header: (name: string) => string | null | undefined,
+  transport: TokenTransport,
+): string | null {
   const headerValue = header(transport.header);
   if (headerValue) return headerValue;
   if (transport.cookie === null) return null;
@@ -65,7 +76,8 @@ interface NodeRequest {
 }
 
 /**
- * Returns middleware for Express, Connect or plain `node:http`. Each request runs in a session that starts from the request's token, and the response carries the updated token.
+ * Returns middleware for Express, Connect or plain `node:http`. Each request runs in a session that starts from the
+ * request's token, and the response carries the updated token.
  *
  * @example
  * app.use(expressSessions(pool));
@@ -152,7 +164,8 @@ export function honoSessions(
 }
 
 /**
- * Wraps a Fetch API handler (Next.js route handlers, SvelteKit, Remix, Bun, Deno) so that each request runs in a session and the response carries its token.
+ * Wraps a Fetch API handler (Next.js route handlers, SvelteKit, Remix, Bun, Deno) so that each request runs in a
+ * session and the response carries its token.
  *
  * @example
  * export const POST = withSession(pool, async request => {
@@ -203,7 +216,11 @@ export async function jobPayload<T>(session: Session, data: T): Promise<JobPaylo
  *   await pool.query('SELECT * FROM orders WHERE id = $1', [orderId]);
  * });
  */
-export function runJob<T, R>(pool: SessionMaker, payload: JobPayload<T>, work: (data: T, session: Session) => Promise<R>): Promise<R> {
+export function runJob<T, R>(
+  pool: SessionMaker,
+  payload: JobPayload<T>,
+  work: (data: T, session: Session) => Promise<R>,
+): Promise<R> {
   const session = pool.session(payload.understudyToken);
   return session.run(() => work(payload.data, session));
 }

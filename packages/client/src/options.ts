@@ -9,27 +9,45 @@ import type pg from 'pg';
  * const pool = new Pool({ host: 'db1', servers: ['db2', 'db3:5433'], consistency: 'bounded', maxLagMs: 500 });
  */
 export interface RoutingConfig {
-  /** Other servers of the cluster, besides the one in pg's options. Each is `host`, `host:port` or a connection string, of which only the host and port are used. The client queries the servers to find the primary. */
+  /**
+   * Other servers of the cluster, besides the one in pg's options. Each is `host`, `host:port` or a connection string,
+   * of which only the host and port are used. The client queries the servers to find the primary.
+   */
   readonly servers?: readonly string[];
   /** Consistency level of reads, unless a session or statement overrides it. Default `strong`. */
   readonly consistency?: 'strong' | 'session' | 'bounded' | 'eventual';
-  /** Which commits a `strong` read must see: all of them (`everybody`), or only those made through `this-router`, which saves a query to the primary. Default `everybody`. */
+  /**
+   * Which commits a `strong` read must see: all of them (`everybody`), or only those made through `this-router`, which
+   * saves a query to the primary. Default `everybody`.
+   */
   readonly strongSees?: 'everybody' | 'this-router';
   /** Maximum replica lag for `bounded` reads. Default 1000. */
   readonly maxLagMs?: number;
-  /** How long a read waits for a sufficiently fresh replica before it goes to the primary. 0 disables the wait. Default 20. */
+  /**
+   * How long a read waits for a sufficiently fresh replica before it goes to the primary. 0 disables the wait. Default
+   * 20.
+   */
   readonly freshWaitMs?: number;
-  /** Action when no replica is fresh enough: `wait` for `freshWaitMs` and then use the primary, use the `primary` immediately, or fail with an `error`. Default `wait`. */
+  /**
+   * Action when no replica is fresh enough: `wait` for `freshWaitMs` and then use the primary, use the `primary`
+   * immediately, or fail with an `error`. Default `wait`.
+   */
   readonly onStale?: 'wait' | 'primary' | 'error';
   /** Whether the primary serves reads that no replica can serve. Default `fallback`. */
   readonly readsOnPrimary?: 'never' | 'fallback';
   /** How long a statement waits for a server during a failover before it fails with 57P03. Default 30000. */
   readonly holdTimeoutMs?: number;
-  /** Whether fast reads from many callers are multiplexed on shared connections (at most two per server, in addition to `max`). Default true. */
+  /**
+   * Whether fast reads from many callers are multiplexed on shared connections (at most two per server, in addition to
+   * `max`). Default true.
+   */
   readonly lanes?: boolean;
   /** Maximum number of statements that may wait for a server at the same time. Default 10000. */
   readonly maxHeld?: number;
-  /** Routing overrides for functions, given as `name` or `schema.name`. `allow` lists volatile functions that are safe on a replica. `deny` lists functions that must always run on the primary. */
+  /**
+   * Routing overrides for functions, given as `name` or `schema.name`. `allow` lists volatile functions that are safe
+   * on a replica. `deny` lists functions that must always run on the primary.
+   */
   readonly functions?: { readonly allow?: readonly string[]; readonly deny?: readonly string[] };
 }
 

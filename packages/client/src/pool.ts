@@ -1,17 +1,19 @@
 // The `Pool` class, the main entry point of the client library.
 
 import pg from 'pg';
-import type { SharedRouter } from './door/client-router.ts';
-import { explainRoute } from './door/explain.ts';
-import { closeRouter, retainRouter } from './door/registry.ts';
-import { RoutedClient } from './door/routed-client.ts';
-import { getRouteCounts } from './door/routes.ts';
+import { explainRoute } from './driver/explain.ts';
+import { getRouteCounts } from './driver/route-events.ts';
+import { RoutedClient } from './driver/routed-client.ts';
+import { closeRouter, retainRouter } from './driver/router-registry.ts';
+import type { SharedRouter } from './driver/shared-router.ts';
 import type { PoolConfig } from './options.ts';
 import type { Explanation, RouteCounts, RouteInfo } from './route.ts';
 import { Session } from './session.ts';
 
 /**
- * A `pg.Pool` over a primary and its replicas. Reads go to replicas and, by default, see every write previously made through this process. Writes and transactions go to the current primary. Arguments, results, events, counters and errors are the same as pg's.
+ * A `pg.Pool` over a primary and its replicas. Reads go to replicas and, by default, see every write previously made
+ * through this process. Writes and transactions go to the current primary. Arguments, results, events, counters and
+ * errors are the same as pg's.
  *
  * The `route` event reports where each statement ran and why ({@link RouteInfo}).
  *

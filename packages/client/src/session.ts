@@ -1,9 +1,16 @@
-// Application-level sessions, which provide read-your-writes and monotonic reads across requests and processes by means of a token.
+// Application-level sessions, which provide read-your-writes and monotonic reads across requests and processes by means
+// of a token.
 
 import { AsyncLocalStorage } from 'node:async_hooks';
-import { formatToken, newSessionCausality, applyTokenFloor, parseToken, type SessionCausality } from '@understudy/core/routing';
+import {
+  applyTokenFloor,
+  formatToken,
+  newSessionCausality,
+  parseToken,
+  type SessionCausality,
+} from '@understudy/core/routing';
 import type pg from 'pg';
-import type { SharedRouter } from './door/client-router.ts';
+import type { SharedRouter } from './driver/shared-router.ts';
 
 /** How long `settle` waits for servers to report their positions. After that, the token covers only what is known. */
 const SETTLE_TIMEOUT_MS = 1_000;
@@ -17,7 +24,9 @@ interface SessionPool {
 }
 
 /**
- * One user's or job's view of the data across requests, processes and routers. Its reads see its own writes and never see older data than its earlier reads. Send {@link Session.token} with the response, and pass it to `pool.session()` on the next request.
+ * One user's or job's view of the data across requests, processes and routers. Its reads see its own writes and never
+ * see older data than its earlier reads. Send {@link Session.token} with the response, and pass it to `pool.session()`
+ * on the next request.
  *
  * @example
  * const session = pool.session(tokenFromRequest);
@@ -42,16 +51,26 @@ export class Session {
   readonly query: pg.Pool['query'] = ((...args: unknown[]): unknown =>
     this.run(() => Reflect.apply(this.#pool.query, this.#pool, args))) as pg.Pool['query'];
 
-  /** Same as `pool.connect`. The client's statements belong to this session when they are issued inside {@link Session.run}. */
+  /**
+   * Same as `pool.connect`. The client's statements belong to this session when they are issued inside {@link
+   * Session.run}.
+   */
   readonly connect: pg.Pool['connect'] = ((...args: unknown[]): unknown =>
     this.run(() => Reflect.apply(this.#pool.connect, this.#pool, args))) as pg.Pool['connect'];
 
-  /** Calls `use` so that every statement issued in it, including from nested asynchronous calls, belongs to this session. Returns the result of `use`. */
+  /**
+   * Calls `use` so that every statement issued in it, including from nested asynchronous calls, belongs to this
+   * session. Returns the result of `use`.
+   */
   run<T>(use: () => T): T {
     return sessionStorage.run(this, use);
   }
 
-  /** The minimum WAL position that a later read must see, encoded as text. It covers every acknowledged write of this session, and its reads as far as the servers have reported their positions. Null if the session has not seen anything yet. */
+  /**
+   * The minimum WAL position that a later read must see, encoded as text. It covers every acknowledged write of this
+   * session, and its reads as far as the servers have reported their positions. Null if the session has not seen
+   * anything yet.
+   */
   get token(): string | null {
     this.#applyInitialToken();
     const { freshness } = this.#router.current?.context ?? {};
@@ -62,13 +81,18 @@ export class Session {
     return formatToken({ systemIdentifier: freshness.systemIdentifier, floor });
   }
 
-  /** Like {@link Session.token}, but first waits until the positions of all the session's reads and writes are known. */
+  /**
+   * Like {@link Session.token}, but first waits until the positions of all the session's reads and writes are known.
+   */
   async settledToken(): Promise<string | null> {
     await this.settle();
     return this.token;
   }
 
-  /** The reason why the initial token was ignored, or null if it was not. An invalid token is not an error, because tokens are untrusted input. */
+  /**
+   * The reason why the initial token was ignored, or null if it was not. An invalid token is not an error, because
+   * tokens are untrusted input.
+   */
   get rejected(): string | null {
     this.#applyInitialToken();
     return this.#rejected;
@@ -80,7 +104,10 @@ export class Session {
     await this.#router.current?.context.freshness.resolveSessionFloor(this.#causality, SETTLE_TIMEOUT_MS);
   }
 
-  /** @internal Returns the session's causality state, after applying the initial token if the cluster's system identifier is known. */
+  /**
+   * @internal Returns the session's causality state, after applying the initial token if the cluster's system
+   *   identifier is known.
+   */
   begin(): SessionCausality {
     this.#applyInitialToken();
     return this.#causality;

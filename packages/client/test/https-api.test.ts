@@ -1,5 +1,5 @@
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { HttpsApiFixture } from '../../server/test/support/https-api.ts';
+import { HttpsApiFixture } from '../../../test/support/https-api.ts';
 import { resolveClientConfig, type TopologySourceConfig } from '../src/config.ts';
 import { ApiTopologySource } from '../src/topology/feed.ts';
 import { getJson } from '../src/topology/http.ts';
@@ -35,5 +35,7 @@ test('rejects an API with an untrusted certificate', async () => {
 });
 
 test('the understudy:// scheme uses plain HTTP regardless of the TLS options for the servers', () => {
-  expect(sourceOf(url('understudy', `?sslmode=verify-full&sslrootcert=${api.files.ca}`)).transport).toEqual({ kind: 'http' });
+  expect(sourceOf(url('understudy', `?sslmode=verify-full&sslrootcert=${api.files.ca}`)).transport).toEqual({
+    kind: 'http',
+  });
 });

@@ -47,7 +47,10 @@ describe('the package', () => {
   });
 
   const compilers: [string, string][] = [
-    ['TypeScript 5.6', join(dirname(createRequire(require.resolve('@arethetypeswrong/core')).resolve('typescript')), 'tsc.js')],
+    [
+      'TypeScript 5.6',
+      join(dirname(createRequire(require.resolve('@arethetypeswrong/core')).resolve('typescript')), 'tsc.js'),
+    ],
     ['the TypeScript of this project', join(dirname(require.resolve('typescript/package.json')), 'bin', 'tsc')],
   ];
   it.each(compilers)(
@@ -55,7 +58,10 @@ describe('the package', () => {
     (_name, compiler) => {
       const usage = readFileSync(join(root, 'test', 'types', 'usage.ts'), 'utf8');
       writeFileSync(join(directory, 'usage.mts'), usage);
-      writeFileSync(join(directory, 'usage.cts'), usage.replace("import type pg from 'pg';", "import pg = require('pg');"));
+      writeFileSync(
+        join(directory, 'usage.cts'),
+        usage.replace("import type pg from 'pg';", "import pg = require('pg');"),
+      );
       const options = {
         module: 'nodenext',
         target: 'es2022',
@@ -65,8 +71,13 @@ describe('the package', () => {
         types: ['node'],
         skipLibCheck: true,
       };
-      writeFileSync(join(directory, 'tsconfig.json'), JSON.stringify({ compilerOptions: options, include: ['usage.*ts'] }));
-      expect(() => execFileSync(process.execPath, [compiler, '-p', directory], { encoding: 'utf8', stdio: 'pipe' })).not.toThrow();
+      writeFileSync(
+        join(directory, 'tsconfig.json'),
+        JSON.stringify({ compilerOptions: options, include: ['usage.*ts'] }),
+      );
+      expect(() =>
+        execFileSync(process.execPath, [compiler, '-p', directory], { encoding: 'utf8', stdio: 'pipe' }),
+      ).not.toThrow();
     },
     120_000,
   );

@@ -28,7 +28,10 @@ export interface FakeMember {
   cascade?: MemberStatus['cascade'];
 }
 
-/** For development only. Replaces the supervisor behind the real HTTP API, so that the page can be viewed in states that are hard to produce. All its figures are made up. */
+/**
+ * For development only. Replaces the supervisor behind the real HTTP API, so that the page can be viewed in states that
+ * are hard to produce. All its figures are made up.
+ */
 export class FakeCluster implements ClusterFacade {
   readonly token = 'dev';
   readonly newMembers = 'here';
@@ -59,13 +62,29 @@ export class FakeCluster implements ClusterFacade {
     this.primary = id;
     for (const [other, member] of this.members) {
       if (member.state !== 'running') continue;
-      Object.assign(member, healthyReplica(), { timeline, role: other === id ? 'primary' : 'replica', inCohort: other !== id });
+      Object.assign(member, healthyReplica(), {
+        timeline,
+        role: other === id ? 'primary' : 'replica',
+        inCohort: other !== id,
+      });
     }
   }
 
-  emit(kind: EventKind, message: string, details: { member?: MemberId; agoMs?: number; inputs?: ClusterEvent['inputs'] } = {}): void {
+  emit(
+    kind: EventKind,
+    message: string,
+    details: { member?: MemberId; agoMs?: number; inputs?: ClusterEvent['inputs'] } = {},
+  ): void {
     const { member = null, agoMs = 0, inputs = {} } = details;
-    const event = { id: this.#events.length + 1, atMs: this.#now() - agoMs, kind, member, term: this.term, message, inputs };
+    const event = {
+      id: this.#events.length + 1,
+      atMs: this.#now() - agoMs,
+      kind,
+      member,
+      term: this.term,
+      message,
+      inputs,
+    };
     this.#events.push(event);
     for (const listener of this.#listeners) listener(event);
   }
@@ -82,7 +101,10 @@ export class FakeCluster implements ClusterFacade {
       const reads = (this.readRate * wobble * ms * member.weight) / 1000 / weights;
       this.#reads.set(id, (this.#reads.get(id) ?? 0) + Math.round(reads));
     }
-    this.#reads.set(this.primary, (this.#reads.get(this.primary) ?? 0) + Math.round((this.readRate * ms * 0.004) / 1000));
+    this.#reads.set(
+      this.primary,
+      (this.#reads.get(this.primary) ?? 0) + Math.round((this.readRate * ms * 0.004) / 1000),
+    );
   }
 
   restartSteps(): readonly [] {
@@ -105,7 +127,13 @@ export class FakeCluster implements ClusterFacade {
       durability: { mode: 'quorum', acks, cohort, protected: acks > 0 },
       endpoints: { router: 'postgres://app@127.0.0.1:5432/postgres', http: 'http://127.0.0.1:8008' },
       members: [...this.members].map(([id, member], i) => this.#memberStatus(id, member, i)),
-      router: { clients: this.clients, reads: Object.fromEntries(this.#reads), writes: this.#writes, held: this.held, pid: 4100 },
+      router: {
+        clients: this.clients,
+        reads: Object.fromEntries(this.#reads),
+        writes: this.#writes,
+        held: this.held,
+        pid: 4100,
+      },
       alarms: this.alarms,
       supervisorPid: 4000,
       dataDirectory: '/var/lib/example',
@@ -132,7 +160,9 @@ export class FakeCluster implements ClusterFacade {
   }
 
   eventsAfter(afterId: number, limit: number): readonly ClusterEvent[] {
-    return afterId === 0 ? this.#events.slice(-limit) : this.#events.filter(event => event.id > afterId).slice(0, limit);
+    return afterId === 0
+      ? this.#events.slice(-limit)
+      : this.#events.filter(event => event.id > afterId).slice(0, limit);
   }
 
   subscribe(listener: (event: ClusterEvent) => void): () => void {
@@ -161,8 +191,22 @@ export class FakeCluster implements ClusterFacade {
 
   #record(term: number, primary: MemberId, trigger: TermRecord['trigger'], reason: string, agoMs: number): TermRecord {
     const raisedAtMs = this.#now() - agoMs;
-    const times = { raisedAtMs, electedAtMs: raisedAtMs + 38, promotedAtMs: raisedAtMs + 171, establishedAtMs: raisedAtMs + 204 };
-    return { term, primary, timeline: term, trigger, reason, detectMs: trigger === 'bootstrap' ? null : 0, ...times, lostBytes: 0 };
+    const times = {
+      raisedAtMs,
+      electedAtMs: raisedAtMs + 38,
+      promotedAtMs: raisedAtMs + 171,
+      establishedAtMs: raisedAtMs + 204,
+    };
+    return {
+      term,
+      primary,
+      timeline: term,
+      trigger,
+      reason,
+      detectMs: trigger === 'bootstrap' ? null : 0,
+      ...times,
+      lostBytes: 0,
+    };
   }
 
   #memberStatus(id: MemberId, member: FakeMember, index: number): MemberStatus {
@@ -190,22 +234,42 @@ export class FakeCluster implements ClusterFacade {
 
   #summary(verdict: StatusDocument['verdict'], acks: number): string {
     const protection =
-      acks > 0 ? 'every commit is on 2 servers before it is acknowledged' : 'WRITES ARE NOT PROTECTED: commits do not wait for a replica';
+      acks > 0
+        ? 'every commit is on 2 servers before it is acknowledged'
+        : 'WRITES ARE NOT PROTECTED: commits do not wait for a replica';
     if (verdict === 'no-primary') return `No primary: term ${this.term} is being decided.`;
-    const replicas = [...this.members.values()].filter(member => member.role === 'replica' && member.state === 'running').length;
-    const problems = [...this.members].filter(([, m]) => m.state !== 'running').map(([id, m]) => `${id} is ${m.detail ?? m.state}`);
+    const replicas = [...this.members.values()].filter(
+      member => member.role === 'replica' && member.state === 'running',
+    ).length;
+    const problems = [...this.members]
+      .filter(([, m]) => m.state !== 'running')
+      .map(([id, m]) => `${id} is ${m.detail ?? m.state}`);
     const makePrimary = `${this.primary} is the primary of term ${this.term} with ${replicas} replica${replicas === 1 ? '' : 's'}`;
     return `${[makePrimary, ...problems, protection].join('; ')}.`;
   }
 }
 
 export function healthyReplica(): FakeMember {
-  return { role: 'replica', state: 'running', timeline: 2, lagBytes: 0, lagMs: 0, inCohort: true, detail: null, weight: 1 };
+  return {
+    role: 'replica',
+    state: 'running',
+    timeline: 2,
+    lagBytes: 0,
+    lagMs: 0,
+    inCohort: true,
+    detail: null,
+    weight: 1,
+  };
 }
 
 function fakeTour(): TourController {
   const refuse = (): never => {
     throw new UnderstudyError('intent-refused', { why: 'This cluster is a picture only.' });
   };
-  return { document: () => ({ state: 'off', workload: null, chapters: [] }), start: refuse, play: refuse, stop: refuse };
+  return {
+    document: () => ({ state: 'off', workload: null, chapters: [] }),
+    start: refuse,
+    play: refuse,
+    stop: refuse,
+  };
 }

@@ -6,15 +6,32 @@ import { planOperation } from '../../server/src/api/plan.ts';
 import { type FakeCluster, healthyReplica } from './fake-cluster.ts';
 
 /** For development only. Each scenario puts the fake cluster into one state, except `story`, which keeps changing. */
-export const SCENARIOS = { healthy, lagging, degraded, unprotected, failover, paused, alone, five, topologies, story } as const;
+export const SCENARIOS = {
+  healthy,
+  lagging,
+  degraded,
+  unprotected,
+  failover,
+  paused,
+  alone,
+  five,
+  topologies,
+  story,
+} as const;
 export type ScenarioName = keyof typeof SCENARIOS;
 
 function healthy(cluster: FakeCluster): void {
-  cluster.emit('cluster-resumed', 'The supervisor started the existing cluster main with 3 members.', { agoMs: 640_000 });
+  cluster.emit('cluster-resumed', 'The supervisor started the existing cluster main with 3 members.', {
+    agoMs: 640_000,
+  });
   for (const member of ['n1', 'n2', 'n3'])
     cluster.emit('server-started', `${member} accepts connections after 310 ms.`, { member, agoMs: 639_500 });
   emitFailover(cluster, 'n2', 'n1', 412_000, 2);
-  cluster.emit('following', 'n2 streams from n1 as n2_t3.', { member: 'n2', agoMs: 410_900, inputs: { fromLsn: '3/3FFC60' } });
+  cluster.emit('following', 'n2 streams from n1 as n2_t3.', {
+    member: 'n2',
+    agoMs: 410_900,
+    inputs: { fromLsn: '3/3FFC60' },
+  });
   cluster.emit('cohort-changed', 'The cohort is n2 and n3: both follow the primary of term 3.', { agoMs: 410_500 });
 }
 
@@ -39,19 +56,34 @@ function degraded(cluster: FakeCluster): void {
     inputs: { signal: 'SIGKILL', wasRole: 'replica' },
   });
   cluster.emit('cohort-changed', 'n3 has left the cohort: it was away for 10 s.', { member: 'n3', agoMs: 4000 });
-  cluster.emit('clone-started', 'n3 takes a copy of n1: its WAL had diverged past 3/3FFC60.', { member: 'n3', agoMs: 2500 });
+  cluster.emit('clone-started', 'n3 takes a copy of n1: its WAL had diverged past 3/3FFC60.', {
+    member: 'n3',
+    agoMs: 2500,
+  });
 }
 
 function unprotected(cluster: FakeCluster): void {
   healthy(cluster);
   for (const id of ['n2', 'n3'])
-    Object.assign(cluster.members.get(id)!, { role: 'none', state: 'unreachable', inCohort: false, detail: 'not heard of' });
-  cluster.emit('protection-lost', 'No replica is left: commits are acknowledged by n1 alone.', { member: 'n1', agoMs: 3000 });
+    Object.assign(cluster.members.get(id)!, {
+      role: 'none',
+      state: 'unreachable',
+      inCohort: false,
+      detail: 'not heard of',
+    });
+  cluster.emit('protection-lost', 'No replica is left: commits are acknowledged by n1 alone.', {
+    member: 'n1',
+    agoMs: 3000,
+  });
 }
 
 function failover(cluster: FakeCluster): void {
   healthy(cluster);
-  cluster.emit('server-exited', 'PostgreSQL of n1 ended: signal SIGKILL.', { member: 'n1', agoMs: 190, inputs: { signal: 'SIGKILL' } });
+  cluster.emit('server-exited', 'PostgreSQL of n1 ended: signal SIGKILL.', {
+    member: 'n1',
+    agoMs: 190,
+    inputs: { signal: 'SIGKILL' },
+  });
   cluster.emit('router-held', 'The router holds statements: there is no primary.', { agoMs: 187 });
   cluster.term = 4;
   cluster.primary = null;
@@ -64,7 +96,10 @@ function failover(cluster: FakeCluster): void {
   });
   cluster.emit('promised', 'n2 takes no more WAL from primaries before term 4.', { member: 'n2', agoMs: 136 });
   cluster.emit('promised', 'n3 takes no more WAL from primaries before term 4.', { member: 'n3', agoMs: 122 });
-  cluster.emit('primary-elected', 'n3 leads term 4: it holds 3/40A2C8, 96 bytes more than n2.', { member: 'n3', agoMs: 98 });
+  cluster.emit('primary-elected', 'n3 leads term 4: it holds 3/40A2C8, 96 bytes more than n2.', {
+    member: 'n3',
+    agoMs: 98,
+  });
 }
 
 function paused(cluster: FakeCluster): void {
@@ -105,7 +140,10 @@ function topologies(cluster: FakeCluster): void {
   });
 }
 
-/** Loops through a healthy cluster, growing and shrinking lag, a crash of the primary and its return, with the roles changing each time. Operations work in this scenario. */
+/**
+ * Loops through a healthy cluster, growing and shrinking lag, a crash of the primary and its return, with the roles
+ * changing each time. Operations work in this scenario.
+ */
 function story(cluster: FakeCluster, after: (ms: number, act: () => void) => void): void {
   healthy(cluster);
   cluster.onOperation = request => operate(cluster, request, after);
@@ -142,7 +180,8 @@ function rejoin(cluster: FakeCluster, id: MemberId): void {
 
 /** Emits the events of a completed failover that ended `agoMs` ago. */
 function emitFailover(cluster: FakeCluster, lost: MemberId, winner: MemberId, agoMs: number, oldTerm: number): void {
-  if (agoMs > 0) cluster.emit('server-exited', `PostgreSQL of ${lost} ended: signal SIGKILL.`, { member: lost, agoMs: agoMs + 318 });
+  if (agoMs > 0)
+    cluster.emit('server-exited', `PostgreSQL of ${lost} ended: signal SIGKILL.`, { member: lost, agoMs: agoMs + 318 });
   cluster.term = oldTerm + 1;
   const at = (beforeMs: number): number => agoMs + beforeMs;
   cluster.emit('term-raised', `${winner} raised term ${cluster.term}: ${lost}'s PostgreSQL has exited.`, {
@@ -156,13 +195,23 @@ function emitFailover(cluster: FakeCluster, lost: MemberId, winner: MemberId, ag
       agoMs: at(262 - i * 11),
     });
   }
-  cluster.emit('primary-elected', `${winner} leads term ${cluster.term}: it holds 3/3FFC60, the most of the recruits.`, {
-    member: winner,
-    agoMs: at(231),
-  });
+  cluster.emit(
+    'primary-elected',
+    `${winner} leads term ${cluster.term}: it holds 3/3FFC60, the most of the recruits.`,
+    {
+      member: winner,
+      agoMs: at(231),
+    },
+  );
   cluster.makePrimary(winner, cluster.term - 1);
-  cluster.emit('primary-promoted', `${winner} accepts writes in timeline ${cluster.term - 1}.`, { member: winner, agoMs: at(74) });
-  cluster.emit('primary-established', 'One of the cohort holds the point of promotion.', { member: winner, agoMs: at(21) });
+  cluster.emit('primary-promoted', `${winner} accepts writes in timeline ${cluster.term - 1}.`, {
+    member: winner,
+    agoMs: at(74),
+  });
+  cluster.emit('primary-established', 'One of the cohort holds the point of promotion.', {
+    member: winner,
+    agoMs: at(21),
+  });
   cluster.emit('router-switched', `The router sends writes to ${winner}.`, { member: winner, agoMs: at(9) });
   cluster.emit('router-released', '19 statements that were held go on.', { agoMs: at(8) });
 }
@@ -172,14 +221,20 @@ async function operate(
   request: OperationRequest,
   after: (ms: number, act: () => void) => void,
 ): Promise<OperationResult> {
-  const done = (message: string, member: MemberId | null = null): OperationResult => ({ message, member, term: cluster.term });
+  const done = (message: string, member: MemberId | null = null): OperationResult => ({
+    message,
+    member,
+    term: cluster.term,
+  });
   await new Promise<void>(resolve => after(600, resolve));
   switch (request.kind) {
     case 'pause':
     case 'resume':
       cluster.paused = request.kind === 'pause';
       cluster.emit(request.kind === 'pause' ? 'paused' : 'resumed', `An operator asked to ${request.kind}.`);
-      return done(cluster.paused ? 'The cluster is paused: there are no automatic actions.' : 'Automatic actions are on again.');
+      return done(
+        cluster.paused ? 'The cluster is paused: there are no automatic actions.' : 'Automatic actions are on again.',
+      );
     case 'add-replica': {
       const id = `n${cluster.members.size + 1}`;
       cluster.members.set(id, healthyReplica());
@@ -210,7 +265,10 @@ async function operate(
   }
 }
 
-function throwIfRefused(cluster: FakeCluster, request: Extract<OperationRequest, { kind: 'switchover' | 'failover' | 'remove-replica' }>): void {
+function throwIfRefused(
+  cluster: FakeCluster,
+  request: Extract<OperationRequest, { kind: 'switchover' | 'failover' | 'remove-replica' }>,
+): void {
   const { refusal } = planOperation(cluster, request);
   if (refusal) throw new UnderstudyError(refusal.code, refusal.details);
 }

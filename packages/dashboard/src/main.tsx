@@ -23,7 +23,9 @@ window.addEventListener('hashchange', () => {
 /** Shows the cluster's health in the tab's title, which is visible even when the page is not. */
 effect(() => {
   const cluster = status.value;
-  document.title = cluster ? `${VERDICT_MARKS[cluster.verdict]} ${cluster.cluster}: ${cluster.verdict} · Understudy` : 'Understudy';
+  document.title = cluster
+    ? `${VERDICT_MARKS[cluster.verdict]} ${cluster.cluster}: ${cluster.verdict} · Understudy`
+    : 'Understudy';
 });
 
 startLiveUpdates();

@@ -62,7 +62,9 @@ describe('buildElections', () => {
   });
 
   it('marks an election as superseded if a newer term began before it was established', () => {
-    const elections = buildElections(makeEvents([...FAILOVER.slice(0, 3), [1500, 'term-raised', 5, 'n3'], [1510, 'primary-elected', 5, 'n3']]));
+    const elections = buildElections(
+      makeEvents([...FAILOVER.slice(0, 3), [1500, 'term-raised', 5, 'n3'], [1510, 'primary-elected', 5, 'n3']]),
+    );
     expect(elections.map(election => [election.term, election.outcome])).toEqual([
       [5, 'under-way'],
       [4, 'superseded'],
@@ -153,9 +155,16 @@ describe('buildElections', () => {
   });
 
   it('lists the work that a change of primary interrupted', () => {
-    const interruption = { kind: 'work-interrupted', term: 4, message: 'What it interrupted: transactions: 2.' } as const;
+    const interruption = {
+      kind: 'work-interrupted',
+      term: 4,
+      message: 'What it interrupted: transactions: 2.',
+    } as const;
     const [last] = makeEvents(FAILOVER).slice(-1);
-    const [election] = buildElections([...makeEvents(FAILOVER), { ...last!, ...interruption, id: last!.id + 1 }], [record(3, 'n1')]);
+    const [election] = buildElections(
+      [...makeEvents(FAILOVER), { ...last!, ...interruption, id: last!.id + 1 }],
+      [record(3, 'n1')],
+    );
     expect(election?.interrupted).toEqual([interruption.message]);
   });
 });

@@ -7,7 +7,10 @@ it.each([
     "select a from t where b = $1 and c = '' and d in(1)limit 1",
     'EXPLAIN (GENERIC_PLAN) select a from t where b = $1 and c = $2 and d in($3)limit $4;',
   ],
-  [`delete from "a = 1" where age > interval ''`, 'EXPLAIN (GENERIC_PLAN) delete from "a = 1" where age > $1::interval;'],
+  [
+    `delete from "a = 1" where age > interval ''`,
+    'EXPLAIN (GENERIC_PLAN) delete from "a = 1" where age > $1::interval;',
+  ],
 ])('builds the EXPLAIN command for %s', (text, command) => expect(buildExplainCommand(text)).toBe(command));
 
 it.each([

@@ -21,11 +21,14 @@ const GLOSSARY_VIEW = 'view/explained.tsx';
 
 describe('the page', () => {
   it('imports only API types, cluster types and the glossary from other packages', () => {
-    const foreign = imports.filter(({ from }) => from.includes('server/') || from.startsWith('@understudy/') || from.startsWith('node:'));
+    const foreign = imports.filter(
+      ({ from }) => from.includes('server/') || from.startsWith('@understudy/') || from.startsWith('node:'),
+    );
     expect(foreign.length).toBeGreaterThan(10);
     const wrong = foreign.filter(
       ({ name, from, isType }) =>
-        !(isType || name === GLOSSARY_VIEW) || !(from.endsWith('/server/src/api/types.ts') || from === '@understudy/core/cluster'),
+        !(isType || name === GLOSSARY_VIEW) ||
+        !(from.endsWith('/server/src/api/types.ts') || from === '@understudy/core/cluster'),
     );
     expect(wrong).toEqual([]);
   });

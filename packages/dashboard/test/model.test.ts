@@ -1,15 +1,15 @@
-import { describe, expect, it } from 'vitest';
 import type { ArchiveStatus } from '@understudy/core/archive';
+import { describe, expect, it } from 'vitest';
 import type { MemberStatus } from '../../server/src/api/types.ts';
-import { toPlanPath, toApiRequest } from '../src/api/operation.ts';
+import { toApiRequest, toPlanPath } from '../src/api/operation.ts';
 import { SseParser } from '../src/api/sse.ts';
 import { summarizeArchive } from '../src/model/archive.ts';
-import { EVENTS_MAX, filterEvents, appendEvents } from '../src/model/events.ts';
-import { formatBytes, formatDuration, formatList, formatRate, formatPercent } from '../src/model/format.ts';
-import { isLagging, parseOptionalLsn, findSlowestStage, computeStageLags } from '../src/model/lag.ts';
+import { appendEvents, EVENTS_MAX, filterEvents } from '../src/model/events.ts';
+import { formatBytes, formatDuration, formatList, formatPercent, formatRate } from '../src/model/format.ts';
+import { computeStageLags, findSlowestStage, isLagging, parseOptionalLsn } from '../src/model/lag.ts';
 import { buildNotices } from '../src/model/notices.ts';
 import { buildPreview } from '../src/model/preview.ts';
-import { findUpstream, describeReplicaConfig } from '../src/model/standing.ts';
+import { describeReplicaConfig, findUpstream } from '../src/model/replica-config.ts';
 import { makeEvents, makeMember, makeStatus } from './fixtures.ts';
 
 const LIVE = { kind: 'live' } as const;
@@ -42,7 +42,12 @@ describe('formats', () => {
   });
 
   it('lists names', () => {
-    expect([[], ['n1'], ['n1', 'n2'], ['n1', 'n2', 'n3']].map(formatList)).toEqual(['', 'n1', 'n1 and n2', 'n1, n2 and n3']);
+    expect([[], ['n1'], ['n1', 'n2'], ['n1', 'n2', 'n3']].map(formatList)).toEqual([
+      '',
+      'n1',
+      'n1 and n2',
+      'n1, n2 and n3',
+    ]);
   });
 });
 
@@ -70,7 +75,10 @@ describe('the archive', () => {
   });
 
   it('produces a notice when it fails', () => {
-    const failing = buildNotices(makeStatus({ archive: { ...archive, state: 'failing', why: 'the disk is full' } }), LIVE);
+    const failing = buildNotices(
+      makeStatus({ archive: { ...archive, state: 'failing', why: 'the disk is full' } }),
+      LIVE,
+    );
     expect(failing[0]).toMatchObject({
       tone: 'warning',
       title: 'The archive fails',
@@ -85,7 +93,8 @@ describe('lag', () => {
     expect([parseOptionalLsn('0'), parseOptionalLsn(null), parseOptionalLsn('0/G')]).toEqual([null, null, null]);
   });
 
-  const bytesOf = (...of: Parameters<typeof computeStageLags>): (number | null)[] => computeStageLags(...of).map(({ bytes }) => bytes);
+  const bytesOf = (...of: Parameters<typeof computeStageLags>): (number | null)[] =>
+    computeStageLags(...of).map(({ bytes }) => bytes);
   const primary = makeMember('n1', { receiveLsn: '1/00000100' });
   const seen = (sent: number, written: number, flushed: number, replayed: number) => {
     const stage = (bytes: number) => ({ bytes, ms: bytes / 1000 });
@@ -105,8 +114,18 @@ describe('lag', () => {
   });
 
   it('falls back to the positions that the replica reports', () => {
-    expect(bytesOf(primary, makeMember('n2', { receiveLsn: '1/00000080', replayLsn: '0/FFFFFFF0' }))).toEqual([null, 128, null, 272]);
-    expect(bytesOf(primary, makeMember('n2', { receiveLsn: '1/00000200', replayLsn: '1/00000200' }))).toEqual([null, 0, null, 0]);
+    expect(bytesOf(primary, makeMember('n2', { receiveLsn: '1/00000080', replayLsn: '0/FFFFFFF0' }))).toEqual([
+      null,
+      128,
+      null,
+      272,
+    ]);
+    expect(bytesOf(primary, makeMember('n2', { receiveLsn: '1/00000200', replayLsn: '1/00000200' }))).toEqual([
+      null,
+      0,
+      null,
+      0,
+    ]);
     expect(bytesOf(undefined, makeMember('n2'))).toEqual([null, null, null, null]);
   });
 
@@ -136,7 +155,11 @@ describe('a delayed or cascading replica', () => {
 
   it('has its current or configured upstream as its source', () => {
     const from = (cascade: MemberStatus['cascade']) => findUpstream(makeMember('n4', { cascade }), makeStatus());
-    expect([undefined, { upstream: 'n2', from: 'n3' }, { upstream: 'n2', from: null }].map(from)).toEqual(['n1', 'n3', 'n2']);
+    expect([undefined, { upstream: 'n2', from: 'n3' }, { upstream: 'n2', from: null }].map(from)).toEqual([
+      'n1',
+      'n3',
+      'n2',
+    ]);
   });
 
   it('lags only if it is behind by more than its delay', () => {
@@ -149,7 +172,9 @@ describe('a delayed or cascading replica', () => {
 
 describe('notices', () => {
   it('show the status summary for a healthy cluster', () => {
-    expect(buildNotices(makeStatus(), LIVE)).toEqual([{ tone: 'good', title: 'Healthy', text: 'n1 is the primary of term 3 with 2 replicas.' }]);
+    expect(buildNotices(makeStatus(), LIVE)).toEqual([
+      { tone: 'good', title: 'Healthy', text: 'n1 is the primary of term 3 with 2 replicas.' },
+    ]);
   });
 
   it('are complete and ordered by severity', () => {
@@ -183,18 +208,26 @@ describe('notices', () => {
   });
 
   it('do not capitalize member names', () => {
-    const status = makeStatus({ verdict: 'no-primary', summary: 'No primary: n1 was elected in term 3 and is waiting for its replicas.' });
+    const status = makeStatus({
+      verdict: 'no-primary',
+      summary: 'No primary: n1 was elected in term 3 and is waiting for its replicas.',
+    });
     expect(buildNotices(status, LIVE)[0].text).toBe('n1 was elected in term 3 and is waiting for its replicas.');
   });
 
   it('show async durability as a note, not a warning', () => {
     const durability = { mode: 'async', acks: 0, cohort: [], protected: false } as const;
-    expect(buildNotices(makeStatus({ durability }), LIVE)[0]).toMatchObject({ tone: 'note', title: 'Async durability' });
+    expect(buildNotices(makeStatus({ durability }), LIVE)[0]).toMatchObject({
+      tone: 'note',
+      title: 'Async durability',
+    });
   });
 
   it('distinguish a single-member cluster from one that has lost its replicas', () => {
     const durability = { mode: 'quorum', acks: 0, cohort: [], protected: false } as const;
-    expect(buildNotices(makeStatus({ durability, members: [makeMember('n1', { role: 'primary' })] }), LIVE)[0].tone).toBe('warning');
+    expect(
+      buildNotices(makeStatus({ durability, members: [makeMember('n1', { role: 'primary' })] }), LIVE)[0].tone,
+    ).toBe('warning');
     expect(buildNotices(makeStatus({ durability }), LIVE)[0].tone).toBe('danger');
   });
 });
@@ -230,8 +263,16 @@ describe('events', () => {
 
 describe('operations', () => {
   it('become requests of the API', () => {
-    expect(toApiRequest({ kind: 'switchover', to: 'n2' })).toEqual({ method: 'POST', path: 'switchover', body: { to: 'n2' } });
-    expect(toApiRequest({ kind: 'remove-replica', id: 'n/3' })).toEqual({ method: 'DELETE', path: 'replicas/n%2F3', body: {} });
+    expect(toApiRequest({ kind: 'switchover', to: 'n2' })).toEqual({
+      method: 'POST',
+      path: 'switchover',
+      body: { to: 'n2' },
+    });
+    expect(toApiRequest({ kind: 'remove-replica', id: 'n/3' })).toEqual({
+      method: 'DELETE',
+      path: 'replicas/n%2F3',
+      body: {},
+    });
     expect(toApiRequest({ kind: 'failover', acceptDataLoss: true }).body).toEqual({ acceptDataLoss: true });
     expect(toApiRequest({ kind: 'resume' })).toEqual({ method: 'POST', path: 'resume', body: {} });
   });
@@ -243,8 +284,15 @@ describe('operations', () => {
 
   it('show the plan of the API, and why it would be refused', () => {
     const refusal = { code: 'cluster-paused', message: 'Paused.', action: 'Resume.', details: {} } as const;
-    const preview = buildPreview({ kind: 'switchover', to: 'n2' }, { allowed: false, member: null, steps: [], refusal });
-    expect(preview).toMatchObject({ title: 'Make n2 the primary', steps: [], refusal: { message: 'Paused.', action: 'Resume.' } });
+    const preview = buildPreview(
+      { kind: 'switchover', to: 'n2' },
+      { allowed: false, member: null, steps: [], refusal },
+    );
+    expect(preview).toMatchObject({
+      title: 'Make n2 the primary',
+      steps: [],
+      refusal: { message: 'Paused.', action: 'Resume.' },
+    });
   });
 
   it('have their labels before the plan has loaded', () => {

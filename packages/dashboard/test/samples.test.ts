@@ -1,12 +1,21 @@
 import { describe, expect, it } from 'vitest';
-import { toChartColumns, SAMPLE_WINDOW_MS, SAMPLES_MAX, type ChartSample, prependHistory, appendSample } from '../src/model/samples.ts';
+import {
+  appendSample,
+  type ChartSample,
+  prependHistory,
+  SAMPLE_WINDOW_MS,
+  SAMPLES_MAX,
+  toChartColumns,
+} from '../src/model/samples.ts';
 import { makeMember, makeStatus } from './fixtures.ts';
 
 function routed(reads: Record<string, number>, writes: number, pid = 7) {
   return makeStatus({ router: { clients: 1, reads, writes, held: 0, pid } });
 }
 
-function taken(...polls: readonly (readonly [atMs: number, status: ReturnType<typeof makeStatus>])[]): readonly ChartSample[] {
+function taken(
+  ...polls: readonly (readonly [atMs: number, status: ReturnType<typeof makeStatus>])[]
+): readonly ChartSample[] {
   return polls.reduce<readonly ChartSample[]>((samples, [atMs, status]) => appendSample(samples, status, atMs), []);
 }
 
@@ -53,7 +62,11 @@ describe('rates', () => {
 
 describe('samples', () => {
   it('keep the lag of replicas only', () => {
-    const members = [makeMember('n1', { role: 'primary' }), makeMember('n2', { lagBytes: 5, lagMs: 7 }), makeMember('n3', { role: 'none' })];
+    const members = [
+      makeMember('n1', { role: 'primary' }),
+      makeMember('n2', { lagBytes: 5, lagMs: 7 }),
+      makeMember('n3', { role: 'none' }),
+    ];
     expect(taken([0, makeStatus({ members })])[0]?.lag).toEqual({ n2: { bytes: 5, ms: 7 } });
   });
 

@@ -1,5 +1,12 @@
 import { describe, expect, it } from 'vitest';
-import { isCompactCard, type DiagramLayout, computeLayout, type Rect, statementArrow, walArrow } from '../src/model/topology.ts';
+import {
+  computeLayout,
+  type DiagramLayout,
+  isCompactCard,
+  type Rect,
+  statementArrow,
+  walArrow,
+} from '../src/model/topology.ts';
 
 const WIDTHS = [296, 328, 560, 700, 930, 1050, 1500] as const;
 const COUNTS = [1, 2, 3, 5, 8] as const;
@@ -48,20 +55,23 @@ describe('computeLayout', () => {
 });
 
 describe('arrows', () => {
-  it.each(CASES)('start at the router or the primary and have valid coordinates (%d pixels, %d members)', (width, count) => {
-    const layout = computeLayout(width, count);
-    const bottom = layout.router.y + layout.router.height;
-    for (let i = 0; i < count; i += 1) {
-      const arrow = statementArrow(layout, i, i === 0 ? 'writes' : 'reads');
-      expect(startOf(arrow.path)[1]).toBe(bottom);
-      expect(arrow.path).not.toMatch(/NaN|Infinity|undefined/);
-      if (i === 0) continue;
-      const wal = walArrow(layout, 0, i, 'common');
-      expect(startOf(wal.path)[0]).toBeGreaterThanOrEqual(layout.cards[0]!.x);
-      expect(startOf(wal.path)[0]).toBeLessThanOrEqual(layout.cards[0]!.x + layout.cards[0]!.width);
-      expect(wal.path).not.toMatch(/NaN|Infinity|undefined/);
-    }
-  });
+  it.each(CASES)(
+    'start at the router or the primary and have valid coordinates (%d pixels, %d members)',
+    (width, count) => {
+      const layout = computeLayout(width, count);
+      const bottom = layout.router.y + layout.router.height;
+      for (let i = 0; i < count; i += 1) {
+        const arrow = statementArrow(layout, i, i === 0 ? 'writes' : 'reads');
+        expect(startOf(arrow.path)[1]).toBe(bottom);
+        expect(arrow.path).not.toMatch(/NaN|Infinity|undefined/);
+        if (i === 0) continue;
+        const wal = walArrow(layout, 0, i, 'common');
+        expect(startOf(wal.path)[0]).toBeGreaterThanOrEqual(layout.cards[0]!.x);
+        expect(startOf(wal.path)[0]).toBeLessThanOrEqual(layout.cards[0]!.x + layout.cards[0]!.width);
+        expect(wal.path).not.toMatch(/NaN|Infinity|undefined/);
+      }
+    },
+  );
 
   it('can be drawn apart from the shared path', () => {
     const layout = computeLayout(1050, 3);

@@ -1,4 +1,5 @@
-// The errors that the router itself reports to clients. Each uses the SQLSTATE that PostgreSQL uses for the same situation, so that drivers react as they would to one server.
+// The errors that the router itself reports to clients. Each uses the SQLSTATE that PostgreSQL uses for the same
+// situation, so that drivers react as they would to one server.
 
 import { type ErrorFields, errorResponse } from '@understudy/wire';
 
@@ -28,25 +29,45 @@ const error = (code: string, message: string, detail?: string, hint?: string): R
     ...(hint === undefined ? {} : { hint }),
   });
 
-export const wrongPasswordError = (user: string): RouterFailure => fatal('28P01', `password authentication failed for user "${user}"`);
-export const missingUserError = (): RouterFailure => fatal('28000', 'no PostgreSQL user name specified in startup packet');
+export const wrongPasswordError = (user: string): RouterFailure =>
+  fatal('28P01', `password authentication failed for user "${user}"`);
+export const missingUserError = (): RouterFailure =>
+  fatal('28000', 'no PostgreSQL user name specified in startup packet');
 export const protocolViolationError = (message: string): RouterFailure => fatal('08P01', message);
 export const unsupportedProtocolError = (message: string): RouterFailure => fatal('0A000', message);
 export const internalError = (): RouterFailure => fatal('XX000', 'internal router error');
 export const tooManyClientsError = (): RouterFailure => fatal('53300', 'sorry, too many clients already');
-export const roleConnectionLimitError = (user: string): RouterFailure => fatal('53300', `too many connections for role "${user}"`);
+export const roleConnectionLimitError = (user: string): RouterFailure =>
+  fatal('53300', `too many connections for role "${user}"`);
 export const tooManyFailedLoginsError = (): RouterFailure =>
-  fatal('28000', 'too many failed logins for this role from this address', 'Correct the password, then try again in a minute.');
+  fatal(
+    '28000',
+    'too many failed logins for this role from this address',
+    'Correct the password, then try again in a minute.',
+  );
 export const tlsRequiredError = (): RouterFailure =>
   fatal('28000', 'this router only accepts connections with TLS', 'Connect with sslmode=require or stricter.');
-export const invalidStartupParameterError = (message: string, hint?: string): RouterFailure => fatal('22023', message, hint);
-export const idleSessionTimeoutError = (): RouterFailure => fatal('57P05', 'terminating connection due to idle-session timeout');
-export const idleInTransactionTimeoutError = (): RouterFailure => fatal('25P03', 'terminating connection due to idle-in-transaction timeout');
-export const shutdownError = (): RouterFailure => fatal('57P01', 'terminating connection because the router is shutting down');
-export const authUnavailableError = (reason: string): RouterFailure => fatal('57P03', `the password cannot be checked at the moment: ${reason}`);
+export const invalidStartupParameterError = (message: string, hint?: string): RouterFailure =>
+  fatal('22023', message, hint);
+export const idleSessionTimeoutError = (): RouterFailure =>
+  fatal('57P05', 'terminating connection due to idle-session timeout');
+export const idleInTransactionTimeoutError = (): RouterFailure =>
+  fatal('25P03', 'terminating connection due to idle-in-transaction timeout');
+export const shutdownError = (): RouterFailure =>
+  fatal('57P01', 'terminating connection because the router is shutting down');
+export const authUnavailableError = (reason: string): RouterFailure =>
+  fatal('57P03', `the password cannot be checked at the moment: ${reason}`);
 export const noPrimaryError = (reason: string): RouterFailure =>
-  error('57P03', `there is no primary: ${reason}`, undefined, 'Writes wait for a primary up to the hold timeout; try again.');
-/** Uses PostgreSQL's wording. The remaining disk space is reserved for WAL: a primary that cannot write WAL shuts down, and then reads fail too. */
+  error(
+    '57P03',
+    `there is no primary: ${reason}`,
+    undefined,
+    'Writes wait for a primary up to the hold timeout; try again.',
+  );
+/**
+ * Uses PostgreSQL's wording. The remaining disk space is reserved for WAL: a primary that cannot write WAL shuts down,
+ * and then reads fail too.
+ */
 export const diskFullError = (member: string): RouterFailure =>
   error(
     '53100',
@@ -70,9 +91,12 @@ export const standbyConsistencyError = (source: string): RouterFailure =>
     "SET understudy.consistency = 'eventual' or 'bounded', or read from the primary cluster.",
   );
 /** Too many statements are waiting for a primary (`maxHeld`). */
-export const holdQueueFullError = (): RouterFailure => error('53400', 'too many statements are already waiting for a primary');
-export const noServerError = (reason: string): RouterFailure => error('57P03', `no server can take this statement: ${reason}`);
-export const poolQueueFullError = (): RouterFailure => error('53300', 'too many clients are already waiting for a server connection');
+export const holdQueueFullError = (): RouterFailure =>
+  error('53400', 'too many statements are already waiting for a primary');
+export const noServerError = (reason: string): RouterFailure =>
+  error('57P03', `no server can take this statement: ${reason}`);
+export const poolQueueFullError = (): RouterFailure =>
+  error('53300', 'too many clients are already waiting for a server connection');
 export const poolQueueTimeoutError = (waitedMs: number, connections: number): RouterFailure =>
   error(
     '53300',
@@ -82,7 +106,10 @@ export const poolQueueTimeoutError = (waitedMs: number, connections: number): Ro
   );
 export const queryCanceledError = (): RouterFailure => error('57014', 'canceling statement due to user request');
 
-/** The transaction that was open on the lost primary certainly did not commit. `reason` explains why it was not replayed. */
+/**
+ * The transaction that was open on the lost primary certainly did not commit. `reason` explains why it was not
+ * replayed.
+ */
 export const rolledBackError = (reason: string): RouterFailure =>
   error(
     '57P01',
@@ -106,11 +133,24 @@ export const notReplicatedError = (): RouterFailure =>
     'It is committed on the primary, but a failover may lose it.',
     'Check the data before you run it again.',
   );
-/** The transaction could not continue on another server. Uses SQLSTATE 40001, on which drivers and frameworks retry the whole transaction. */
+/**
+ * The transaction could not continue on another server. Uses SQLSTATE 40001, on which drivers and frameworks retry the
+ * whole transaction.
+ */
 export const replayFailedError = (reason: string): RouterFailure =>
-  error('40001', `the transaction could not continue on another server: ${reason}`, undefined, 'It is rolled back: run it again.');
+  error(
+    '40001',
+    `the transaction could not continue on another server: ${reason}`,
+    undefined,
+    'It is rolled back: run it again.',
+  );
 export const sessionStateLostError = (lostState: string): RouterFailure =>
-  error('57P01', `the primary was lost, and with it session state: ${lostState}`, undefined, 'The connection continues without it.');
+  error(
+    '57P01',
+    `the primary was lost, and with it session state: ${lostState}`,
+    undefined,
+    'The connection continues without it.',
+  );
 /** The backend that ran the statement crashed. The statement is not retried, because it may be the cause. */
 export const backendCrashedError = (): RouterFailure =>
   error(
@@ -120,9 +160,13 @@ export const backendCrashedError = (): RouterFailure =>
     'Reduce the memory that it needs (work_mem, fewer rows at once), then run it again.',
   );
 /** The server was lost after part of a result had reached the client, so the read cannot be retried. */
-export const readInterruptedError = (): RouterFailure => error('57P01', 'the server was lost while it sent the rows of this statement');
+export const readInterruptedError = (): RouterFailure =>
+  error('57P01', 'the server was lost while it sent the rows of this statement');
 export const inFailedTransactionError = (): RouterFailure =>
   error('25P02', 'current transaction is aborted, commands ignored until end of transaction block');
 /** A `SET` or `SHOW understudy.…` was sent in the same request as other statements. */
 export const mixedRouterCommandError = (): RouterFailure =>
-  error('0A000', 'a statement about understudy.* must be sent on its own, not in one query string or pipeline group with other statements');
+  error(
+    '0A000',
+    'a statement about understudy.* must be sent on its own, not in one query string or pipeline group with other statements',
+  );

@@ -2,8 +2,8 @@
 
 import type { ReadPolicy } from '@understudy/core/routing';
 import type { ConsistencyLevelName, ContinuityMode } from '@understudy/core/sql';
-import type { BackendConnector } from './servers/open-request.ts';
-import type { ServerTls } from './servers/server-tls.ts';
+import type { BackendConnector } from './backend/connect-options.ts';
+import type { ServerTls } from './backend/tls.ts';
 
 /** Configuration of a router. Times are in milliseconds, sizes in bytes. */
 export interface RouterOptions {
@@ -19,7 +19,10 @@ export interface RouterOptions {
   };
   /** TLS for backend connections. Null means unencrypted. */
   readonly serverTls: ServerTls | null;
-  /** Opens and authenticates backend connections. Null means SCRAM-SHA-256, with the router's password or the key that a client proved at login. */
+  /**
+   * Opens and authenticates backend connections. Null means SCRAM-SHA-256, with the router's password or the key that a
+   * client proved at login.
+   */
   readonly connect: BackendConnector | null;
   readonly consistency: ConsistencyLevelName;
   /** Default for sessions that do not set `understudy.continuity`. */
@@ -45,7 +48,10 @@ export interface RouterOptions {
   /** Maximum number of statements waiting for a primary. */
   readonly maxHeld: number;
   readonly maxClients: number;
-  /** When a session returns its backend connection. `auto`: after each transaction, unless the session is pinned. `transaction`: after each transaction, even if session state is lost. `session`: when the client disconnects. */
+  /**
+   * When a session returns its backend connection. `auto`: after each transaction, unless the session is pinned.
+   * `transaction`: after each transaction, even if session state is lost. `session`: when the client disconnects.
+   */
   readonly poolMode: 'auto' | 'transaction' | 'session';
   /** Maximum number of connections to one server per user and database. */
   readonly poolSize: number;

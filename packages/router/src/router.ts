@@ -1,32 +1,36 @@
-// The router's top-level object, used by both the proxy and the in-process client. It creates the components that sessions share (pools, lanes, freshness tracking, catalog caches) and forwards topology changes to them.
+// The router's top-level object, used by both the proxy and the in-process client. It creates the components that
+// sessions share (pools, lanes, freshness tracking, catalog caches) and forwards topology changes to them.
 
 import { newSessionCausality } from '@understudy/core/routing';
 import type { SqlParser } from '@understudy/core/sql';
-import { FreshnessTracker } from './freshness/freshness.ts';
-import type { SharedCommitCounter } from './freshness/shared-commits.ts';
-import { LaneManager } from './lanes/lanes.ts';
+import type { ServerAddress } from './backend/socket.ts';
+import { DatabaseRegistry } from './catalog/database-registry.ts';
+import { FreshnessTracker } from './freshness/freshness-tracker.ts';
+import type { SharedCommitCounter } from './freshness/shared-commit-counter.ts';
+import { ClientTimeouts } from './frontend/client-timeouts.ts';
+import { ParameterStatusCache } from './frontend/parameter-status.ts';
+import type { SessionContext } from './frontend/session-context.ts';
+import { LaneManager } from './lanes/lane-manager.ts';
 import type { RouterOptions } from './options.ts';
-import type { ServerAddress } from './servers/dial.ts';
-import { PoolUserRegistry } from './servers/pool-users.ts';
-import { PoolManager } from './servers/pools.ts';
-import { ParameterStatusCache } from './session/greetings.ts';
-import { ClientTimeouts } from './session/limits.ts';
+import { PoolManager } from './pool/pool-manager.ts';
+import { PoolUserRegistry } from './pool/pool-users.ts';
 import { LongReadMonitor } from './session/long-reads.ts';
 import { Session, type SessionOptions } from './session/session.ts';
-import type { SessionContext } from './session/session-context.ts';
-import { DatabaseRegistry } from './statements/databases.ts';
-import type { StatementSampler } from './telling/statement-watch.ts';
-import { InterruptedWorkReporter } from './telling/interrupted-work.ts';
-import type { RouterCounters } from './telling/stats.ts';
-import { TopologyTracker } from './topology/hold.ts';
-import type { RouterEvent, TopologySource } from './topology/ports.ts';
+import type { RouterCounters } from './stats/counters.ts';
+import { InterruptedWorkReporter } from './stats/interrupted-work.ts';
+import type { StatementSampler } from './stats/statement-sampler.ts';
+import type { RouterEvent, TopologySource } from './topology/source.ts';
+import { TopologyTracker } from './topology/topology-tracker.ts';
 
 /** Maximum time that startup waits for the servers to report their WAL positions. */
 const INITIAL_POSITIONS_TIMEOUT_MS = 500;
 
 /** The configuration and services that the proxy or the in-process client provides to its router. */
 export interface RouterDependencies {
-  /** Components read these options on every use. The owner may change them in place, and must then call {@link Router.onOptions}. */
+  /**
+   * Components read these options on every use. The owner may change them in place, and must then call {@link
+   * Router.onOptions}.
+   */
   readonly options: RouterOptions;
   readonly source: TopologySource;
   readonly parser: SqlParser;
@@ -51,10 +55,25 @@ export class Router {
   readonly #sessions = new Set<Session>();
   readonly #onTopology: () => void;
 
-  constructor({ options, source, parser, onEvent, onTopology, stats, statements, commits, peers, tables }: RouterDependencies) {
-    const freshness: FreshnessTracker = new FreshnessTracker(options, source.current(), commits, server => pools.connectionsTo(server));
+  constructor({
+    options,
+    source,
+    parser,
+    onEvent,
+    onTopology,
+    stats,
+    statements,
+    commits,
+    peers,
+    tables,
+  }: RouterDependencies) {
+    const freshness: FreshnessTracker = new FreshnessTracker(options, source.current(), commits, server =>
+      pools.connectionsTo(server),
+    );
     source.onSourcePosition?.((lsn, atMs) => freshness.lag.sample(lsn, atMs));
-    this.#interrupted = new InterruptedWorkReporter(stats.retries, (term, counts) => onEvent({ kind: 'interrupted', term, counts }));
+    this.#interrupted = new InterruptedWorkReporter(stats.retries, (term, counts) =>
+      onEvent({ kind: 'interrupted', term, counts }),
+    );
     const watch = new TopologyTracker(
       source,
       options,

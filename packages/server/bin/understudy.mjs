@@ -17,7 +17,9 @@ const prepare = fileURLToPath(new URL('../../../scripts/prepare.mjs', import.met
 if (!existsSync(main)) {
   const built = existsSync(prepare) && spawnSync(process.execPath, [prepare], { stdio: ['ignore', 2, 2] }).status === 0;
   if (!built || !existsSync(main)) {
-    process.stderr.write('error: Understudy is not built.\nwhat to do: run `npm install` and `npm start` in the checkout.\n');
+    process.stderr.write(
+      'error: Understudy is not built.\nwhat to do: run `npm install` and `npm start` in the checkout.\n',
+    );
     process.exit(1);
   }
 }
@@ -25,7 +27,9 @@ if (!existsSync(main)) {
 process.exitCode = 1;
 await (await import(chooseEntryPoint().href)).main();
 
-/** Prefers the bundle (see build.mjs), which starts faster, unless its inputs have been recompiled since it was built. */
+/**
+ * Prefers the bundle (see build.mjs), which starts faster, unless its inputs have been recompiled since it was built.
+ */
 function chooseEntryPoint() {
   const bundle = new URL('../dist/bundle/cli-main.js', import.meta.url);
   const bundledAtMs = statSync(bundle, { throwIfNoEntry: false })?.mtimeMs ?? 0;

@@ -8,7 +8,11 @@ export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
 }
 
 /** Polls until `probe` returns a value other than null. Returns null on timeout. */
-export async function poll<T>(probe: () => Promise<T | null> | T | null, timeoutMs: number, intervalMs: number): Promise<T | null> {
+export async function poll<T>(
+  probe: () => Promise<T | null> | T | null,
+  timeoutMs: number,
+  intervalMs: number,
+): Promise<T | null> {
   const endMs = performance.now() + timeoutMs;
   for (;;) {
     const result = await probe();

@@ -1,9 +1,9 @@
-// Backend (server to client) messages: decoders for those that the proxy reads, and encoders for those that it sends itself.
+// Backend (server to client) messages: decoders for those that the proxy reads, and encoders for those that it sends
+// itself.
 
 import { MessageReader, MessageWriter } from './bytes.ts';
 import { HEADER_BYTES, ProtocolError } from './frames.ts';
 import { Backend, type TransactionStatus } from './types.ts';
-
 
 /** Type OID of `text`, the only column type in results that the proxy generates. */
 export const TEXT_OID = 25;
@@ -89,8 +89,15 @@ export function backendKeyData(key: BackendKey): Buffer {
   return new MessageWriter().int32(key.processId).raw(key.secret).frame(Backend.backendKeyData);
 }
 
-/** Decodes a ParameterStatus. The value is in the client's encoding, so it is decoded as latin1 (one character per byte) to preserve its bytes. */
-export function readParameterStatus(frame: Buffer, start = 0, end: number = frame.length): { name: string; value: string } {
+/**
+ * Decodes a ParameterStatus. The value is in the client's encoding, so it is decoded as latin1 (one character per byte)
+ * to preserve its bytes.
+ */
+export function readParameterStatus(
+  frame: Buffer,
+  start = 0,
+  end: number = frame.length,
+): { name: string; value: string } {
   const r = new MessageReader(frame, start + HEADER_BYTES, end);
   return { name: r.cstring(), value: r.cstring('latin1') };
 }
@@ -134,7 +141,10 @@ export function dataRow(values: readonly (string | null)[]): Buffer {
   return new MessageWriter().texts(values).frame(Backend.dataRow);
 }
 
-/** Returns the columns of a DataRow as strings, with null for SQL NULL. This copies the data, so use it only for the small results of internal queries. */
+/**
+ * Returns the columns of a DataRow as strings, with null for SQL NULL. This copies the data, so use it only for the
+ * small results of internal queries.
+ */
 export function readDataRow(frame: Buffer, start = 0, end: number = frame.length): (string | null)[] {
   // Does not use readRawRow, because this runs for every internal query and must be fast.
   const values: (string | null)[] = [];
@@ -159,7 +169,10 @@ export function readRawRow(frame: Buffer, start = 0, end: number = frame.length)
   });
 }
 
-/** Encodes the response to a client that requested a newer minor version or unknown protocol options (`_pq_.…`). `newestMinor` is the newest supported minor version of protocol 3. */
+/**
+ * Encodes the response to a client that requested a newer minor version or unknown protocol options (`_pq_.…`).
+ * `newestMinor` is the newest supported minor version of protocol 3.
+ */
 export function negotiateProtocolVersion(newestMinor: number, unknownOptions: readonly string[]): Buffer {
   const w = new MessageWriter().int32((3 << 16) | newestMinor).int32(unknownOptions.length);
   for (const option of unknownOptions) w.cstring(option);

@@ -15,7 +15,9 @@ export interface ErrorFields {
   readonly message: string;
   readonly detail?: string;
   readonly hint?: string;
-  /** The remaining fields (position, routine, table…), by their type byte. The router does not use them, but drivers do. */
+  /**
+   * The remaining fields (position, routine, table…), by their type byte. The router does not use them, but drivers do.
+   */
   readonly others?: ReadonlyMap<number, string>;
 }
 

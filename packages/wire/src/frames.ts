@@ -1,4 +1,6 @@
-// Splits a byte stream into protocol version 3 messages (frames). A frame is a type byte, a big-endian length that includes itself, and the body. The scanner reads only the five header bytes, and passes bodies on as ranges of the socket's chunks.
+// Splits a byte stream into protocol version 3 messages (frames). A frame is a type byte, a big-endian length that
+// includes itself, and the body. The scanner reads only the five header bytes, and passes bodies on as ranges of the
+// socket's chunks.
 //
 // Source: https://www.postgresql.org/docs/current/protocol-overview.html#PROTOCOL-MESSAGE-CONCEPTS
 
@@ -17,20 +19,28 @@ export class ProtocolError extends Error {
 export interface FrameHandler {
   /** Called with a complete frame, including its header, in `chunk[start, end)`. */
   onFrame(type: number, chunk: Buffer, start: number, end: number): void;
-  /** Called with a part of a streamed frame that spans chunks. Parts arrive in order, and `last` marks the final one. */
+  /**
+   * Called with a part of a streamed frame that spans chunks. Parts arrive in order, and `last` marks the final one.
+   */
   onPart(type: number, chunk: Buffer, start: number, end: number, last: boolean): void;
 }
 
 export interface ScannerLimits {
   /** Message types that are delivered in parts if they are large: rows and COPY data. */
   readonly streamed: ReadonlySet<number>;
-  /** Minimum size of a streamed frame. Smaller frames are reassembled, so that only a large one can be cut short when its sender is lost. A peer that has received part of a frame cannot be sent any other message. */
+  /**
+   * Minimum size of a streamed frame. Smaller frames are reassembled, so that only a large one can be cut short when
+   * its sender is lost. A peer that has received part of a frame cannot be sent any other message.
+   */
   readonly streamedFromBytes: number;
   /** Maximum size of a frame that is reassembled from several chunks, from 5 to MAX_FRAME_BYTES. */
   readonly maxAssembledBytes: number;
 }
 
-/** Splits a byte stream into frames. `push` calls the handler synchronously and in order. It throws ProtocolError if a length is invalid or over the limit. */
+/**
+ * Splits a byte stream into frames. `push` calls the handler synchronously and in order. It throws ProtocolError if a
+ * length is invalid or over the limit.
+ */
 export class FrameScanner {
   readonly #handler: FrameHandler;
   readonly #limits: ScannerLimits;
@@ -139,7 +149,8 @@ export class FrameScanner {
   }
 
   #takePending(): Buffer {
-    const joined = this.#pending.length === 1 ? (this.#pending[0] as Buffer) : Buffer.concat(this.#pending, this.#pendingBytes);
+    const joined =
+      this.#pending.length === 1 ? (this.#pending[0] as Buffer) : Buffer.concat(this.#pending, this.#pendingBytes);
     this.#pending = [];
     this.#pendingBytes = 0;
     return joined;

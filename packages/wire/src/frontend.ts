@@ -1,9 +1,10 @@
-// Frontend (client to server) messages: decoders for those that the proxy reads, and encoders for those that it sends itself. Statement and portal names are decoded as latin1 (one character per byte), which preserves their bytes in any encoding.
+// Frontend (client to server) messages: decoders for those that the proxy reads, and encoders for those that it sends
+// itself. Statement and portal names are decoded as latin1 (one character per byte), which preserves their bytes in any
+// encoding.
 
 import { MessageReader, MessageWriter } from './bytes.ts';
 import { HEADER_BYTES, ProtocolError } from './frames.ts';
 import { Frontend } from './types.ts';
-
 
 export interface ParseMessage {
   readonly name: string;
@@ -28,7 +29,8 @@ export interface ExecuteMessage {
   readonly maxRows: number;
 }
 
-const reader = (frame: Buffer, start: number, end: number): MessageReader => new MessageReader(frame, start + HEADER_BYTES, end);
+const reader = (frame: Buffer, start: number, end: number): MessageReader =>
+  new MessageReader(frame, start + HEADER_BYTES, end);
 
 /** Returns the text of a Query message. */
 export function readQuery(frame: Buffer, start = 0, end: number = frame.length): string {
@@ -54,7 +56,8 @@ export function readBindTarget(frame: Buffer, start = 0, end: number = frame.len
 export function readNamedTarget(frame: Buffer, start = 0, end: number = frame.length): NamedTarget {
   const r = reader(frame, start, end);
   const kind = r.byte();
-  if (kind !== 0x53 && kind !== 0x50) throw new ProtocolError(`a message names neither a statement nor a portal: ${kind}`);
+  if (kind !== 0x53 && kind !== 0x50)
+    throw new ProtocolError(`a message names neither a statement nor a portal: ${kind}`);
   return { kind: kind === 0x53 ? 'statement' : 'portal', name: r.cstring('latin1') };
 }
 
@@ -63,7 +66,11 @@ export function readExecute(frame: Buffer, start = 0, end: number = frame.length
   return { portal: r.cstring('latin1'), maxRows: r.int32() };
 }
 
-export function readSaslInitialResponse(frame: Buffer, start = 0, end: number = frame.length): { mechanism: string; data: Buffer } {
+export function readSaslInitialResponse(
+  frame: Buffer,
+  start = 0,
+  end: number = frame.length,
+): { mechanism: string; data: Buffer } {
   const r = reader(frame, start, end);
   const mechanism = r.cstring();
   const length = r.int32();
@@ -87,12 +94,18 @@ export function parse(name: string, text: string, parameterTypes: readonly numbe
   return w.frame(Frontend.parse);
 }
 
-/** Encodes a Parse with a new name. `tail` is the part of another Parse after its name: the text and the parameter types. */
+/**
+ * Encodes a Parse with a new name. `tail` is the part of another Parse after its name: the text and the parameter
+ * types.
+ */
 export function parseWithTail(name: string, tail: Buffer): Buffer {
   return new MessageWriter().cstring(latin1(name)).raw(tail).frame(Frontend.parse);
 }
 
-/** Encodes the start of an unnamed Parse. It must be followed by `textBytes` of text, including the terminating zero, and two zero bytes for an empty list of types. */
+/**
+ * Encodes the start of an unnamed Parse. It must be followed by `textBytes` of text, including the terminating zero,
+ * and two zero bytes for an empty list of types.
+ */
 export function parseHead(textBytes: number): Buffer {
   const head = Buffer.allocUnsafe(HEADER_BYTES + 1);
   head[0] = Frontend.parse;
@@ -112,7 +125,10 @@ function skipName(chunk: Buffer, from: number, end: number): number {
   throw new ProtocolError('a string of the message has no end');
 }
 
-/** Encodes the start of the same Bind with another statement name. The caller appends the original bytes from {@link bindTailStart}, so that parameters are not copied. */
+/**
+ * Encodes the start of the same Bind with another statement name. The caller appends the original bytes from {@link
+ * bindTailStart}, so that parameters are not copied.
+ */
 export function renamedBindHead(chunk: Buffer, start: number, end: number, statement: string): Buffer {
   const tailStart = bindTailStart(chunk, start, end);
   const portalBytes = skipName(chunk, start + HEADER_BYTES, end) - start - HEADER_BYTES;
@@ -128,7 +144,13 @@ export function renamedBindHead(chunk: Buffer, start: number, end: number, state
 
 /** Encodes a Bind with text parameters and text results. Null is SQL NULL. */
 export function bind(portal: string, statement: string, values: readonly (string | null)[] = []): Buffer {
-  return new MessageWriter().cstring(latin1(portal)).cstring(latin1(statement)).int16(0).texts(values).int16(0).frame(Frontend.bind);
+  return new MessageWriter()
+    .cstring(latin1(portal))
+    .cstring(latin1(statement))
+    .int16(0)
+    .texts(values)
+    .int16(0)
+    .frame(Frontend.bind);
 }
 
 export function describe(target: NamedTarget): Buffer {

@@ -1,4 +1,5 @@
-// PostgreSQL's frontend/backend protocol, version 3, and SCRAM authentication. This package only encodes and decodes bytes; it does no I/O.
+// PostgreSQL's frontend/backend protocol, version 3, and SCRAM authentication. This package only encodes and decodes
+// bytes; it does no I/O.
 
 export type { AuthenticationRequest, BackendKey } from './backend.ts';
 export * as backend from './backend.ts';

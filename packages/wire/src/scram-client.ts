@@ -4,7 +4,9 @@ import { timingSafeEqual } from 'node:crypto';
 import { ProtocolError } from './frames.ts';
 import { type ClientKeys, deriveKeys, hmac, sha256, xor } from './scram-keys.ts';
 
-/** A password, or only the keys from a client's login (pass-through authentication, where the password is never known). */
+/**
+ * A password, or only the keys from a client's login (pass-through authentication, where the password is never known).
+ */
 export type ScramCredential =
   | { readonly kind: 'password'; readonly password: string }
   | { readonly kind: 'keys'; readonly keys: ClientKeys };
@@ -21,7 +23,10 @@ export interface ScramSalt {
   readonly iterations: number;
 }
 
-/** The client side of one SCRAM-SHA-256 exchange, without channel binding. PostgreSQL ignores the user name in the exchange and uses the one from the startup message. */
+/**
+ * The client side of one SCRAM-SHA-256 exchange, without channel binding. PostgreSQL ignores the user name in the
+ * exchange and uses the one from the startup message.
+ */
 export class ScramClient {
   readonly #credential: ScramCredential;
   readonly #nonce: string;
@@ -43,7 +48,10 @@ export class ScramClient {
     return Buffer.from(`n,,${this.#firstBare}`, 'utf8');
   }
 
-  /** Returns the client-final message for the server's challenge. Throws ProtocolError if the challenge is malformed or has the wrong nonce. */
+  /**
+   * Returns the client-final message for the server's challenge. Throws ProtocolError if the challenge is malformed or
+   * has the wrong nonce.
+   */
   respond(challenge: Buffer): Buffer {
     if (this.#awaiting !== 'challenge') throw new ProtocolError('SCRAM challenge out of order');
     const text = challenge.toString('utf8');
@@ -52,7 +60,8 @@ export class ScramClient {
     const [, nonce, salt, iterations] = match as unknown as [string, string, string, string];
     if (!nonce.startsWith(this.#nonce) || nonce.length === this.#nonce.length)
       throw new ProtocolError('SCRAM nonce of the server does not extend ours');
-    if (Number(iterations) < 1 || Number(iterations) > MAX_ITERATIONS) throw new ProtocolError('SCRAM iteration count out of range');
+    if (Number(iterations) < 1 || Number(iterations) > MAX_ITERATIONS)
+      throw new ProtocolError('SCRAM iteration count out of range');
     this.salt = { salt: Buffer.from(salt, 'base64'), iterations: Number(iterations) };
     const keys = this.#keys(this.salt);
     const withoutProof = `c=biws,r=${nonce}`;

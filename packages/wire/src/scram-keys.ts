@@ -3,7 +3,10 @@
 import { createHash, createHmac, pbkdf2Sync } from 'node:crypto';
 import { saslprep } from './saslprep.ts';
 
-/** A stored SCRAM secret. Its text form is `SCRAM-SHA-256$<iterations>:<salt>$<StoredKey>:<ServerKey>` (src/common/scram-common.c). */
+/**
+ * A stored SCRAM secret. Its text form is `SCRAM-SHA-256$<iterations>:<salt>$<StoredKey>:<ServerKey>`
+ * (src/common/scram-common.c).
+ */
 export interface ScramVerifier {
   readonly iterations: number;
   readonly salt: Buffer;
@@ -26,7 +29,10 @@ export function parseVerifier(secret: string): ScramVerifier | null {
     storedKey: Buffer.from(storedKey, 'base64'),
     serverKey: Buffer.from(serverKey, 'base64'),
   };
-  const isValid = verifier.iterations > 0 && verifier.storedKey.length === SCRAM_KEY_BYTES && verifier.serverKey.length === SCRAM_KEY_BYTES;
+  const isValid =
+    verifier.iterations > 0 &&
+    verifier.storedKey.length === SCRAM_KEY_BYTES &&
+    verifier.serverKey.length === SCRAM_KEY_BYTES;
   return isValid ? verifier : null;
 }
 
@@ -43,7 +49,11 @@ export interface ClientKeys {
 }
 
 /** Derives the keys of a password. Slow by design (PBKDF2). */
-export function deriveKeys(password: string, salt: Buffer, iterations: number): ClientKeys & { readonly serverKey: Buffer } {
+export function deriveKeys(
+  password: string,
+  salt: Buffer,
+  iterations: number,
+): ClientKeys & { readonly serverKey: Buffer } {
   const salted = pbkdf2Sync(saslprep(password), salt, iterations, SCRAM_KEY_BYTES, 'sha256');
   return { clientKey: hmac(salted, 'Client Key'), serverKey: hmac(salted, 'Server Key') };
 }

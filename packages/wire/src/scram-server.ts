@@ -5,7 +5,10 @@ import { ProtocolError } from './frames.ts';
 import { SCRAM_SHA_256, SCRAM_SHA_256_PLUS } from './scram-client.ts';
 import { type ClientKeys, hmac, SCRAM_KEY_BYTES, type ScramVerifier, sha256, xor } from './scram-keys.ts';
 
-/** The secret that a client is checked against. `mock` runs the full exchange for a role that does not exist or cannot log in, so that the responses do not reveal which roles exist. It never succeeds. */
+/**
+ * The secret that a client is checked against. `mock` runs the full exchange for a role that does not exist or cannot
+ * log in, so that the responses do not reveal which roles exist. It never succeeds.
+ */
 export type ScramSecret =
   | { readonly kind: 'verifier'; readonly verifier: ScramVerifier }
   | { readonly kind: 'mock'; readonly salt: Buffer };
@@ -17,7 +20,10 @@ export type ScramOutcome =
 /** PostgreSQL's SCRAM_SHA_256_DEFAULT_ITERATIONS. */
 const MOCK_ITERATIONS = 4096;
 
-/** The server side of one SCRAM-SHA-256 exchange. On success it yields the client's key, with which the proxy logs in to the servers. The order of checks follows RFC 5802 §5 and src/backend/libpq/auth-scram.c. */
+/**
+ * The server side of one SCRAM-SHA-256 exchange. On success it yields the client's key, with which the proxy logs in to
+ * the servers. The order of checks follows RFC 5802 §5 and src/backend/libpq/auth-scram.c.
+ */
 export class ScramServer {
   readonly #verifier: ScramVerifier;
   readonly #mock: boolean;
@@ -38,7 +44,12 @@ export class ScramServer {
     this.#verifier =
       secret.kind === 'verifier'
         ? secret.verifier
-        : { iterations: MOCK_ITERATIONS, salt: secret.salt, storedKey: Buffer.alloc(SCRAM_KEY_BYTES), serverKey: Buffer.alloc(SCRAM_KEY_BYTES) };
+        : {
+            iterations: MOCK_ITERATIONS,
+            salt: secret.salt,
+            storedKey: Buffer.alloc(SCRAM_KEY_BYTES),
+            serverKey: Buffer.alloc(SCRAM_KEY_BYTES),
+          };
     this.#nonce = nonce;
     this.#channelBinding = channelBinding;
   }
@@ -48,14 +59,25 @@ export class ScramServer {
     return channelBinding === null ? [SCRAM_SHA_256] : [SCRAM_SHA_256_PLUS, SCRAM_SHA_256];
   }
 
-  /** Takes the client-first message and returns server-first. Throws ProtocolError on a malformed message or a downgrade. */
+  /**
+   * Takes the client-first message and returns server-first. Throws ProtocolError on a malformed message or a
+   * downgrade.
+   */
   challenge(mechanism: string, clientFirst: Buffer): Buffer {
     if (!ScramServer.mechanisms(this.#channelBinding).includes(mechanism))
       throw new ProtocolError('client selected an invalid SASL authentication mechanism');
     this.#plus = mechanism === SCRAM_SHA_256_PLUS;
-    const match = /^((?:n|y|p=([A-Za-z0-9.-]+)),,)(n=[^,]*,r=([\x21-\x2b\x2d-\x7e]+))$/.exec(clientFirst.toString('utf8'));
+    const match = /^((?:n|y|p=([A-Za-z0-9.-]+)),,)(n=[^,]*,r=([\x21-\x2b\x2d-\x7e]+))$/.exec(
+      clientFirst.toString('utf8'),
+    );
     if (!match) throw new ProtocolError('malformed SCRAM message');
-    const [, header, bindingType, bare, clientNonce] = match as unknown as [string, string, string | undefined, string, string];
+    const [, header, bindingType, bare, clientNonce] = match as unknown as [
+      string,
+      string,
+      string | undefined,
+      string,
+      string,
+    ];
     this.#checkBinding(header, bindingType);
     this.#gs2Header = header;
     this.#firstBare = bare;
@@ -75,17 +97,24 @@ export class ScramServer {
     }
   }
 
-  /** Takes the client-final message and returns server-final, or `refused`. Throws ProtocolError on a malformed message or a wrong channel binding. */
+  /**
+   * Takes the client-final message and returns server-final, or `refused`. Throws ProtocolError on a malformed message
+   * or a wrong channel binding.
+   */
   verify(clientFinal: Buffer): ScramOutcome {
-    const match = /^(c=([A-Za-z0-9+/=]+),r=([\x21-\x2b\x2d-\x7e]+)),p=([A-Za-z0-9+/=]+)$/.exec(clientFinal.toString('utf8'));
+    const match = /^(c=([A-Za-z0-9+/=]+),r=([\x21-\x2b\x2d-\x7e]+)),p=([A-Za-z0-9+/=]+)$/.exec(
+      clientFinal.toString('utf8'),
+    );
     if (!match || this.#fullNonce === '') throw new ProtocolError('malformed SCRAM message');
     const [, withoutProof, binding, nonce, proofText] = match as unknown as [string, string, string, string, string];
     const expected = Buffer.concat([
       Buffer.from(this.#gs2Header, 'utf8'),
       this.#plus && this.#channelBinding ? this.#channelBinding : Buffer.alloc(0),
     ]);
-    if (!constantTimeEqual(Buffer.from(binding, 'base64'), expected)) throw new ProtocolError('SCRAM channel binding check failed');
-    if (!constantTimeEqual(Buffer.from(nonce, 'utf8'), Buffer.from(this.#fullNonce, 'utf8'))) throw new ProtocolError('SCRAM nonce does not match');
+    if (!constantTimeEqual(Buffer.from(binding, 'base64'), expected))
+      throw new ProtocolError('SCRAM channel binding check failed');
+    if (!constantTimeEqual(Buffer.from(nonce, 'utf8'), Buffer.from(this.#fullNonce, 'utf8')))
+      throw new ProtocolError('SCRAM nonce does not match');
     const proof = Buffer.from(proofText, 'base64');
     if (proof.length !== SCRAM_KEY_BYTES) throw new ProtocolError('malformed SCRAM message');
     const authMessage = `${this.#firstBare},${this.#serverFirst},${withoutProof}`;

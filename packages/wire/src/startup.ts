@@ -6,7 +6,6 @@ import type { BackendKey } from './backend.ts';
 import { MessageReader, MessageWriter } from './bytes.ts';
 import { ProtocolError } from './frames.ts';
 
-
 /** PostgreSQL's MAX_STARTUP_PACKET_LENGTH (src/include/libpq/pqcomm.h). */
 export const MAX_STARTUP_BYTES = 10_000;
 
@@ -30,17 +29,25 @@ export type StartupReadResult =
   /** More bytes are needed. */
   { readonly kind: 'partial' } | { readonly kind: 'packet'; readonly packet: StartupPacket; readonly bytes: number };
 
-/** Thrown for bytes that are not a startup packet at all. PostgreSQL closes such a connection without sending an error, which the peer would not understand. */
+/**
+ * Thrown for bytes that are not a startup packet at all. PostgreSQL closes such a connection without sending an error,
+ * which the peer would not understand.
+ */
 export class InvalidStartupPacket extends ProtocolError {}
 
 /** Thrown for an unsupported protocol version. PostgreSQL reports this with SQLSTATE 0A000. */
 export class UnsupportedProtocol extends ProtocolError {
   constructor(code: number) {
-    super(`unsupported frontend protocol ${code >>> 16}.${code & 0xffff}: server supports 3.0 to 3.${LATEST_PROTOCOL_MINOR}`);
+    super(
+      `unsupported frontend protocol ${code >>> 16}.${code & 0xffff}: server supports 3.0 to 3.${LATEST_PROTOCOL_MINOR}`,
+    );
   }
 }
 
-/** Reads one startup-phase packet from the start of `data`. Throws ProtocolError as soon as the bytes cannot be a valid packet. */
+/**
+ * Reads one startup-phase packet from the start of `data`. Throws ProtocolError as soon as the bytes cannot be a valid
+ * packet.
+ */
 export function readStartup(data: Buffer): StartupReadResult {
   if (data.length < 4) return { kind: 'partial' };
   const bytes = data.readInt32BE(0);
@@ -62,7 +69,8 @@ function readPacket(code: number, r: MessageReader): StartupPacket {
   if (code === CANCEL_REQUEST_CODE) {
     const processId = r.int32();
     const secret = Buffer.from(r.rest());
-    if (secret.length < 4 || secret.length > 256) throw new InvalidStartupPacket('invalid length of cancel request packet');
+    if (secret.length < 4 || secret.length > 256)
+      throw new InvalidStartupPacket('invalid length of cancel request packet');
     return { kind: 'cancel', key: { processId, secret } };
   }
   const parameters = new Map<string, string>();
@@ -78,11 +86,18 @@ export interface ProtocolNegotiation {
   readonly mustNotifyClient: boolean;
 }
 
-/** Negotiates the protocol version and options. Parameters named `_pq_.…` request protocol extensions, none of which is supported. */
+/**
+ * Negotiates the protocol version and options. Parameters named `_pq_.…` request protocol extensions, none of which is
+ * supported.
+ */
 export function negotiateProtocol(minor: number, parameters: ReadonlyMap<string, string>): ProtocolNegotiation {
   const unknownOptions = [...parameters.keys()].filter(name => name.startsWith('_pq_.'));
   const settled = Math.min(minor, LATEST_PROTOCOL_MINOR);
-  return { minor: settled, unknownOptions, mustNotifyClient: minor > LATEST_PROTOCOL_MINOR || unknownOptions.length > 0 };
+  return {
+    minor: settled,
+    unknownOptions,
+    mustNotifyClient: minor > LATEST_PROTOCOL_MINOR || unknownOptions.length > 0,
+  };
 }
 
 export function startupMessage(parameters: ReadonlyMap<string, string>, minor = 0): Buffer {

@@ -25,7 +25,11 @@ class Collector implements FrameHandler {
   }
 }
 
-function scan(chunks: readonly Buffer[], maxAssembledBytes = 1 << 20, streamedFromBytes = 0): { frames: string[]; atBoundary: boolean } {
+function scan(
+  chunks: readonly Buffer[],
+  maxAssembledBytes = 1 << 20,
+  streamedFromBytes = 0,
+): { frames: string[]; atBoundary: boolean } {
   const collector = new Collector();
   const scanner = new FrameScanner(collector, { streamed: STREAMED, streamedFromBytes, maxAssembledBytes });
   for (const chunk of chunks) scanner.push(chunk);
@@ -43,13 +47,15 @@ function cut(stream: Buffer, cuts: readonly number[]): Buffer[] {
   return chunks;
 }
 
-const anyFrame = fc.tuple(fc.constantFrom(...Object.values(Backend)), fc.uint8Array({ maxLength: 40 })).map(([type, body]) => {
-  const frame = Buffer.alloc(5 + body.length);
-  frame[0] = type;
-  frame.writeInt32BE(4 + body.length, 1);
-  frame.set(body, 5);
-  return frame;
-});
+const anyFrame = fc
+  .tuple(fc.constantFrom(...Object.values(Backend)), fc.uint8Array({ maxLength: 40 }))
+  .map(([type, body]) => {
+    const frame = Buffer.alloc(5 + body.length);
+    frame[0] = type;
+    frame.writeInt32BE(4 + body.length, 1);
+    frame.set(body, 5);
+    return frame;
+  });
 
 describe('FrameScanner', () => {
   it('finds the same frames however the stream is split', () => {
@@ -69,15 +75,28 @@ describe('FrameScanner', () => {
   });
 
   it('finds the same frames byte by byte', () => {
-    const frames = [frontend.query('select 1'), frontend.SYNC, backend.dataRow(['a', null, 'bc']), backend.READY_FOR_QUERY.I];
+    const frames = [
+      frontend.query('select 1'),
+      frontend.SYNC,
+      backend.dataRow(['a', null, 'bc']),
+      backend.READY_FOR_QUERY.I,
+    ];
     const stream = Buffer.concat(frames);
     expect(scan([...stream].map(byte => Buffer.of(byte))).frames).toEqual(frames.map(f => f.toString('hex')));
   });
 
   it('streams rows from the given size on, and delivers smaller ones complete', () => {
     const rows = [backend.dataRow(['x'.repeat(80)]), backend.dataRow(['y'.repeat(200)])] as const;
-    const handler = { seen: [] as string[], onFrame: () => handler.seen.push('whole'), onPart: () => handler.seen.push('part') };
-    const scanner = new FrameScanner(handler, { streamed: STREAMED, streamedFromBytes: rows[1].length, maxAssembledBytes: 1000 });
+    const handler = {
+      seen: [] as string[],
+      onFrame: () => handler.seen.push('whole'),
+      onPart: () => handler.seen.push('part'),
+    };
+    const scanner = new FrameScanner(handler, {
+      streamed: STREAMED,
+      streamedFromBytes: rows[1].length,
+      maxAssembledBytes: 1000,
+    });
     for (const row of rows) for (const half of [row.subarray(0, 50), row.subarray(50)]) scanner.push(half);
     expect(handler.seen).toEqual(['whole', 'part', 'part']);
     for (const row of rows) for (const piece of [row.subarray(0, 3), row.subarray(3)]) scanner.push(piece);

@@ -11,10 +11,17 @@ describe('frontend messages', () => {
     fc.assert(
       fc.property(text, name, name, fc.array(fc.nat()), fc.nat(), (sql, statement, portal, types, maxRows) => {
         expect(frontend.readQuery(frontend.query(sql))).toBe(sql);
-        expect(frontend.readParse(frontend.parse(statement, sql, types))).toEqual({ name: statement, text: sql, parameterTypes: types });
+        expect(frontend.readParse(frontend.parse(statement, sql, types))).toEqual({
+          name: statement,
+          text: sql,
+          parameterTypes: types,
+        });
         expect(frontend.readBindTarget(frontend.bind(portal, statement, ['1', null]))).toEqual({ portal, statement });
         for (const kind of ['statement', 'portal'] as const) {
-          expect(frontend.readNamedTarget(frontend.describe({ kind, name: statement }))).toEqual({ kind, name: statement });
+          expect(frontend.readNamedTarget(frontend.describe({ kind, name: statement }))).toEqual({
+            kind,
+            name: statement,
+          });
           expect(frontend.readNamedTarget(frontend.close({ kind, name: portal }))).toEqual({ kind, name: portal });
         }
         expect(frontend.readExecute(frontend.execute(portal, maxRows))).toEqual({ portal, maxRows });
@@ -27,7 +34,9 @@ describe('frontend messages', () => {
     fc.assert(
       fc.property(name, name, name, text, (portal, before, after, value) => {
         const parse = frontend.parse(before, value, [23]);
-        expect(frontend.parseWithTail(after, parse.subarray(parse.indexOf(0, 5) + 1))).toEqual(frontend.parse(after, value, [23]));
+        expect(frontend.parseWithTail(after, parse.subarray(parse.indexOf(0, 5) + 1))).toEqual(
+          frontend.parse(after, value, [23]),
+        );
         const chunk = Buffer.concat([frontend.SYNC, frontend.bind(portal, before, [value, null])]);
         const [start, end] = [frontend.SYNC.length, chunk.length];
         const head = frontend.renamedBindHead(chunk, start, end, after);
@@ -48,9 +57,15 @@ describe('backend messages', () => {
   it('reads what it writes', () => {
     expect(backend.readReadyForQuery(backend.READY_FOR_QUERY.T)).toBe('T');
     expect(backend.readCommandTag(backend.commandComplete('INSERT 0 1'))).toBe('INSERT 0 1');
-    expect(backend.readParameterStatus(backend.parameterStatus('TimeZone', 'UTC'))).toEqual({ name: 'TimeZone', value: 'UTC' });
+    expect(backend.readParameterStatus(backend.parameterStatus('TimeZone', 'UTC'))).toEqual({
+      name: 'TimeZone',
+      value: 'UTC',
+    });
     expect(backend.readDataRow(backend.dataRow(['a', null, 'ü']))).toEqual(['a', null, 'ü']);
-    expect(backend.readAuthentication(backend.authenticationSasl(['A', 'B']))).toEqual({ kind: 'sasl', mechanisms: ['A', 'B'] });
+    expect(backend.readAuthentication(backend.authenticationSasl(['A', 'B']))).toEqual({
+      kind: 'sasl',
+      mechanisms: ['A', 'B'],
+    });
     expect(backend.readAuthentication(backend.AUTHENTICATION_OK)).toEqual({ kind: 'ok' });
     const key = { processId: 7, secret: Buffer.alloc(32, 9) };
     expect(backend.readBackendKeyData(backend.backendKeyData(key))).toEqual(key);
@@ -58,14 +73,18 @@ describe('backend messages', () => {
 
   it('rejects truncated or invalid messages', () => {
     expect(() => backend.readDataRow(backend.dataRow(['abc']).subarray(0, 12))).toThrow(ProtocolError);
-    expect(() => backend.readBackendKeyData(backend.backendKeyData({ processId: 1, secret: Buffer.alloc(3) }))).toThrow(ProtocolError);
+    expect(() => backend.readBackendKeyData(backend.backendKeyData({ processId: 1, secret: Buffer.alloc(3) }))).toThrow(
+      ProtocolError,
+    );
     expect(() => backend.readReadyForQuery(Buffer.from('Z\0\0\0\x05X', 'latin1'))).toThrow(ProtocolError);
   });
 
   it('writes and reads error fields', () => {
     const fields = { severity: 'ERROR', code: '08007', message: 'outcome unknown', detail: 'd', hint: 'h' } as const;
     expect(readErrorFields(errorResponse(fields))).toEqual(fields);
-    expect(readErrorFields(noticeResponse({ severity: 'WARNING', code: '01000', message: 'a\0b' })).message).toBe('a\uFFFDb');
+    expect(readErrorFields(noticeResponse({ severity: 'WARNING', code: '01000', message: 'a\0b' })).message).toBe(
+      'a\uFFFDb',
+    );
     expect(() => readErrorFields(errorResponse(fields).subarray(0, 20))).toThrow(ProtocolError);
   });
 });

@@ -31,11 +31,17 @@ describe('SCRAM-SHA-256', () => {
     // RFC 7677 §3; its client sends n=user, which PostgreSQL allows and ignores.
     const server = new ScramServer(real, '%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0', null);
     const challenge = server.challenge(SCRAM_SHA_256, Buffer.from('n,,n=user,r=rOprNGfwEbeRWgbNEkqO'));
-    expect(challenge.toString()).toBe('r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096');
-    const outcome = server.verify(
-      Buffer.from('c=biws,r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ='),
+    expect(challenge.toString()).toBe(
+      'r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096',
     );
-    expect(outcome.kind === 'accepted' && outcome.final.toString()).toBe('v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=');
+    const outcome = server.verify(
+      Buffer.from(
+        'c=biws,r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=',
+      ),
+    );
+    expect(outcome.kind === 'accepted' && outcome.final.toString()).toBe(
+      'v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=',
+    );
   });
 
   it('accepts the right password and authenticates the server', () => {
@@ -61,7 +67,9 @@ describe('SCRAM-SHA-256', () => {
 
   it('refuses a wrong password, and every password of a mock', () => {
     expect(exchange({ kind: 'password', password: 'pencils' }, real).outcome.kind).toBe('refused');
-    expect(exchange({ kind: 'password', password: 'pencil' }, { kind: 'mock', salt: SALT }).outcome.kind).toBe('refused');
+    expect(exchange({ kind: 'password', password: 'pencil' }, { kind: 'mock', salt: SALT }).outcome.kind).toBe(
+      'refused',
+    );
   });
 
   it('detects a server that does not have the secret', () => {
@@ -93,11 +101,14 @@ describe('SCRAM-SHA-256', () => {
     const bound = new ScramServer(real, 'srv', certificateHash);
     bound.challenge(SCRAM_SHA_256_PLUS, Buffer.from('p=tls-server-end-point,,n=,r=abc'));
     const wrong = Buffer.concat([Buffer.from('p=tls-server-end-point,,'), Buffer.alloc(32, 4)]).toString('base64');
-    expect(() => bound.verify(Buffer.from(`c=${wrong},r=abcsrv,p=${Buffer.alloc(32).toString('base64')}`))).toThrow(/binding check/);
+    expect(() => bound.verify(Buffer.from(`c=${wrong},r=abcsrv,p=${Buffer.alloc(32).toString('base64')}`))).toThrow(
+      /binding check/,
+    );
   });
 
   it('parses and formats stored verifiers, and rejects other secrets', () => {
     expect(parseVerifier(formatVerifier(verifier))).toEqual(verifier);
-    for (const bad of ['', 'md5abc', 'SCRAM-SHA-256$4096:QQ==$QQ==:QQ==', 'SCRAM-SHA-256$0:x$y:z']) expect(parseVerifier(bad)).toBeNull();
+    for (const bad of ['', 'md5abc', 'SCRAM-SHA-256$4096:QQ==$QQ==:QQ==', 'SCRAM-SHA-256$0:x$y:z'])
+      expect(parseVerifier(bad)).toBeNull();
   });
 });

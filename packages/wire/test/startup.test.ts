@@ -1,6 +1,14 @@
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
-import { cancelRequest, GSSENC_REQUEST, negotiateProtocol, ProtocolError, readStartup, SSL_REQUEST, startupMessage } from '../src/index.ts';
+import {
+  cancelRequest,
+  GSSENC_REQUEST,
+  negotiateProtocol,
+  ProtocolError,
+  readStartup,
+  SSL_REQUEST,
+  startupMessage,
+} from '../src/index.ts';
 
 const packet = (data: Buffer): unknown => {
   const read = readStartup(data);
@@ -58,6 +66,10 @@ describe('the startup phase', () => {
     ]);
     expect(negotiateProtocol(0, new Map())).toEqual({ minor: 0, unknownOptions: [], mustNotifyClient: false });
     expect(negotiateProtocol(2, new Map())).toEqual({ minor: 2, unknownOptions: [], mustNotifyClient: false });
-    expect(negotiateProtocol(9999, options)).toEqual({ minor: 2, unknownOptions: ['_pq_.grease'], mustNotifyClient: true });
+    expect(negotiateProtocol(9999, options)).toEqual({
+      minor: 2,
+      unknownOptions: ['_pq_.grease'],
+      mustNotifyClient: true,
+    });
   });
 });

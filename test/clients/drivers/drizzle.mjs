@@ -18,7 +18,9 @@ await scenario(async url => {
   const prepared = all.prepare('all_titles');
   return {
     migrate: () =>
-      db.execute(sql`CREATE TABLE books_drizzle (id serial PRIMARY KEY, title text UNIQUE NOT NULL, price int NOT NULL DEFAULT 0)`),
+      db.execute(
+        sql`CREATE TABLE books_drizzle (id serial PRIMARY KEY, title text UNIQUE NOT NULL, price int NOT NULL DEFAULT 0)`,
+      ),
     add: async title => (await db.insert(books).values({ title }).returning({ id: books.id }))[0].id,
     titles: async () => (await prepared.execute()).map(row => row.title),
     raise: (id, by) =>

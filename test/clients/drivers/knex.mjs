@@ -51,7 +51,8 @@ await scenario(async url => {
       }),
     stream: async () => {
       const all = [];
-      for await (const row of db('books_knex').orderBy('id').select('title').stream({ batchSize: 7 })) all.push(row.title);
+      for await (const row of db('books_knex').orderBy('id').select('title').stream({ batchSize: 7 }))
+        all.push(row.title);
       return all;
     },
     close: () => db.destroy(),

@@ -1,6 +1,6 @@
 import { Kysely, Migrator, PostgresDialect, sql } from 'kysely';
-import pg from '../door.mjs';
 import Cursor from 'pg-cursor';
+import pg from '../door.mjs';
 import { scenario } from '../scenario.mjs';
 
 const migrations = {
@@ -22,22 +22,33 @@ const migrations = {
 };
 
 await scenario(async url => {
-  const db = new Kysely({ dialect: new PostgresDialect({ pool: new pg.Pool({ connectionString: url, max: 8 }), cursor: Cursor }) });
+  const db = new Kysely({
+    dialect: new PostgresDialect({ pool: new pg.Pool({ connectionString: url, max: 8 }), cursor: Cursor }),
+  });
   const titles = db.selectFrom('books_kysely').select('title').orderBy('id');
   return {
     migrate: async () => {
       // The migrator runs in a transaction and takes a transaction-level advisory lock.
-      const { error } = await new Migrator({ db, provider: { getMigrations: async () => migrations } }).migrateToLatest();
+      const { error } = await new Migrator({
+        db,
+        provider: { getMigrations: async () => migrations },
+      }).migrateToLatest();
       if (error) throw error;
     },
-    add: async title => (await db.insertInto('books_kysely').values({ title }).returning('id').executeTakeFirstOrThrow()).id,
+    add: async title =>
+      (await db.insertInto('books_kysely').values({ title }).returning('id').executeTakeFirstOrThrow()).id,
     titles: async () => (await titles.execute()).map(row => row.title),
     raise: (id, by) =>
       db
         .transaction()
         .setIsolationLevel('repeatable read')
         .execute(async tx => {
-          const row = await tx.selectFrom('books_kysely').select('price').where('id', '=', id).forUpdate().executeTakeFirstOrThrow();
+          const row = await tx
+            .selectFrom('books_kysely')
+            .select('price')
+            .where('id', '=', id)
+            .forUpdate()
+            .executeTakeFirstOrThrow();
           await tx
             .updateTable('books_kysely')
             .set({ price: row.price + by })

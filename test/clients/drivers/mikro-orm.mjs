@@ -1,5 +1,5 @@
-import { EntitySchema, LockMode, MikroORM } from '@mikro-orm/postgresql';
 import { PostgreSqlKnexDialect } from '@mikro-orm/knex';
+import { EntitySchema, LockMode, MikroORM } from '@mikro-orm/postgresql';
 import pg from '../door.mjs';
 import { scenario } from '../scenario.mjs';
 
@@ -22,7 +22,13 @@ class Dialect extends PostgreSqlKnexDialect {
 
 await scenario(async clientUrl => {
   const driverOptions = { client: Dialect };
-  const orm = await MikroORM.init({ entities: [Book], clientUrl, driverOptions, pool: { min: 0, max: 8 }, allowGlobalContext: false });
+  const orm = await MikroORM.init({
+    entities: [Book],
+    clientUrl,
+    driverOptions,
+    pool: { min: 0, max: 8 },
+    allowGlobalContext: false,
+  });
   const session = () => orm.em.fork();
   return {
     migrate: () => orm.schema.createSchema(),
@@ -52,7 +58,11 @@ await scenario(async clientUrl => {
     stream: async () => {
       // Use the cursor of Knex, which MikroORM 6 is built on.
       const all = [];
-      for await (const row of orm.em.getKnex()('books_mikro-orm').orderBy('id').select('title').stream({ batchSize: 7 }))
+      for await (const row of orm.em
+        .getKnex()('books_mikro-orm')
+        .orderBy('id')
+        .select('title')
+        .stream({ batchSize: 7 }))
         all.push(row.title);
       return all;
     },

@@ -1,5 +1,5 @@
-import pg from '../door.mjs';
 import QueryStream from 'pg-query-stream';
+import pg from '../door.mjs';
 import { scenario } from '../scenario.mjs';
 
 await scenario(async url => {
@@ -19,9 +19,13 @@ await scenario(async url => {
     }
   };
   return {
-    migrate: () => pool.query('CREATE TABLE books_pg (id serial PRIMARY KEY, title text UNIQUE NOT NULL, price int NOT NULL DEFAULT 0)'),
+    migrate: () =>
+      pool.query(
+        'CREATE TABLE books_pg (id serial PRIMARY KEY, title text UNIQUE NOT NULL, price int NOT NULL DEFAULT 0)',
+      ),
     add: async title => (await pool.query('INSERT INTO books_pg (title) VALUES ($1) RETURNING id', [title])).rows[0].id,
-    titles: async () => (await pool.query({ name: 'titles', text: 'SELECT title FROM books_pg ORDER BY id' })).rows.map(row => row.title),
+    titles: async () =>
+      (await pool.query({ name: 'titles', text: 'SELECT title FROM books_pg ORDER BY id' })).rows.map(row => row.title),
     raise: (id, by) =>
       transaction(async client => {
         const { rows } = await client.query('SELECT price FROM books_pg WHERE id = $1 FOR UPDATE', [id]);
@@ -36,7 +40,9 @@ await scenario(async url => {
     stream: async () => {
       const client = await pool.connect();
       const titles = [];
-      for await (const row of client.query(new QueryStream('SELECT title FROM books_pg ORDER BY id', [], { batchSize: 7 })))
+      for await (const row of client.query(
+        new QueryStream('SELECT title FROM books_pg ORDER BY id', [], { batchSize: 7 }),
+      ))
         titles.push(row.title);
       client.release();
       return titles;

@@ -4,7 +4,8 @@ import { scenario } from '../scenario.mjs';
 await scenario(async url => {
   const sql = postgres(url, { max: 4, onnotice: () => undefined });
   return {
-    migrate: () => sql`CREATE TABLE books_postgres (id serial PRIMARY KEY, title text UNIQUE NOT NULL, price int NOT NULL DEFAULT 0)`,
+    migrate: () =>
+      sql`CREATE TABLE books_postgres (id serial PRIMARY KEY, title text UNIQUE NOT NULL, price int NOT NULL DEFAULT 0)`,
     add: async title => (await sql`INSERT INTO books_postgres ${sql({ title })} RETURNING id`)[0].id,
     titles: async () => (await sql`SELECT title FROM books_postgres ORDER BY id`).map(row => row.title),
     raise: (id, by) =>
@@ -20,7 +21,8 @@ await scenario(async url => {
       }),
     stream: async () => {
       const titles = [];
-      for await (const rows of sql`SELECT title FROM books_postgres ORDER BY id`.cursor(7)) titles.push(...rows.map(row => row.title));
+      for await (const rows of sql`SELECT title FROM books_postgres ORDER BY id`.cursor(7))
+        titles.push(...rows.map(row => row.title));
       return titles;
     },
     close: () => sql.end(),

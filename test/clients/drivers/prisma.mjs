@@ -4,7 +4,9 @@ import { PrismaClient } from '../prisma/client.mjs';
 import { scenario } from '../scenario.mjs';
 
 await scenario(async url => {
-  const prisma = new PrismaClient({ adapter: new PrismaPg(new pg.Pool({ connectionString: url, max: 8 }), { disposeExternalPool: true }) });
+  const prisma = new PrismaClient({
+    adapter: new PrismaPg(new pg.Pool({ connectionString: url, max: 8 }), { disposeExternalPool: true }),
+  });
   return {
     migrate: () =>
       prisma.$executeRawUnsafe(

@@ -20,7 +20,9 @@ await scenario(async url => {
       db.transaction({ isolationLevel: Transaction.ISOLATION_LEVELS.REPEATABLE_READ }, async transaction => {
         const book = await Book.findByPk(id, { transaction, lock: true });
         // A nested transaction uses a savepoint.
-        await db.transaction({ transaction }, inner => book.update({ price: book.get('price') + by }, { transaction: inner }));
+        await db.transaction({ transaction }, inner =>
+          book.update({ price: book.get('price') + by }, { transaction: inner }),
+        );
         return (await Book.findByPk(id, { transaction })).get('price');
       }),
     failing: title =>

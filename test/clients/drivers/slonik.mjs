@@ -7,14 +7,18 @@ await scenario(async url => {
   const titles = sql.unsafe`SELECT title FROM books_slonik ORDER BY id`;
   return {
     migrate: () =>
-      pool.query(sql.unsafe`CREATE TABLE books_slonik (id serial PRIMARY KEY, title text UNIQUE NOT NULL, price int NOT NULL DEFAULT 0)`),
+      pool.query(
+        sql.unsafe`CREATE TABLE books_slonik (id serial PRIMARY KEY, title text UNIQUE NOT NULL, price int NOT NULL DEFAULT 0)`,
+      ),
     add: title => pool.oneFirst(sql.unsafe`INSERT INTO books_slonik (title) VALUES (${title}) RETURNING id`),
     titles: () => pool.anyFirst(titles),
     raise: (id, by) =>
       pool.transaction(async tx => {
         const price = await tx.oneFirst(sql.unsafe`SELECT price FROM books_slonik WHERE id = ${id} FOR UPDATE`);
         // A nested transaction uses a savepoint.
-        await tx.transaction(inner => inner.query(sql.unsafe`UPDATE books_slonik SET price = ${price + by} WHERE id = ${id}`));
+        await tx.transaction(inner =>
+          inner.query(sql.unsafe`UPDATE books_slonik SET price = ${price + by} WHERE id = ${id}`),
+        );
         return tx.oneFirst(sql.unsafe`SELECT price FROM books_slonik WHERE id = ${id}`);
       }),
     failing: title =>

@@ -14,7 +14,9 @@ const Book = new EntitySchema({
 
 class Books1700000000000 {
   async up(runner) {
-    await runner.query('CREATE TABLE books_typeorm (id serial PRIMARY KEY, title varchar NOT NULL UNIQUE, price int NOT NULL DEFAULT 0)');
+    await runner.query(
+      'CREATE TABLE books_typeorm (id serial PRIMARY KEY, title varchar NOT NULL UNIQUE, price int NOT NULL DEFAULT 0)',
+    );
   }
   async down(runner) {
     await runner.query('DROP TABLE books_typeorm');
@@ -50,7 +52,11 @@ await scenario(async url => {
     stream: async () => {
       const titles = [];
       const runner = source.createQueryRunner();
-      for await (const row of await books.createQueryBuilder('b', runner).select('b.title', 'title').orderBy('b.id').stream())
+      for await (const row of await books
+        .createQueryBuilder('b', runner)
+        .select('b.title', 'title')
+        .orderBy('b.id')
+        .stream())
         titles.push(row.title);
       await runner.release();
       return titles;

@@ -1,4 +1,5 @@
-// Runs JavaScript drivers that cache statement descriptions while the tables change, and prints the results of each. Usage: remembering.mjs URL
+// Runs JavaScript drivers that cache statement descriptions while the tables change, and prints the results of each.
+// Usage: remembering.mjs URL
 import { readFileSync } from 'node:fs';
 import pg from 'pg';
 import postgres from 'postgres';
@@ -19,7 +20,8 @@ async function withPg(url, name) {
   await client.connect();
   return {
     own: sql => client.query(sql),
-    ask: async (sql, values) => (await client.query({ ...(name ? { name: sql } : {}), text: sql.replace('{}', '$1'), values })).rows,
+    ask: async (sql, values) =>
+      (await client.query({ ...(name ? { name: sql } : {}), text: sql.replace('{}', '$1'), values })).rows,
     end: () => client.end(),
   };
 }

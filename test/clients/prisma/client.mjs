@@ -1,5 +1,6 @@
-// Generated from schema.prisma by Prisma 7.10.0 (PRISMA_SCHEMA_ENGINE_BINARY=/bin/true npx prisma generate) and bundled by esbuild
-// (--bundle --format=esm --platform=node --packages=external): Prisma's own command would download a program that these tests do not need.
+// Generated from schema.prisma by Prisma 7.10.0 (PRISMA_SCHEMA_ENGINE_BINARY=/bin/true npx prisma generate) and bundled
+// by esbuild (--bundle --format=esm --platform=node --packages=external): Prisma's own command would download a program
+// that these tests do not need.
 var __defProp = Object.defineProperty;
 var __export = (target, all) => {
   for (var name in all) __defProp(target, name, { get: all[name], enumerable: true });
@@ -11,6 +12,7 @@ import { fileURLToPath } from 'node:url';
 
 // generated/internal/class.ts
 import * as runtime from '@prisma/client/runtime/client';
+
 var config = {
   previewFeatures: [],
   clientVersion: '7.10.0',
@@ -82,7 +84,9 @@ __export(prismaNamespace_exports, {
   raw: () => raw2,
   sql: () => sql,
 });
+
 import * as runtime2 from '@prisma/client/runtime/client';
+
 var PrismaClientKnownRequestError2 = runtime2.PrismaClientKnownRequestError;
 var PrismaClientUnknownRequestError2 = runtime2.PrismaClientUnknownRequestError;
 var PrismaClientRustPanicError2 = runtime2.PrismaClientRustPanicError;
@@ -137,4 +141,5 @@ var enums_exports = {};
 // generated/client.ts
 globalThis['__dirname'] = path.dirname(fileURLToPath(import.meta.url));
 var PrismaClient = getPrismaClientClass();
-export { enums_exports as $Enums, prismaNamespace_exports as Prisma, PrismaClient };
+
+export { enums_exports as $Enums, PrismaClient, prismaNamespace_exports as Prisma };

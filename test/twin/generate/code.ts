@@ -6,16 +6,34 @@ import type { Feature } from './features.ts';
 /** The body of a PL/pgSQL function: what it does with its argument `x`, and the text that it returns. */
 interface FunctionBody {
   readonly feature: Feature;
-  /** `any`: the function may also be declared STABLE, because it does not matter how often the plan calls it. `volatile`: it must be VOLATILE, because PostgreSQL requires that or because the number of calls matters. */
+  /**
+   * `any`: the function may also be declared STABLE, because it does not matter how often the plan calls it.
+   * `volatile`: it must be VOLATILE, because PostgreSQL requires that or because the number of calls matters.
+   */
   readonly as: 'any' | 'volatile';
   readonly does: string;
   readonly returns: string;
 }
 
 export const FUNCTION_BODIES: readonly FunctionBody[] = [
-  { feature: 'code-reads-settings', as: 'any', does: '', returns: `coalesce(nullif(current_setting('app¤.who', true), ''), 'nobody')` },
-  { feature: 'code-reads-settings', as: 'any', does: '', returns: `coalesce((select name from item where id = x), 'none')` },
-  { feature: 'code-reads-settings', as: 'any', does: '', returns: `current_setting('search_path') || current_setting('TimeZone')` },
+  {
+    feature: 'code-reads-settings',
+    as: 'any',
+    does: '',
+    returns: `coalesce(nullif(current_setting('app¤.who', true), ''), 'nobody')`,
+  },
+  {
+    feature: 'code-reads-settings',
+    as: 'any',
+    does: '',
+    returns: `coalesce((select name from item where id = x), 'none')`,
+  },
+  {
+    feature: 'code-reads-settings',
+    as: 'any',
+    does: '',
+    returns: `current_setting('search_path') || current_setting('TimeZone')`,
+  },
   { feature: 'code-reads-settings', as: 'any', does: '', returns: 'current_user::text' },
   { feature: 'code-reads-settings', as: 'any', does: '', returns: `(select count(*)::text from w§a.item)` },
   {
@@ -26,9 +44,24 @@ export const FUNCTION_BODIES: readonly FunctionBody[] = [
   },
   { feature: 'code-keeps-settings', as: 'any', does: `perform set_config('app¤.who', 'f', false);`, returns: `'kept'` },
   { feature: 'code-keeps-settings', as: 'any', does: `perform set_config('app¤.who', 'l', true);`, returns: `'local'` },
-  { feature: 'code-keeps-settings', as: 'any', does: `perform set_config('search_path', 'w§b, public', false);`, returns: `'path'` },
-  { feature: 'code-keeps-settings', as: 'any', does: `perform set_config('timezone', 'Asia/Tokyo', false);`, returns: `'zone'` },
-  { feature: 'code-keeps-settings', as: 'volatile', does: `set intervalstyle = 'iso_8601';`, returns: `'1 day 2 hours'::interval::text` },
+  {
+    feature: 'code-keeps-settings',
+    as: 'any',
+    does: `perform set_config('search_path', 'w§b, public', false);`,
+    returns: `'path'`,
+  },
+  {
+    feature: 'code-keeps-settings',
+    as: 'any',
+    does: `perform set_config('timezone', 'Asia/Tokyo', false);`,
+    returns: `'zone'`,
+  },
+  {
+    feature: 'code-keeps-settings',
+    as: 'volatile',
+    does: `set intervalstyle = 'iso_8601';`,
+    returns: `'1 day 2 hours'::interval::text`,
+  },
   { feature: 'code-writes', as: 'volatile', does: `insert into w§a.log(what) values ('f' || x);`, returns: `'logged'` },
   { feature: 'code-writes', as: 'volatile', does: 'update w§a.item set n = n + 1 where id = x;', returns: `'counted'` },
   { feature: 'code-writes', as: 'volatile', does: 'delete from w§a.log where i = x;', returns: `'deleted'` },
@@ -47,10 +80,20 @@ export const FUNCTION_BODIES: readonly FunctionBody[] = [
     does: 'create temp table if not exists t¤(i int); insert into t¤ values (x);',
     returns: `'temp'`,
   },
-  { feature: 'code-makes-state', as: 'volatile', does: `execute 'prepare q' || x || ' as select 1';`, returns: `'prepared'` },
+  {
+    feature: 'code-makes-state',
+    as: 'volatile',
+    does: `execute 'prepare q' || x || ' as select 1';`,
+    returns: `'prepared'`,
+  },
   { feature: 'code-makes-state', as: 'volatile', does: `perform pg_notify('c§', x::text);`, returns: `'notified'` },
   { feature: 'code-makes-state', as: 'volatile', does: `execute 'listen c§';`, returns: `'listens'` },
-  { feature: 'code-makes-state', as: 'volatile', does: `perform set_config('role', 'twin_ann', false);`, returns: 'current_user::text' },
+  {
+    feature: 'code-makes-state',
+    as: 'volatile',
+    does: `perform set_config('role', 'twin_ann', false);`,
+    returns: 'current_user::text',
+  },
   { feature: 'code-makes-state', as: 'volatile', does: `raise notice 'called with %', x;`, returns: `'told'` },
   { feature: 'code-uses-sequences', as: 'volatile', does: '', returns: `nextval('w§a.seq')::text` },
   { feature: 'code-uses-sequences', as: 'any', does: '', returns: '(select last_value::text from w§a.seq)' },

@@ -1,6 +1,9 @@
 // The features that generated scenarios can use, and the parsing of the options that select them.
 
-/** The features with their descriptions. A run can exclude some (`npm run twin -- --without hold,ddl`) or use only a few (`--only transactions,settings`). The short CI run omits those for which the router is known to differ. */
+/**
+ * The features with their descriptions. A run can exclude some (`npm run check -- twin --without hold,ddl`) or use only
+ * a few (`--only transactions,settings`). The short CI run omits those for which the router is known to differ.
+ */
 export const FEATURES = {
   // Effects hidden inside functions.
   'code-reads-settings': 'functions that read a setting of the session, or tables by its search path',
@@ -53,7 +56,10 @@ export type Feature = keyof typeof FEATURES;
 
 const ALL_FEATURES: readonly Feature[] = Object.keys(FEATURES) as Feature[];
 
-/** Returns the features in the comma-separated list `only` (or all, if it is undefined) minus those in `without`. Throws for an unknown name. */
+/**
+ * Returns the features in the comma-separated list `only` (or all, if it is undefined) minus those in `without`. Throws
+ * for an unknown name.
+ */
 export function selectFeatures(only: string | undefined, without = ''): ReadonlySet<Feature> {
   const parseList = (list: string): Feature[] =>
     list

@@ -3,8 +3,17 @@
 import { SeededRandom } from '../../../packages/core/test/sim/random.ts';
 import type { Message, Scenario, Step } from '../scenario.ts';
 import type { Feature } from './features.ts';
-import { pickStatement, DDL, DIRECT_WRITES, type GeneratorContext, READS, SESSION_STATEMENTS, TRANSACTIONS, WRITES } from './statements.ts';
-import { generateSchema } from './world.ts';
+import { generateSchema } from './schema.ts';
+import {
+  DDL,
+  DIRECT_WRITES,
+  type GeneratorContext,
+  pickStatement,
+  READS,
+  SESSION_STATEMENTS,
+  TRANSACTIONS,
+  WRITES,
+} from './statements.ts';
 
 const SESSIONS = ['a', 'b', 'c', 'd'];
 const USERS = ['twin_app', 'twin_app', 'twin_app', 'twin_app', 'twin_owner', 'postgres'];
@@ -28,7 +37,12 @@ export function generateScenario(seed: number, features: ReadonlySet<Feature>): 
   const on = (feature: Feature): boolean => some.has(feature);
   const world = generateSchema(r, on);
   const context: GeneratorContext = { r, world, on };
-  const clients = SESSIONS.slice(0, r.int(1, 4)).map(name => ({ name, user: pickUser(context), inTransaction: false, prepared: new Map() }));
+  const clients = SESSIONS.slice(0, r.int(1, 4)).map(name => ({
+    name,
+    user: pickUser(context),
+    inTransaction: false,
+    prepared: new Map(),
+  }));
   const steps: Step[] = clients.map(client => connect(client, r));
   const turns = r.pick([20, 60, 180]);
   for (let turn = 0; turn < turns; turn++) steps.push(...takeTurn(r.pick(clients), clients, context));
@@ -55,8 +69,12 @@ function takeTurn(client: ClientModel, all: readonly ClientModel[], context: Gen
     return [{ kind: 'leave', session: client.name }, connect(client, r)];
   }
   if (on('overtaken') && !client.inTransaction && r.chance(0.05)) return generateLaggingTransaction(client, context);
-  if (on('names') && !client.inTransaction && r.chance(0.08)) return [{ kind: 'say', session: client.name, messages: generateNameReuse(client, r) }];
-  const one = (): readonly Message[] => (on('extended') && r.chance(0.4) ? generateExtendedGroups(client, all, context) : generateSimpleQuery(client, all, context));
+  if (on('names') && !client.inTransaction && r.chance(0.08))
+    return [{ kind: 'say', session: client.name, messages: generateNameReuse(client, r) }];
+  const one = (): readonly Message[] =>
+    on('extended') && r.chance(0.4)
+      ? generateExtendedGroups(client, all, context)
+      : generateSimpleQuery(client, all, context);
   const messages = [...one()];
   while (on('pipelines') && r.chance(0.4) && !messages.some(isCopyData)) {
     const next = one();
@@ -71,17 +89,32 @@ const LAGGING_TRANSACTION_SQL = {
   begins: ['begin read only', 'begin read only', 'begin isolation level repeatable read read only'],
   before: ['select 1', 'select 1', `set local work_mem = '5MB'`, 'savepoint s', 'select 1 / 0', 'commit and chain'],
   around: ['', '', 'savepoint s', 'rollback to s', 'commit', 'rollback', 'commit and chain', 'commit; begin read only'],
-  reads: ['select * from w§a.log order by i', 'copy w§a.log to stdout', 'declare o cursor for select * from w§a.log; fetch all from o'],
+  reads: [
+    'select * from w§a.log order by i',
+    'copy w§a.log to stdout',
+    'declare o cursor for select * from w§a.log; fetch all from o',
+  ],
 } as const;
 
-/** Generates a read-only transaction whose replica misses a write midway. The four steps needed would rarely occur in this order by chance. */
+/**
+ * Generates a read-only transaction whose replica misses a write midway. The four steps needed would rarely occur in
+ * this order by chance.
+ */
 function generateLaggingTransaction({ name: session }: ClientModel, { r }: GeneratorContext): Step[] {
   const query = (sql: string): Step => ({ kind: 'say', session, messages: [{ type: 'Q', sql }] });
-  const texts = [r.pick(LAGGING_TRANSACTION_SQL.around), r.pick(LAGGING_TRANSACTION_SQL.reads), r.pick(LAGGING_TRANSACTION_SQL.around)]
+  const texts = [
+    r.pick(LAGGING_TRANSACTION_SQL.around),
+    r.pick(LAGGING_TRANSACTION_SQL.reads),
+    r.pick(LAGGING_TRANSACTION_SQL.around),
+  ]
     .flatMap(text => text.split('; '))
     .filter(Boolean);
   const flush: readonly Message[] = r.chance(0.5) ? [{ type: 'H' }] : [];
-  const extended = texts.flatMap((sql): Message[] => [{ type: 'P', name: '', sql }, ...bindAndExecute('', '', [], 0), ...flush]);
+  const extended = texts.flatMap((sql): Message[] => [
+    { type: 'P', name: '', sql },
+    ...bindAndExecute('', '', [], 0),
+    ...flush,
+  ]);
   const reading = r.pick<Step[]>([
     texts.map(query),
     [query(texts.join('; '))],
@@ -92,23 +125,38 @@ function generateLaggingTransaction({ name: session }: ClientModel, { r }: Gener
   return [{ kind: 'release' }, ...begun, ...missed, ...reading, { kind: 'release' }, query('rollback')];
 }
 
-/** COPY is not pipelined, because the tester waits for CopyInResponse and could not separate it from other responses. */
+/**
+ * COPY is not pipelined, because the tester waits for CopyInResponse and could not separate it from other responses.
+ */
 const isCopyData = ({ type }: Message): boolean => type === 'd';
 
 function statement(client: ClientModel, all: readonly ClientModel[], context: GeneratorContext): string {
   const { r } = context;
   const isAlone = all.every(other => !other.inTransaction || other === client);
   const kinds =
-    r.next() < 0.4 ? READS : r.next() < 0.3 ? WRITES : r.next() < 0.55 ? SESSION_STATEMENTS : r.next() < 0.8 || !isAlone ? TRANSACTIONS : DDL;
+    r.next() < 0.4
+      ? READS
+      : r.next() < 0.3
+        ? WRITES
+        : r.next() < 0.55
+          ? SESSION_STATEMENTS
+          : r.next() < 0.8 || !isAlone
+            ? TRANSACTIONS
+            : DDL;
   const sql = pickStatement(kinds, context) ?? pickStatement(READS, context)!;
-  // DDL is generated only while no other session is in a transaction, because one side would wait for its table locks and the other would not.
+  // DDL is generated only while no other session is in a transaction, because one side would wait for its table locks
+  // and the other would not.
   const last = sql.split('; ').at(-1)!;
   if (/^(begin|start)/.test(last) || last.endsWith('chain')) client.inTransaction = true;
   else if (/^(commit|end|rollback)$/.test(last)) client.inTransaction = false;
   return sql;
 }
 
-function generateSimpleQuery(client: ClientModel, all: readonly ClientModel[], context: GeneratorContext): readonly Message[] {
+function generateSimpleQuery(
+  client: ClientModel,
+  all: readonly ClientModel[],
+  context: GeneratorContext,
+): readonly Message[] {
   const { r, on } = context;
   if (on('copy') && r.chance(0.05)) return generateCopy(context);
   const count = on('texts') && r.chance(0.12) ? r.int(2, 3) : 1;
@@ -135,18 +183,30 @@ function generateCopy({ r, world }: GeneratorContext): readonly Message[] {
   ]);
 }
 
-const bindAndExecute = (portal: string, statement: string, values: readonly string[], maxRows: number, binary = false): Message[] => [
+const bindAndExecute = (
+  portal: string,
+  statement: string,
+  values: readonly string[],
+  maxRows: number,
+  binary = false,
+): Message[] => [
   { type: 'B', portal, statement, values, binary },
   { type: 'E', portal, maxRows },
 ];
 
 /** Generates one or two extended-protocol groups that are sent together. */
-function generateExtendedGroups(client: ClientModel, all: readonly ClientModel[], context: GeneratorContext): readonly Message[] {
+function generateExtendedGroups(
+  client: ClientModel,
+  all: readonly ClientModel[],
+  context: GeneratorContext,
+): readonly Message[] {
   const { r, on } = context;
   const messages: Message[] = [];
   for (let groups = r.chance(0.15) ? 2 : 1; groups > 0; groups--) {
     for (let count = r.chance(0.2) ? r.int(2, 3) : 1; count > 0; count--) {
-      messages.push(...(on('prepared') && r.chance(0.5) ? useNamed(client, context) : useUnnamed(client, all, context)));
+      messages.push(
+        ...(on('prepared') && r.chance(0.5) ? useNamed(client, context) : useUnnamed(client, all, context)),
+      );
     }
     messages.push({ type: 'S' });
   }
@@ -168,9 +228,14 @@ function useUnnamed(client: ClientModel, all: readonly ClientModel[], context: G
   const { r } = context;
   const form = r.chance(0.3) ? r.pick(WITH_VALUES) : { sql: statement(client, all, context), values: [[]] };
   const binary = r.chance(0.2);
-  const [bind, execute] = bindAndExecute('', '', r.pick(form.values), r.chance(0.1) ? 1 : 0, binary) as [Message, Message];
+  const [bind, execute] = bindAndExecute('', '', r.pick(form.values), r.chance(0.1) ? 1 : 0, binary) as [
+    Message,
+    Message,
+  ];
   // Drivers describe either the statement before Bind or the portal after it.
-  const described: readonly Message[] = r.chance(0.3) ? [{ type: 'D', of: 'S', name: '' }, bind] : [bind, { type: 'D', of: 'P', name: '' }];
+  const described: readonly Message[] = r.chance(0.3)
+    ? [{ type: 'D', of: 'S', name: '' }, bind]
+    : [bind, { type: 'D', of: 'P', name: '' }];
   return [{ type: 'P', name: '', sql: form.sql }, ...described, execute];
 }
 
@@ -201,7 +266,10 @@ const MIXED_STATEMENTS = [
   'select 3, 4',
 ];
 
-/** Generates pipelined groups that define, close and use statement names. The meaning of a name in one group depends on what failed in the earlier ones. */
+/**
+ * Generates pipelined groups that define, close and use statement names. The meaning of a name in one group depends on
+ * what failed in the earlier ones.
+ */
 function generateNameReuse({ prepared }: ClientModel, r: SeededRandom): readonly Message[] {
   const names = r.pick([[''], ['s1'], ['', 's1'], ['s1', 's2']]);
   for (const name of names) prepared.delete(name);
@@ -211,6 +279,7 @@ function generateNameReuse({ prepared }: ClientModel, r: SeededRandom): readonly
     const parse: readonly Message[] = r.chance(0.5) ? [{ type: 'P', name, sql: r.pick(MIXED_STATEMENTS) }] : [];
     return [...parse, ...bindAndExecute('', name, [], 0)];
   };
-  const some = <T>(most: number, make: () => readonly T[]): readonly T[] => Array.from({ length: r.int(1, most) }, make).flat();
+  const some = <T>(most: number, make: () => readonly T[]): readonly T[] =>
+    Array.from({ length: r.int(1, most) }, make).flat();
   return some(3, () => [...some(3, one), { type: 'S' }]);
 }

@@ -2,7 +2,7 @@
 
 import type { SeededRandom } from '../../../packages/core/test/sim/random.ts';
 import type { Feature } from './features.ts';
-import type { GeneratedSchema } from './world.ts';
+import type { GeneratedSchema } from './schema.ts';
 
 /** The inputs for generating a statement. */
 export interface GeneratorContext {
@@ -33,7 +33,11 @@ export const READS: readonly StatementTemplate[] = [
   { feature: null, weight: 8, make: p => `select * from ${relation(p)}` },
   { feature: null, weight: 3, make: p => `select name from ${relation(p)} where id = ${id(p)}` },
   { feature: null, weight: 2, make: p => `select count(*) from ${relation(p)}` },
-  { feature: null, weight: 1, make: p => `select a.id, b.name from ${relation(p)} a join ${relation(p)} b on a.id = b.id` },
+  {
+    feature: null,
+    weight: 1,
+    make: p => `select a.id, b.name from ${relation(p)} a join ${relation(p)} b on a.id = b.id`,
+  },
   { feature: null, weight: 5, make: p => `select ${value(p)} as v` },
   { feature: null, weight: 1, make: p => `select id, ${value(p)} as v from w§a.item order by id limit 2` },
   { feature: null, weight: 2, make: () => 'select * from w§a.log order by i' },
@@ -61,12 +65,17 @@ export const READS: readonly StatementTemplate[] = [
     ),
   },
   { feature: 'cursors', weight: 1, make: () => 'select name, is_holdable from pg_cursors order by name' },
-  { feature: 'sql-prepared', weight: 1, make: () => 'select name, statement from pg_prepared_statements where from_sql order by name' },
+  {
+    feature: 'sql-prepared',
+    weight: 1,
+    make: () => 'select name, statement from pg_prepared_statements where from_sql order by name',
+  },
   { feature: 'notifications', weight: 1, make: () => 'select * from pg_listening_channels()' },
   {
     feature: 'temporary',
     weight: 1,
-    make: () => `select relname from pg_class where relpersistence = 't' and pg_table_is_visible(oid) and relkind = 'r' order by 1`,
+    make: () =>
+      `select relname from pg_class where relpersistence = 't' and pg_table_is_visible(oid) and relkind = 'r' order by 1`,
   },
   {
     feature: 'locks',
@@ -88,24 +97,39 @@ export const WRITES: readonly StatementTemplate[] = [
     make: p =>
       `insert into w§a.item(id, name) values (${p.r.int(1, 9)}, 'i') on conflict (id) do update set n = item.n + 1 returning id, n`,
   },
-  { feature: null, weight: 3, make: p => `update w§a.item set name = name || '${p.r.pick(['x', 'y'])}' where id = ${id(p)}` },
+  {
+    feature: null,
+    weight: 3,
+    make: p => `update w§a.item set name = name || '${p.r.pick(['x', 'y'])}' where id = ${id(p)}`,
+  },
   { feature: null, weight: 2, make: p => `delete from w§a.item where id = ${id(p)}` },
   { feature: null, weight: 2, make: () => `insert into w§a.log(what) values ('w') returning i` },
   {
     feature: null,
     weight: 1,
-    make: p => `with w as (insert into w§b.item values (${p.r.int(3, 9)}, 'c') on conflict do nothing returning id) select * from w`,
+    make: p =>
+      `with w as (insert into w§b.item values (${p.r.int(3, 9)}, 'c') on conflict do nothing returning id) select * from w`,
   },
   { feature: null, weight: 1, make: p => `select id, name from w§a.item where id = ${id(p)} for update` },
   {
     feature: null,
     weight: 5,
     make: p =>
-      p.world.writes.length === 0 ? `update w§b.item set n = n + 1` : p.r.pick(p.world.writes.filter(sql => !sql.startsWith('copy'))),
+      p.world.writes.length === 0
+        ? `update w§b.item set n = n + 1`
+        : p.r.pick(p.world.writes.filter(sql => !sql.startsWith('copy'))),
   },
   { feature: 'unlogged', weight: 1, make: p => `update w§a.scratch set id = id + ${id(p)} returning id` },
-  { feature: 'sequences', weight: 2, make: oneOf(`select nextval('w§a.seq')`, `select nextval('w§a.seq')`, `select setval('w§a.seq', 7)`) },
-  { feature: 'notifications', weight: 1, make: oneOf('notify c§', `notify c§, 'word'`, `select pg_notify('c§', 'called')`) },
+  {
+    feature: 'sequences',
+    weight: 2,
+    make: oneOf(`select nextval('w§a.seq')`, `select nextval('w§a.seq')`, `select setval('w§a.seq', 7)`),
+  },
+  {
+    feature: 'notifications',
+    weight: 1,
+    make: oneOf('notify c§', `notify c§, 'word'`, `select pg_notify('c§', 'called')`),
+  },
 ];
 
 const SETTINGS = [
@@ -143,7 +167,11 @@ export const SESSION_STATEMENTS: readonly StatementTemplate[] = [
   {
     feature: 'read-only',
     weight: 1,
-    make: oneOf('set default_transaction_read_only = on', 'reset default_transaction_read_only', 'set default_transaction_read_only = off'),
+    make: oneOf(
+      'set default_transaction_read_only = on',
+      'reset default_transaction_read_only',
+      'set default_transaction_read_only = off',
+    ),
   },
   {
     feature: 'errors',
@@ -153,7 +181,12 @@ export const SESSION_STATEMENTS: readonly StatementTemplate[] = [
   {
     feature: 'messages',
     weight: 1,
-    make: oneOf('set client_min_messages = debug1', 'set client_min_messages = log', 'reset client_min_messages', 'set log_duration = on'),
+    make: oneOf(
+      'set client_min_messages = debug1',
+      'set client_min_messages = log',
+      'reset client_min_messages',
+      'set log_duration = on',
+    ),
   },
   {
     feature: 'roles',
@@ -167,7 +200,11 @@ export const SESSION_STATEMENTS: readonly StatementTemplate[] = [
       'reset session authorization',
     ),
   },
-  { feature: 'discard', weight: 1, make: oneOf('discard all', 'discard temp', 'discard plans', 'discard sequences', 'reset all') },
+  {
+    feature: 'discard',
+    weight: 1,
+    make: oneOf('discard all', 'discard temp', 'discard plans', 'discard sequences', 'reset all'),
+  },
   { feature: 'sequences', weight: 2, make: oneOf(`select currval('w§a.seq')`, 'select lastval()') },
   {
     feature: 'locks',
@@ -284,7 +321,11 @@ export const TRANSACTIONS: readonly StatementTemplate[] = [
   { feature: 'transactions', weight: 2, make: oneOf('savepoint s', 'rollback to s', 'release s') },
   { feature: 'read-only', weight: 4, make: oneOf(...READ_ONLY) },
   { feature: 'isolation', weight: 2, make: oneOf(...ISOLATED) },
-  { feature: 'chains', weight: 2, make: oneOf('commit and chain', 'rollback and chain', 'commit; begin', 'commit; begin read only') },
+  {
+    feature: 'chains',
+    weight: 2,
+    make: oneOf('commit and chain', 'rollback and chain', 'commit; begin', 'commit; begin read only'),
+  },
 ];
 
 /** The writes that a job sends directly to the primary, bypassing the router. */

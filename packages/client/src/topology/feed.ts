@@ -1,9 +1,9 @@
 // Follows the topology of an Understudy cluster through its HTTP API.
 
 import { parseLsn } from '@understudy/core/cluster';
-import { type Address, UNDISCOVERED_TOPOLOGY, type Topology } from '@understudy/core/routing';
+import { type Address, type Topology, UNDISCOVERED_TOPOLOGY } from '@understudy/core/routing';
+import type { TopologySource } from '@understudy/router';
 import { type ApiTransport, getJson } from './http.ts';
-import type { TopologySource } from '@understudy/router/topology/ports';
 
 /** The API responds when the topology changes, or after this long. */
 const LONG_POLL_MS = 10_000;
@@ -67,7 +67,13 @@ export class ApiTopologySource implements TopologySource {
   async #poll(): Promise<void> {
     const query = this.#version === '' ? '' : `?after=${encodeURIComponent(this.#version)}&wait=${LONG_POLL_MS}`;
     const api = this.#apis[this.#apiIndex] as Address;
-    const response = (await getJson(api, `/topology${query}`, RESPONSE_TIMEOUT_MS, this.#transport, this.#abort.signal)) as TopologyResponse;
+    const response = (await getJson(
+      api,
+      `/topology${query}`,
+      RESPONSE_TIMEOUT_MS,
+      this.#transport,
+      this.#abort.signal,
+    )) as TopologyResponse;
     if (response.version === this.#version) return;
     this.#version = response.version;
     this.#topology = parseTopology(response.topology);
@@ -82,6 +88,11 @@ interface TopologyResponse {
 
 /** Converts the JSON form, in which LSNs are in PostgreSQL's text format. */
 function parseTopology(wire: unknown): Topology {
-  const topology = wire as Omit<Topology, 'history'> & { readonly history: readonly { timeline: number; endLsn: string }[] };
-  return { ...topology, history: topology.history.map(({ timeline, endLsn }) => ({ timeline, endLsn: parseLsn(endLsn) })) };
+  const topology = wire as Omit<Topology, 'history'> & {
+    readonly history: readonly { timeline: number; endLsn: string }[];
+  };
+  return {
+    ...topology,
+    history: topology.history.map(({ timeline, endLsn }) => ({ timeline, endLsn: parseLsn(endLsn) })),
+  };
 }

@@ -30,7 +30,8 @@ export function getJson(
       });
       response.on('error', reject);
       response.on('end', () => {
-        if (response.statusCode !== 200) return reject(new Error(`${formatAddress({ host, port })}${path}: status ${response.statusCode}`));
+        if (response.statusCode !== 200)
+          return reject(new Error(`${formatAddress({ host, port })}${path}: status ${response.statusCode}`));
         try {
           resolve(JSON.parse(Buffer.concat(chunks).toString('utf8')));
         } catch (error) {

@@ -1,8 +1,8 @@
 import { once } from 'node:events';
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest';
-import { sleepOnlyOn, waitForSleepingQueries } from '../../../server/test/integration/failing-over.ts';
-import { eventually, type TestMember, sql } from '../../../server/test/integration/postgres-fixture.ts';
-import { ClusterTemplate } from '../../../server/test/integration/stopped-cluster.ts';
+import { ClusterTemplate } from '../../../../test/support/cluster-template.ts';
+import { sleepOnlyOn, waitForSleepingQueries } from '../../../../test/support/manual-failover.ts';
+import { eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
 import { addressOf, type ClientBench, clientBenchOn, type RoutedPool } from './fixture.ts';
 
 describe('a failover that the pool is not notified of', () => {
@@ -53,7 +53,8 @@ describe('a failover that the pool is not notified of', () => {
   });
 
   it('enables continuity unless the role or database overrides it', async () => {
-    const continuity = async (of: RoutedPool): Promise<unknown> => Object.values((await of.query('show understudy.continuity')).rows[0])[0];
+    const continuity = async (of: RoutedPool): Promise<unknown> =>
+      Object.values((await of.query('show understudy.continuity')).rows[0])[0];
     expect(await continuity(pool)).toBe('on');
     await sql(cluster.primary, "alter role postgres set understudy.continuity = 'commits'");
     // A session that starts before any server has reported the setting gets the default.
@@ -107,7 +108,9 @@ describe('a failover that the pool is not notified of', () => {
   it('reports an unknown outcome for an in-flight write when continuity is off', async () => {
     const client = await pool.connect();
     await client.query("set understudy.continuity = 'off'");
-    const failed = expect(client.query('insert into t select 1 from pg_sleep(60)')).rejects.toMatchObject({ code: '08007' });
+    const failed = expect(client.query('insert into t select 1 from pg_sleep(60)')).rejects.toMatchObject({
+      code: '08007',
+    });
     await waitForSleepingQueries([cluster.primary]);
     await cluster.primary.server.fence();
     await failed;

@@ -1,7 +1,7 @@
 // Fixtures for the client's integration tests.
 
-import { type Sandbox, CREDENTIALS, type TestMember } from '../../../server/test/integration/postgres-fixture.ts';
-import { startTestCluster, type RunningCluster } from '../../../server/test/integration/proxy-fixture.ts';
+import { CREDENTIALS, type Sandbox, type TestMember } from '../../../../test/support/postgres-fixture.ts';
+import { type RunningCluster, startTestCluster } from '../../../../test/support/proxy-fixture.ts';
 import { Pool, type PoolConfig, type RouteInfo } from '../../src/index.ts';
 
 /** A plain primary with streaming replicas, not managed by Understudy, and a factory for pools on it. */

@@ -1,6 +1,6 @@
-import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import pg from 'pg';
-import { eventually, sql } from '../../../server/test/integration/postgres-fixture.ts';
+import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
 import { type ClientBench, openClientBench, type RoutedPool } from './fixture.ts';
 
 let bench: ClientBench;
@@ -60,7 +60,9 @@ describe('shared connections', () => {
       const result = await pool.query(text, values);
       return pool.routes.shared === before + 1 ? result : null;
     }, 'an answer from a shared connection');
-    expect(rows).toEqual([{ list: [1, 2], bytes: Buffer.from([0, 255]), at: new Date(0), doc: { a: ['ü'] }, nothing: null, yes: true }]);
+    expect(rows).toEqual([
+      { list: [1, 2], bytes: Buffer.from([0, 255]), at: new Date(0), doc: { a: ['ü'] }, nothing: null, yes: true },
+    ]);
     const asArrays = await pool.query({ text, values, rowMode: 'array' } as pg.QueryArrayConfig);
     expect(asArrays.rows[0]).toHaveLength(6);
     const own = { getTypeParser: () => (raw: string) => `raw ${raw}` };
@@ -73,7 +75,8 @@ describe('shared connections', () => {
     await untilShared(pool, text, [1, 2]);
     const outcomes = await Promise.allSettled(Array.from({ length: 30 }, (_, i) => pool.query(text, [i, 15])));
     outcomes.forEach((outcome, i) => {
-      if (i === 15) expect(outcome).toMatchObject({ status: 'rejected', reason: { code: '22012', message: 'division by zero' } });
+      if (i === 15)
+        expect(outcome).toMatchObject({ status: 'rejected', reason: { code: '22012', message: 'division by zero' } });
       else expect(outcome).toMatchObject({ status: 'fulfilled', value: { rowCount: 1 } });
     });
     await expect(pool.query(text, ['no number', 1])).rejects.toMatchObject({ code: '22P02' });
@@ -138,9 +141,10 @@ describe('shared connections', () => {
     const killer = new pg.Client(bench.url.replace(/@[^/]*\//, `@127.0.0.1:${bench.replicas[0]?.spec.settings.port}/`));
     await killer.connect();
     const reads = Array.from({ length: 100 }, (_, i) => pool.query(READ, [i + 1]));
-    await killer.query('SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND backend_type = $1', [
-      'client backend',
-    ]);
+    await killer.query(
+      'SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND backend_type = $1',
+      ['client backend'],
+    );
     const results = await Promise.all(reads);
     results.forEach(({ rows }, i) => expect(rows[0].id).toBe(i + 1));
     await killer.end();

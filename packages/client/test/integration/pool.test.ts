@@ -1,9 +1,9 @@
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { waitForSleepingQueries } from '../../../server/test/integration/failing-over.ts';
-import { eventually, sql } from '../../../server/test/integration/postgres-fixture.ts';
-import { defineCluster } from '../../src/index.ts';
+import { waitForSleepingQueries } from '../../../../test/support/manual-failover.ts';
+import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
 import { ROUTES } from '../../../router/test/session/routes.ts';
+import { defineCluster } from '../../src/index.ts';
 import { addressOf, type ClientBench, openClientBench, type RoutedPool } from './fixture.ts';
 
 describe('a pool over an unmanaged primary and two replicas', () => {
@@ -33,13 +33,18 @@ describe('a pool over an unmanaged primary and two replicas', () => {
     const before = pool.seen.length;
     for (let id = 1; id <= 50; id++) {
       await pool.query('insert into posts values ($1, $2)', [id, `post ${id}`]);
-      const { rows } = await pool.query({ text: 'select title, pg_is_in_recovery() as replica from posts where id = $1', values: [id] });
+      const { rows } = await pool.query({
+        text: 'select title, pg_is_in_recovery() as replica from posts where id = $1',
+        values: [id],
+      });
       expect(rows).toEqual([{ title: `post ${id}`, replica: true }]);
     }
     // The faster replica may have served all reads so far.
     await eventually(async () => {
       await pool.query('select title from posts where id = 1');
-      return cluster.replicas.every(replica => pool.seen.slice(before).some(({ server }) => server === addressOf(replica)));
+      return cluster.replicas.every(replica =>
+        pool.seen.slice(before).some(({ server }) => server === addressOf(replica)),
+      );
     }, 'each replica has answered');
   });
 
@@ -72,7 +77,8 @@ describe('a pool over an unmanaged primary and two replicas', () => {
     await client.query('begin isolation level repeatable read read only');
     const { rows } = await client.query('select title, pg_is_in_recovery() as replica from posts where id = 500');
     expect(rows).toEqual([{ title: 'for the report', replica: true }]);
-    // A lock on a replica would protect nothing, and the transaction cannot move because an earlier result was specific to the replica.
+    // A lock on a replica would protect nothing, and the transaction cannot move because an earlier result was specific
+    // to the replica.
     await expect(client.query('select pg_advisory_xact_lock(1)')).rejects.toMatchObject({ code: '40001' });
     await client.query('rollback');
     client.release();
@@ -93,11 +99,15 @@ describe('a pool over an unmanaged primary and two replicas', () => {
     await client.query('begin');
     await client.query("set application_name = 'never'");
     await client.query('rollback');
-    expect((await client.query("select current_setting('application_name') as name")).rows).toEqual([{ name: 'set by hand' }]);
+    expect((await client.query("select current_setting('application_name') as name")).rows).toEqual([
+      { name: 'set by hand' },
+    ]);
     client.release();
     // Other clients do not see these settings.
     const others = await Promise.all([1, 2, 3].map(() => pool.connect()));
-    const names = await Promise.all(others.map(other => other.query("select current_setting('application_name') as name")));
+    const names = await Promise.all(
+      others.map(other => other.query("select current_setting('application_name') as name")),
+    );
     expect(names.filter(({ rows }) => rows[0].name === 'set by hand').length).toBe(1);
     for (const other of others) other.release(true);
   });
@@ -106,7 +116,9 @@ describe('a pool over an unmanaged primary and two replicas', () => {
     const client = await pool.connect();
     await client.query("set search_path to 'elsewhere'");
     expect(await client.query('discard all')).toMatchObject({ command: 'DISCARD', rows: [] });
-    expect((await client.query("select current_setting('search_path') as path")).rows).toEqual([{ path: '"$user", public' }]);
+    expect((await client.query("select current_setting('search_path') as path")).rows).toEqual([
+      { path: '"$user", public' },
+    ]);
     client.release();
   });
 
@@ -152,7 +164,9 @@ describe('a pool over an unmanaged primary and two replicas', () => {
   });
 
   it('looks up functions in the catalog, and sends stable ones to replicas', async () => {
-    await pool.query('create function title_of(int) returns text language sql stable as $$ select title from posts where id = $1 $$');
+    await pool.query(
+      'create function title_of(int) returns text language sql stable as $$ select title from posts where id = $1 $$',
+    );
     for (;;) {
       await pool.query('select title_of(1)');
       if (pool.last?.role === 'replica') break;
@@ -175,7 +189,9 @@ describe('a pool over an unmanaged primary and two replicas', () => {
     const client = await pool.connect();
     await client.query("set understudy.route = 'primary'");
     expect((await client.query('select pg_is_in_recovery() as replica')).rows).toEqual([{ replica: false }]);
-    expect((await client.query('show understudy.last_route')).rows[0]['understudy.last_route']).toContain('understudy.route = primary');
+    expect((await client.query('show understudy.last_route')).rows[0]['understudy.last_route']).toContain(
+      'understudy.route = primary',
+    );
     const { rows } = await client.query({ text: 'show understudy.token', rowMode: 'array' });
     expect(rows[0]?.[0]).toMatch(/^u1:\d+:1:[0-9A-F]+\/[0-9A-F]+$/);
     client.release();
@@ -198,16 +214,22 @@ describe('a pool over an unmanaged primary and two replicas', () => {
     await Promise.all(cluster.replicas.map(replica => sql(replica, 'select pg_wal_replay_pause()')));
     const noWaitPool = cluster.pool({ freshWaitMs: 0 });
     await noWaitPool.query("insert into posts values (2000, 'late')");
-    expect((await noWaitPool.query('select title, pg_is_in_recovery() as replica from posts where id = 2000')).rows).toEqual([
-      { title: 'late', replica: false },
-    ]);
+    expect(
+      (await noWaitPool.query('select title, pg_is_in_recovery() as replica from posts where id = 2000')).rows,
+    ).toEqual([{ title: 'late', replica: false }]);
     await noWaitPool.end();
     await Promise.all(cluster.replicas.map(replica => sql(replica, 'select pg_wal_replay_resume()')));
   });
 
   it('explains a route without running the statement', async () => {
-    await eventually(async () => (await pool.explain('select * from posts')).role === 'replica', 'replicas are known to replay again');
-    expect(await pool.explain('delete from posts')).toMatchObject({ role: 'primary', server: addressOf(cluster.primary) });
+    await eventually(
+      async () => (await pool.explain('select * from posts')).role === 'replica',
+      'replicas are known to replay again',
+    );
+    expect(await pool.explain('delete from posts')).toMatchObject({
+      role: 'primary',
+      server: addressOf(cluster.primary),
+    });
     expect((await pool.query('select count(*)::int as n from posts')).rows[0].n).toBeGreaterThan(50);
   });
 
@@ -219,7 +241,9 @@ describe('a pool over an unmanaged primary and two replicas', () => {
   it('keeps working without errors when the replicas are down', async () => {
     await Promise.all(cluster.replicas.map(replica => replica.server.fence()));
     for (let i = 0; i < 10; i++) {
-      expect((await pool.query('select count(*)::int as n from posts where id between 1 and 50')).rows).toEqual([{ n: 50 }]);
+      expect((await pool.query('select count(*)::int as n from posts where id between 1 and 50')).rows).toEqual([
+        { n: 50 },
+      ]);
     }
     expect(pool.last?.role).toBe('primary');
   });

@@ -1,7 +1,15 @@
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { waitForReplicaCatchUp } from '../../../server/test/integration/failing-over.ts';
-import { eventually, sql } from '../../../server/test/integration/postgres-fixture.ts';
-import { currentSession, honoSessions, jobPayload, outsideSessions, runJob, type Session, withSession } from '../../src/index.ts';
+import { waitForReplicaCatchUp } from '../../../../test/support/manual-failover.ts';
+import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import {
+  currentSession,
+  honoSessions,
+  jobPayload,
+  outsideSessions,
+  runJob,
+  type Session,
+  withSession,
+} from '../../src/index.ts';
 import { type ClientBench, openClientBench, type RoutedPool } from './fixture.ts';
 
 describe('sessions across requests and processes', () => {
@@ -36,8 +44,12 @@ describe('sessions across requests and processes', () => {
     await work().finally(() => delayReplay('0'));
   };
   const reads = async (by: { query: RoutedPool['query'] }, id: number): Promise<{ n: number; r: boolean }> =>
-    (await by.query<{ n: number; r: boolean }>('select count(*)::int as n, pg_is_in_recovery() as r from posts where id = $1', [id]))
-      .rows[0]!;
+    (
+      await by.query<{ n: number; r: boolean }>(
+        'select count(*)::int as n, pg_is_in_recovery() as r from posts where id = $1',
+        [id],
+      )
+    ).rows[0]!;
 
   it('a token makes a write visible to another process, which may miss it otherwise', async () => {
     await withDelayedReplay(async () => {
@@ -107,7 +119,10 @@ describe('sessions across requests and processes', () => {
       expect(cookie).toMatch(/^understudy=u1%3A/);
       const readRequest = new Request('http://app/?id=4', { headers: { cookie: `other=1; ${cookie}` } });
       expect(await (await withSession(there, handler)(readRequest)).json()).toEqual({ n: 1, r: false });
-      expect(await (await withSession(there, handler)(new Request('http://app/?id=4'))).json()).toEqual({ n: 0, r: true });
+      expect(await (await withSession(there, handler)(new Request('http://app/?id=4'))).json()).toEqual({
+        n: 0,
+        r: true,
+      });
 
       const set: string[] = [];
       const header = (name: string): string | undefined =>

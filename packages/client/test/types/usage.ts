@@ -1,4 +1,5 @@
-// Typical application code. It is compiled as an ES module and as CommonJS, with an old TypeScript and the current one, but never run.
+// Typical application code. It is compiled as an ES module and as CommonJS, with an old TypeScript and the current one,
+// but never run.
 
 import understudy, {
   Client,
@@ -14,7 +15,13 @@ import understudy, {
 } from '@understudy/client';
 import type pg from 'pg';
 
-const config: PoolConfig = { connectionString: 'postgres://a,b/db', consistency: 'session', freshWaitMs: 5, max: 3, servers: ['c:5433'] };
+const config: PoolConfig = {
+  connectionString: 'postgres://a,b/db',
+  consistency: 'session',
+  freshWaitMs: 5,
+  max: 3,
+  servers: ['c:5433'],
+};
 const pool: pg.Pool = new Pool(config);
 const routed = new Pool({ host: 'a', lanes: false });
 routed.on('route', (info: RouteInfo) => routeAttributes(info)['server.address']);

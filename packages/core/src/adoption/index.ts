@@ -1,7 +1,8 @@
-// Adoption turns a running PostgreSQL server into a cluster member. This module has the pure part: the checks that come first, and the initial cluster state.
+// Adoption turns a running PostgreSQL server into a cluster member. This module has the pure part: the checks that come
+// first, and the initial cluster state.
 
-export type { AdoptionCheck } from './finding.ts';
-export * from './found.ts';
-export * from './judge.ts';
-export * from './state.ts';
-export * from './one-machine.ts';
+export type { AdoptionCheck } from './check-result.ts';
+export * from './checks.ts';
+export * from './initial-state.ts';
+export * from './inspected-server.ts';
+export * from './local-checks.ts';

@@ -1,4 +1,5 @@
-// Scans WAL for commit records that removed relation files. `understudy restore --before` uses it to find the transaction that dropped or truncated a table.
+// Scans WAL for commit records that removed relation files. `understudy restore --before` uses it to find the
+// transaction that dropped or truncated a table.
 
 import type { Lsn } from '../cluster/index.ts';
 
@@ -68,14 +69,20 @@ export class RelationDropScanner {
     return align(to);
   }
 
-  #readRecords(segment: Uint8Array, view: DataView, { at, end, startLsn }: { at: number; end: number; startLsn: Lsn }, drops: RelationDrop[]): void {
+  #readRecords(
+    segment: Uint8Array,
+    view: DataView,
+    { at, end, startLsn }: { at: number; end: number; startLsn: Lsn },
+    drops: RelationDrop[],
+  ): void {
     for (let next = at; next < end; ) {
       const length = view.getUint32(next, true);
       if (length < RECORD_HEADER_BYTES) return;
       const lsn = startLsn + BigInt(next);
       const fitsOnPage = next + length <= end;
       // Most records are not commits, so inspect them in place without copying.
-      if (fitsOnPage && segment[next + 17] === RM_XACT_ID) drops.push(...parseRelationDrop(segment.subarray(next, next + length), lsn));
+      if (fitsOnPage && segment[next + 17] === RM_XACT_ID)
+        drops.push(...parseRelationDrop(segment.subarray(next, next + length), lsn));
       if (!fitsOnPage) {
         const bytes = new Uint8Array(length);
         bytes.set(segment.subarray(next, end));
@@ -94,7 +101,8 @@ const toDataView = (bytes: Uint8Array): DataView => new DataView(bytes.buffer, b
 function parseRelationDrop(record: Uint8Array, lsn: Lsn): readonly RelationDrop[] {
   const view = toDataView(record);
   const info = record[16]!;
-  if (record[17] !== RM_XACT_ID || (info & XLOG_XACT_OPMASK) !== XLOG_XACT_COMMIT || (info & XLOG_XACT_HAS_INFO) === 0) return [];
+  if (record[17] !== RM_XACT_ID || (info & XLOG_XACT_OPMASK) !== XLOG_XACT_COMMIT || (info & XLOG_XACT_HAS_INFO) === 0)
+    return [];
   let at = findMainDataOffset(record);
   if (at === null) return [];
   const atMs = Number(view.getBigInt64(at, true) / 1000n) + POSTGRES_EPOCH_MS;

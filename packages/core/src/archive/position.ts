@@ -1,9 +1,12 @@
 // Tracks how far the archive is complete, and where archiving resumes after a restart or a failover.
 //
-// After a failover the archive may contain WAL of the old timeline that the new primary never received, so archiving cannot simply continue at the last archived LSN. It resumes at the last LSN that both histories share, rounded down to a segment boundary. Object names include the timeline, so the abandoned WAL is never overwritten, and writing an object again is harmless.
+// After a failover the archive may contain WAL of the old timeline that the new primary never received, so archiving
+// cannot simply continue at the last archived LSN. It resumes at the last LSN that both histories share, rounded down
+// to a segment boundary. Object names include the timeline, so the abandoned WAL is never overwritten, and writing an
+// object again is harmless.
 
 import { findLastCommonLsn, type Lsn, type WalPosition } from '../cluster/index.ts';
-import { walSegmentStart } from './names.ts';
+import { walSegmentStart } from './wal-names.ts';
 
 /** The position up to which the archive is complete. */
 export interface ArchivedPosition extends WalPosition {
@@ -14,7 +17,8 @@ export interface ArchivedPosition extends WalPosition {
 }
 
 /**
- * Returns the LSN from which the archive is gapless when archiving continues at `from`. A recorded `sinceLsn` beyond `from` belongs to WAL that the cluster abandoned in a restore to an earlier point, and is discarded.
+ * Returns the LSN from which the archive is gapless when archiving continues at `from`. A recorded `sinceLsn` beyond
+ * `from` belongs to WAL that the cluster abandoned in a restore to an earlier point, and is discarded.
  *
  * @param known The archive's recorded position, or null if the archive is new.
  */
@@ -22,8 +26,16 @@ export function computeGaplessStartLsn(known: Pick<ArchivedPosition, 'sinceLsn'>
   return known === null || known.sinceLsn > from ? from : known.sinceLsn;
 }
 
-/** Returns where to resume streaming from a primary: the start of the segment that holds the last LSN common to the archive and the primary, on the timeline that the primary's history has there. Archived WAL beyond the fork point is kept, but not continued. */
-export function findArchiveResumePoint(archived: WalPosition, primary: WalPosition, segmentBytes: number): { timeline: number; lsn: Lsn } {
+/**
+ * Returns where to resume streaming from a primary: the start of the segment that holds the last LSN common to the
+ * archive and the primary, on the timeline that the primary's history has there. Archived WAL beyond the fork point is
+ * kept, but not continued.
+ */
+export function findArchiveResumePoint(
+  archived: WalPosition,
+  primary: WalPosition,
+  segmentBytes: number,
+): { timeline: number; lsn: Lsn } {
   const common = findLastCommonLsn(archived, primary);
   const timeline = primary.history.find(({ endLsn }) => endLsn > common)?.timeline ?? primary.timeline;
   return { timeline, lsn: walSegmentStart(common, segmentBytes) };

@@ -1,7 +1,7 @@
 // The archive's retention policy: which base backups and WAL objects can be deleted.
 
-import { walSegmentName, walSegmentStart, type WalObject } from './names.ts';
-import type { ArchivedBackup } from './recovery.ts';
+import type { ArchivedBackup } from './recovery-plan.ts';
+import { type WalObject, walSegmentName, walSegmentStart } from './wal-names.ts';
 
 export interface ExpiredArchiveObjects {
   readonly backups: readonly ArchivedBackup[];
@@ -11,10 +11,16 @@ export interface ExpiredArchiveObjects {
 /**
  * Returns the objects that are not needed to restore any point in the last `keepMs`.
  *
- * The newest backup from before that window is kept, because recovery to the start of the window begins there. Also kept are the newest backup regardless of age, and any full backup that a kept incremental backup depends on, along with all later backups. Parts of a segment expire once the complete segment is archived.
+ * The newest backup from before that window is kept, because recovery to the start of the window begins there. Also
+ * kept are the newest backup regardless of age, and any full backup that a kept incremental backup depends on, along
+ * with all later backups. Parts of a segment expire once the complete segment is archived.
  */
 export function findExpiredObjects(
-  listing: { readonly backups: readonly ArchivedBackup[]; readonly wal: readonly WalObject[]; readonly segmentBytes: number },
+  listing: {
+    readonly backups: readonly ArchivedBackup[];
+    readonly wal: readonly WalObject[];
+    readonly segmentBytes: number;
+  },
   keepMs: number,
   nowMs: number,
 ): ExpiredArchiveObjects {
@@ -33,7 +39,12 @@ export function findExpiredObjects(
   const completeSegments = new Set(listing.wal.filter(isComplete).map(toSegmentName));
   const isNeeded = (object: WalObject): boolean =>
     (isComplete(object) || !completeSegments.has(toSegmentName(object))) &&
-    kept.some(backup => object.timeline >= backup.timeline && object.endLsn > walSegmentStart(backup.startLsn, segmentBytes));
+    kept.some(
+      backup => object.timeline >= backup.timeline && object.endLsn > walSegmentStart(backup.startLsn, segmentBytes),
+    );
   // Newest first, so that an interrupted deletion never leaves an incremental backup without its full backup.
-  return { backups: sorted.slice(0, firstKeptIndex).toReversed(), wal: listing.wal.filter(object => !isNeeded(object)) };
+  return {
+    backups: sorted.slice(0, firstKeptIndex).toReversed(),
+    wal: listing.wal.filter(object => !isNeeded(object)),
+  };
 }

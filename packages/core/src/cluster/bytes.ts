@@ -4,7 +4,10 @@ const UNITS: Readonly<Record<string, number>> = { '': 1, b: 1, kb: 1024, mb: 102
 
 const SIZE_PATTERN = /^(\d+(?:\.\d+)?)\s*(b|kb|mb|gb|tb)?$/i;
 
-/** Parses a size in PostgreSQL's notation: a number with B, kB, MB, GB or TB (powers of 1024), or bytes without a unit. Returns null for anything else. */
+/**
+ * Parses a size in PostgreSQL's notation: a number with B, kB, MB, GB or TB (powers of 1024), or bytes without a unit.
+ * Returns null for anything else.
+ */
 export function parseBytes(text: string): number | null {
   const match = SIZE_PATTERN.exec(text.trim());
   if (!match) return null;

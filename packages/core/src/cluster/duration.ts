@@ -2,7 +2,10 @@
 
 const UNITS_MS: Readonly<Record<string, number>> = { ms: 1, s: 1000, min: 60_000, h: 3_600_000, d: 86_400_000 };
 
-/** Parses a duration such as 30s, 15min or 1h into milliseconds. Returns null for anything else, including a number without a unit. */
+/**
+ * Parses a duration such as 30s, 15min or 1h into milliseconds. Returns null for anything else, including a number
+ * without a unit.
+ */
 export function parseDuration(text: string): number | null {
   const match = /^(\d{1,9})\s*(ms|s|min|h|d)$/.exec(text.trim());
   return match ? Number(match[1]) * (UNITS_MS[match[2]!] as number) : null;

@@ -5,7 +5,10 @@ export const EXIT_CODES = { ok: 0, error: 1, usage: 2, degraded: 3, noPrimary: 4
 
 export type ExitCode = (typeof EXIT_CODES)[keyof typeof EXIT_CODES];
 
-/** Every error that a user can encounter: its message (`{name}` is replaced by a detail), the suggested action, the exit code, and the SQLSTATE if it can be sent to a PostgreSQL client. docs/errors.md is generated from this catalog. */
+/**
+ * Every error that a user can encounter: its message (`{name}` is replaced by a detail), the suggested action, the exit
+ * code, and the SQLSTATE if it can be sent to a PostgreSQL client. docs/errors.md is generated from this catalog.
+ */
 export const ERROR_CATALOG = {
   'port-taken': {
     message: 'Port {port} on {host} is already in use.',
@@ -18,7 +21,11 @@ export const ERROR_CATALOG = {
       'The socket unit must open exactly one TCP port (one ListenStream=, Accept=no). Or stop and disable the unit: the proxy then opens the port itself.',
     exit: 'error',
   },
-  'no-free-port': { message: 'No free port found from {port} to {last}.', action: 'Choose a port with --port.', exit: 'error' },
+  'no-free-port': {
+    message: 'No free port found from {port} to {last}.',
+    action: 'Choose a port with --port.',
+    exit: 'error',
+  },
   'not-our-directory': {
     message: '{path} is not empty and does not contain an Understudy cluster.',
     action: 'Choose an empty or new directory with --data. Nothing in it was touched.',
@@ -56,7 +63,8 @@ export const ERROR_CATALOG = {
   },
   'no-binaries': {
     message: 'No PostgreSQL binaries for {platform}: {why}.',
-    action: 'Install PostgreSQL 14 to 19 and use --provider system --bin-dir DIR, or install micromamba and use --provider conda.',
+    action:
+      'Install PostgreSQL 14 to 19 and use --provider system --bin-dir DIR, or install micromamba and use --provider conda.',
     exit: 'error',
   },
   'already-running': {
@@ -69,7 +77,11 @@ export const ERROR_CATALOG = {
     action: 'Run `understudy down`, then the same command again.',
     exit: 'refused',
   },
-  'not-running': { message: 'No cluster is running in {path}.', action: 'Start it with `understudy up`.', exit: 'noPrimary' },
+  'not-running': {
+    message: 'No cluster is running in {path}.',
+    action: 'Start it with `understudy up`.',
+    exit: 'noPrimary',
+  },
   'no-cluster': {
     message: 'There is no cluster in {path}.',
     action: 'Create one with `understudy up`, or pass the directory of your cluster with --data.',
@@ -82,7 +94,11 @@ export const ERROR_CATALOG = {
     action: 'Correct or remove it. Nothing was started.',
     exit: 'usage',
   },
-  'bad-config': { message: 'The configuration {path} is not valid: {why}.', action: 'Correct it. Nothing was started.', exit: 'usage' },
+  'bad-config': {
+    message: 'The configuration {path} is not valid: {why}.',
+    action: 'Correct it. Nothing was started.',
+    exit: 'usage',
+  },
   'bad-certificate': {
     message: 'The certificate {path} cannot be used: {why}.',
     action:
@@ -91,13 +107,21 @@ export const ERROR_CATALOG = {
   },
   'unknown-member': { message: 'There is no member {id}.', action: 'Members are: {members}.', exit: 'usage' },
   'no-such-chapter': { message: 'The tour has no chapter {id}.', action: 'Chapters are: {chapters}.', exit: 'usage' },
-  'too-many-members': { message: 'A cluster has at most {limit} members.', action: 'Remove one first.', exit: 'refused' },
+  'too-many-members': {
+    message: 'A cluster has at most {limit} members.',
+    action: 'Remove one first.',
+    exit: 'refused',
+  },
   'member-elsewhere': {
     message: 'The members of this cluster run on separate machines.',
     action: 'Run `understudy member --config FILE` on the new machine. The member joins automatically.',
     exit: 'refused',
   },
-  'remove-primary': { message: '{id} is the primary.', action: 'Switch over first: `understudy switchover`.', exit: 'refused' },
+  'remove-primary': {
+    message: '{id} is the primary.',
+    action: 'Switch over first: `understudy switchover`.',
+    exit: 'refused',
+  },
   'intent-pending': {
     message: 'A {kind} is already in progress.',
     action: 'Wait until it has finished. `understudy events --follow` shows its progress.',
@@ -116,7 +140,11 @@ export const ERROR_CATALOG = {
     sqlState: '25006',
   },
   'promotion-refused': { message: 'Not promoted: {why}.', action: '{remedy}', exit: 'refused' },
-  'demotion-refused': { message: 'Not made a standby: {why}.', action: 'Nothing was touched. See `understudy status`.', exit: 'refused' },
+  'demotion-refused': {
+    message: 'Not made a standby: {why}.',
+    action: 'Nothing was touched. See `understudy status`.',
+    exit: 'refused',
+  },
   'not-a-standby': {
     message: 'The cluster in {path} is not a standby cluster. --standby-of only works for a new cluster.',
     action: 'To turn it into a standby cluster, run `understudy demote`. Nothing was touched.',
@@ -124,7 +152,8 @@ export const ERROR_CATALOG = {
   },
   'source-unusable': {
     message: 'No server of the source can be followed: {why}.',
-    action: 'Correct the connection string or the password, or solve the problem that the message names. Nothing was touched.',
+    action:
+      'Correct the connection string or the password, or solve the problem that the message names. Nothing was touched.',
     exit: 'error',
   },
   'server-uncopyable': {
@@ -135,7 +164,8 @@ export const ERROR_CATALOG = {
   },
   'copy-unfinished': {
     message: 'In {path} a new cluster was being made from {server}, and that was interrupted.',
-    action: 'Run the same `understudy up --from …` again: it begins anew. Or delete what is there with `understudy destroy`.',
+    action:
+      'Run the same `understudy up --from …` again: it begins anew. Or delete what is there with `understudy destroy`.',
     exit: 'refused',
   },
   'switch-refused': {
@@ -151,12 +181,14 @@ export const ERROR_CATALOG = {
   },
   'restart-refused': {
     message: '{why}',
-    action: 'See `understudy status`. When the problem is solved, run the same command again: it continues where it stopped.',
+    action:
+      'See `understudy status`. When the problem is solved, run the same command again: it continues where it stopped.',
     exit: 'refused',
   },
   'move-refused': {
     message: '{why}',
-    action: 'See `understudy status`. When the problem is solved, run the same command again: it continues where it stopped.',
+    action:
+      'See `understudy status`. When the problem is solved, run the same command again: it continues where it stopped.',
     exit: 'refused',
   },
   'no-other-machine': {
@@ -205,7 +237,12 @@ export const ERROR_CATALOG = {
     exit: 'timedOut',
   },
   'no-such-role': { message: 'No running {role}: {why}', action: 'See `understudy status`.', exit: 'noPrimary' },
-  'no-primary': { message: 'There is no primary: {why}.', action: 'See `understudy events`.', exit: 'noPrimary', sqlState: '57P03' },
+  'no-primary': {
+    message: 'There is no primary: {why}.',
+    action: 'See `understudy events`.',
+    exit: 'noPrimary',
+    sqlState: '57P03',
+  },
   'api-unreachable': {
     message: 'No answer from {url}: {why}.',
     action: 'Is the cluster running? `understudy up` starts it.',
@@ -224,7 +261,8 @@ export const ERROR_CATALOG = {
   },
   'bad-token': {
     message: 'The token is missing or wrong.',
-    action: 'Send the token of the data directory: `Authorization: Bearer TOKEN`; commands find it by --data or in UNDERSTUDY_TOKEN.',
+    action:
+      'Send the token of the data directory: `Authorization: Bearer TOKEN`; commands find it by --data or in UNDERSTUDY_TOKEN.',
     exit: 'error',
   },
   'bad-request': { message: 'The request is not valid: {why}.', action: 'See /openapi.json.', exit: 'usage' },
@@ -239,15 +277,27 @@ export const ERROR_CATALOG = {
     action: 'This is a bug. Please report it, with the log from the data directory.',
     exit: 'error',
   },
-  'supervisor-failed': { message: 'The supervisor stopped before the cluster was healthy: {why}.', action: 'See {log}.', exit: 'error' },
+  'supervisor-failed': {
+    message: 'The supervisor stopped before the cluster was healthy: {why}.',
+    action: 'See {log}.',
+    exit: 'error',
+  },
   'foreign-data': {
     message: '{path} belongs to another cluster (system identifier {found}, ours is {ours}).',
     action: 'It was not touched. Move it away, and the member gets a new copy of the primary.',
     exit: 'error',
   },
   'missing-program': { message: '{program} was not found.', action: '{hint}', exit: 'error' },
-  'backup-failed': { message: 'The backup failed: {why}.', action: 'See `understudy status`. Nothing was left behind.', exit: 'error' },
-  'backup-exists': { message: '{path} already exists.', action: 'Choose another directory with --into.', exit: 'error' },
+  'backup-failed': {
+    message: 'The backup failed: {why}.',
+    action: 'See `understudy status`. Nothing was left behind.',
+    exit: 'error',
+  },
+  'backup-exists': {
+    message: '{path} already exists.',
+    action: 'Choose another directory with --into.',
+    exit: 'error',
+  },
   'bad-backup': {
     message: '{path} is not a complete backup: {why}.',
     action: 'Use another backup, or create a new one with `understudy backup create`.',
@@ -304,14 +354,20 @@ export const ERROR_CATALOG = {
   },
   'restore-into-existing': {
     message: '{path} already contains a cluster.',
-    action: 'A backup can only be restored into a new cluster. Choose a new directory with --data. Nothing was touched.',
+    action:
+      'A backup can only be restored into a new cluster. Choose a new directory with --data. Nothing was touched.',
     exit: 'refused',
   },
-  'not-confirmed': { message: '{what} was not confirmed.', action: 'Nothing was done. Answer yes, or pass --yes.', exit: 'refused' },
+  'not-confirmed': {
+    message: '{what} was not confirmed.',
+    action: 'Nothing was done. Answer yes, or pass --yes.',
+    exit: 'refused',
+  },
   'needs-yes': { message: '{what} {effect} in {path}.', action: 'Say --yes if you mean it.', exit: 'usage' },
   'no-machine-files': {
     message: '{path} does not contain etcd.yaml, member.yaml or proxy.yaml.',
-    action: 'Copy the files that `understudy init` wrote for this machine to that directory, or pass another directory with --files.',
+    action:
+      'Copy the files that `understudy init` wrote for this machine to that directory, or pass another directory with --files.',
     exit: 'error',
   },
   'node-taken': {
@@ -322,7 +378,8 @@ export const ERROR_CATALOG = {
   },
   'no-state-copy': {
     message: '{name} has no copy of the state of its cluster.',
-    action: 'Run `understudy machine recover` on a machine whose member was running before etcd was lost. Nothing was done.',
+    action:
+      'Run `understudy machine recover` on a machine whose member was running before etcd was lost. Nothing was done.',
     exit: 'error',
   },
   'store-behind': {
@@ -382,7 +439,8 @@ export const ERROR_CATALOG = {
   },
   'store-unreachable': {
     message: 'The store does not answer: {why}.',
-    action: 'Check that etcd is running, and that the addresses and certificates under `etcd` in the configuration file are right.',
+    action:
+      'Check that etcd is running, and that the addresses and certificates under `etcd` in the configuration file are right.',
     exit: 'error',
   },
   'router-refused': {
@@ -434,5 +492,7 @@ export class UnderstudyError extends Error {
 }
 
 function fillTemplate(template: string, details: Readonly<Record<string, string | number>>): string {
-  return template.replace(/\{(\w+)\}/g, (placeholder, name: string) => (name in details ? String(details[name]) : placeholder));
+  return template.replace(/\{(\w+)\}/g, (placeholder, name: string) =>
+    name in details ? String(details[name]) : placeholder,
+  );
 }

@@ -1,4 +1,5 @@
-// The catalog of cluster events. The log, `understudy events`, the dashboard's timeline and the metrics are all derived from these events.
+// The catalog of cluster events. The log, `understudy events`, the dashboard's timeline and the metrics are all derived
+// from these events.
 
 import type { MemberId } from './member.ts';
 
@@ -16,12 +17,14 @@ export const EVENT_KINDS = {
   'server-exited': 'PostgreSQL exited unexpectedly.',
   'server-unresponsive': 'PostgreSQL is running, but does not answer new connections.',
   'server-failing': 'PostgreSQL answers, but its disk is full or cannot be written to.',
-  'objects-restored': 'Somebody had changed roles, a database, pg_hba.conf rules or settings that Understudy needs. They were restored.',
+  'objects-restored':
+    'Somebody had changed roles, a database, pg_hba.conf rules or settings that Understudy needs. They were restored.',
   'server-fenced': 'PostgreSQL was killed with all its processes, so that it cannot acknowledge any more writes.',
   'clone-started': 'A member started to copy the primary.',
   'clone-finished': 'A copy of the primary is complete and verified.',
   'clone-failed': 'The copy of the primary failed.',
-  'rewind-finished': 'A member had WAL that the primary does not have. It was rewound to the point where the timelines diverged.',
+  'rewind-finished':
+    'A member had WAL that the primary does not have. It was rewound to the point where the timelines diverged.',
   'wal-archived': 'WAL that only this member had was saved before it was overwritten.',
   'term-raised': 'An election began, for a new term.',
   promised: 'A member promised not to accept WAL from primaries of older terms.',
@@ -30,7 +33,8 @@ export const EVENT_KINDS = {
   'primary-established': 'Enough replicas follow the new primary. Routers send writes again.',
   'primary-confirmed': 'Enough replicas have all earlier commits of a restarted primary.',
   following: 'A replica streams from the primary of this term, or from its upstream.',
-  'standby-leader-changed': 'Another member of a standby cluster now streams from the source. The other members follow it.',
+  'standby-leader-changed':
+    'Another member of a standby cluster now streams from the source. The other members follow it.',
   'cluster-promoted': 'An operator promoted a standby cluster. It will take writes after an election.',
   'cluster-demoted': 'An operator made the cluster a standby of another cluster. It no longer takes writes.',
   'source-changed': 'The standby leader now streams from another server of the source.',
@@ -60,9 +64,11 @@ export const EVENT_KINDS = {
   'backup-unproven': 'A test restore of the newest state in the archive failed.',
   'archive-failing': 'WAL cannot be archived. Clients are not affected, and the servers keep the WAL for a while.',
   'archive-recovered': 'WAL is archived again, including the WAL that had to wait.',
-  'archive-gap': 'WAL was removed before it was archived. You cannot go back to moments between then and the next base backup.',
+  'archive-gap':
+    'WAL was removed before it was archived. You cannot go back to moments between then and the next base backup.',
   'cluster-restored': 'The cluster started with data of an earlier moment, from an archive.',
-  'secrets-waiting': 'Some machines have new secrets. The cluster keeps the old ones until all machines have the new ones.',
+  'secrets-waiting':
+    'Some machines have new secrets. The cluster keeps the old ones until all machines have the new ones.',
   'secrets-rotated': 'The cluster has switched to new passwords for its own roles, and to a new token.',
   'settings-reloaded': 'The router applied changed settings or certificates without a restart.',
   'router-warning': 'The router noticed something that an operator should know.',

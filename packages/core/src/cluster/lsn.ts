@@ -1,6 +1,9 @@
 // Log sequence numbers (LSNs): parsing, formatting and arithmetic.
 
-/** A byte position in the write-ahead log, like PostgreSQL's pg_lsn: an unsigned 64-bit number. It is a bigint because positions can exceed 2^53. */
+/**
+ * A byte position in the write-ahead log, like PostgreSQL's pg_lsn: an unsigned 64-bit number. It is a bigint because
+ * positions can exceed 2^53.
+ */
 export type Lsn = bigint;
 
 const LSN_PATTERN = /^([0-9A-Fa-f]{1,8})\/([0-9A-Fa-f]{1,8})$/;
@@ -29,16 +32,26 @@ export function minLsn(a: Lsn, b: Lsn): Lsn {
   return a < b ? a : b;
 }
 
-/** Returns the bytes from `behind` to `ahead`. The result is never negative, because positions sampled at different times can appear in the wrong order. */
+/**
+ * Returns the bytes from `behind` to `ahead`. The result is never negative, because positions sampled at different
+ * times can appear in the wrong order.
+ */
 export function lagBytes(ahead: Lsn, behind: Lsn): number {
   return ahead > behind ? Number(ahead - behind) : 0;
 }
 
 const PAGE_BYTES = 8192n;
-/** Header sizes of an ordinary WAL page and of a segment's first page (SizeOfXLogShortPHD and SizeOfXLogLongPHD in xlog_internal.h). */
+/**
+ * Header sizes of an ordinary WAL page and of a segment's first page (SizeOfXLogShortPHD and SizeOfXLogLongPHD in
+ * xlog_internal.h).
+ */
 const PAGE_HEADER_SIZES: ReadonlySet<Lsn> = new Set([24n, 40n]);
 
-/** Converts a primary's insert LSN to the highest LSN that a replica can reach. After a record fills its page, or after a segment switch, the insert LSN points past the header of an empty page, and a header alone is neither flushed nor replayed. */
+/**
+ * Converts a primary's insert LSN to the highest LSN that a replica can reach. After a record fills its page, or after
+ * a segment switch, the insert LSN points past the header of an empty page, and a header alone is neither flushed nor
+ * replayed.
+ */
 export function endOfLastRecord(insertLsn: Lsn): Lsn {
   const pageOffset = insertLsn % PAGE_BYTES;
   return PAGE_HEADER_SIZES.has(pageOffset) ? insertLsn - pageOffset : insertLsn;

@@ -1,6 +1,9 @@
 // Cluster members: their IDs, their configuration, and the application_name under which they stream WAL.
 
-/** A member's name: a lower-case letter followed by letters and digits (n1, n2, … by default). It is limited to 16 characters because it is part of application_name. */
+/**
+ * A member's name: a lower-case letter followed by letters and digits (n1, n2, … by default). It is limited to 16
+ * characters because it is part of application_name.
+ */
 export type MemberId = string;
 
 const MEMBER_ID_PATTERN = /^[a-z][a-z0-9]{0,15}$/;
@@ -20,9 +23,15 @@ export interface MemberSpec {
   readonly nofailover: boolean;
   /** The member never joins the cohort (the synchronous standbys). Meant for asynchronous or remote replicas. */
   readonly nosync: boolean;
-  /** How long the member delays replay, in milliseconds; 0 for no delay. A delayed replica never joins the cohort and is never promoted. */
+  /**
+   * How long the member delays replay, in milliseconds; 0 for no delay. A delayed replica never joins the cohort and is
+   * never promoted.
+   */
   readonly applyDelayMs: number;
-  /** For a cascading replica, the member that it streams from; null to stream from the primary. A cascading replica never joins the cohort. */
+  /**
+   * For a cascading replica, the member that it streams from; null to stream from the primary. A cascading replica
+   * never joins the cohort.
+   */
   readonly follows: MemberId | null;
   readonly zone: string | null;
   /** Relative share of reads, 0 to 1000. */
@@ -34,7 +43,10 @@ export interface MemberSpec {
 /** The maximum apply delay, at which a replica keeps a week of WAL on its disk. */
 export const APPLY_DELAY_MS_MAX: number = 7 * 86_400_000;
 
-/** Returns true if the member's configuration allows promotion. A delayed replica is excluded, because it would first have to replay everything that it is meant to hold back. */
+/**
+ * Returns true if the member's configuration allows promotion. A delayed replica is excluded, because it would first
+ * have to replay everything that it is meant to hold back.
+ */
 export function isElectable({ nofailover, applyDelayMs }: MemberSpec): boolean {
   return !nofailover && applyDelayMs === 0;
 }
@@ -46,7 +58,11 @@ export function isSyncEligible({ nosync, applyDelayMs, follows }: MemberSpec): b
 
 const STREAM_NAME_PATTERN = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})$/;
 
-/** Returns the application_name under which a replica streams from the primary. PostgreSQL matches synchronous standbys by name only. Including the term ensures that an old primary's synchronous_standby_names cannot match a replica that has promised a newer term. */
+/**
+ * Returns the application_name under which a replica streams from the primary. PostgreSQL matches synchronous standbys
+ * by name only. Including the term ensures that an old primary's synchronous_standby_names cannot match a replica that
+ * has promised a newer term.
+ */
 export function formatStreamName(id: MemberId, term: number): string {
   return `${id}_t${term}`;
 }
@@ -59,14 +75,22 @@ export function parseStreamName(name: string): { readonly id: MemberId; readonly
 
 const CASCADE_NAME_PATTERN = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})_from_([a-z][a-z0-9]{0,15})$/;
 
-/** Returns the application_name under which a cascading replica streams from another replica. `parseStreamName` deliberately rejects it, so the connection never counts as an acknowledgement or as proof that a primary is alive, even if the upstream is promoted. */
+/**
+ * Returns the application_name under which a cascading replica streams from another replica. `parseStreamName`
+ * deliberately rejects it, so the connection never counts as an acknowledgement or as proof that a primary is alive,
+ * even if the upstream is promoted.
+ */
 export function formatCascadeStreamName(id: MemberId, term: number, upstream: MemberId): string {
   return `${formatStreamName(id, term)}_from_${upstream}`;
 }
 
 const STANDBY_NAME_PATTERN = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})_standby$/;
 
-/** Returns the application_name under which a standby leader streams from the source cluster. `parseStreamName` deliberately rejects it: the source may use the same member names and term numbers, and must never mistake this connection for one of its synchronous standbys. */
+/**
+ * Returns the application_name under which a standby leader streams from the source cluster. `parseStreamName`
+ * deliberately rejects it: the source may use the same member names and term numbers, and must never mistake this
+ * connection for one of its synchronous standbys.
+ */
 export function formatStandbyStreamName(id: MemberId, term: number): string {
   return `${id}_t${term}_standby`;
 }
@@ -77,7 +101,10 @@ export function parseStandbyStreamName(name: string): { readonly id: MemberId; r
   return match ? { id: match[1]!, term: Number(match[2]) } : null;
 }
 
-/** Parses any of the three forms of replication application_name into member, term and upstream. Returns null for a name that Understudy did not generate. */
+/**
+ * Parses any of the three forms of replication application_name into member, term and upstream. Returns null for a name
+ * that Understudy did not generate.
+ */
 export function parseReplicationName(name: string): ReplicationName | null {
   const direct = parseStreamName(name);
   if (direct) return { ...direct, upstream: null };
@@ -90,6 +117,9 @@ export function parseReplicationName(name: string): ReplicationName | null {
 export interface ReplicationName {
   readonly id: MemberId;
   readonly term: number;
-  /** Where the replica streams from: another member, the `source` cluster of a standby cluster, or (null) the primary of the term. */
+  /**
+   * Where the replica streams from: another member, the `source` cluster of a standby cluster, or (null) the primary of
+   * the term.
+   */
   readonly upstream: { readonly member: MemberId } | 'source' | null;
 }

@@ -1,6 +1,9 @@
 // Validates the PostgreSQL settings that an operator supplies, and lists the settings that Understudy manages itself.
 
-/** PostgreSQL settings from the `postgres:` section of a configuration file. Names are lower case and values are strings. */
+/**
+ * PostgreSQL settings from the `postgres:` section of a configuration file. Names are lower case and values are
+ * strings.
+ */
 export type PostgresSettings = Readonly<Record<string, string>>;
 
 /** The explanations shown to an operator who tries to set a managed setting. */
@@ -80,7 +83,10 @@ const SETTING_NAME_PATTERN = /^[a-z_][a-z0-9_$]{0,62}(\.[a-z_][a-z0-9_$]{0,62})?
 export const MAX_POSTGRES_SETTINGS = 200;
 const MAX_VALUE_LENGTH = 1000;
 
-/** Checks one setting as far as is possible without a server. Returns the problem as a phrase that follows the setting's name in a sentence, or null if there is none. */
+/**
+ * Checks one setting as far as is possible without a server. Returns the problem as a phrase that follows the setting's
+ * name in a sentence, or null if there is none.
+ */
 export function validatePostgresSetting(name: string, value: string): string | null {
   if (!SETTING_NAME_PATTERN.test(name)) return 'is not the name of a PostgreSQL setting';
   const managedReason = MANAGED_SETTINGS[name] ?? (name.startsWith('recovery_target') ? 'recovery' : null);
@@ -89,7 +95,10 @@ export function validatePostgresSetting(name: string, value: string): string | n
   return /[\n\r\0]/.test(value) ? 'must be one line' : null;
 }
 
-/** Converts names to lower case, and booleans and numbers to strings. Values of other types are left for the schema to reject. */
+/**
+ * Converts names to lower case, and booleans and numbers to strings. Values of other types are left for the schema to
+ * reject.
+ */
 export function normalizePostgresSettings(map: Readonly<Record<string, unknown>>): Record<string, unknown> {
   return Object.fromEntries(Object.entries(map).map(([name, value]) => [name.toLowerCase(), toSettingText(value)]));
 }
@@ -99,7 +108,10 @@ function toSettingText(value: unknown): unknown {
   return typeof value === 'number' ? String(value) : value;
 }
 
-/** Settings that must be at least as high on a replica as on its primary. Otherwise the replica refuses to start, or pauses replay if it is running (CheckRequiredParameterValues in xlogrecovery.c). */
+/**
+ * Settings that must be at least as high on a replica as on its primary. Otherwise the replica refuses to start, or
+ * pauses replay if it is running (CheckRequiredParameterValues in xlogrecovery.c).
+ */
 export const HOT_STANDBY_SETTINGS = [
   'max_connections',
   'max_worker_processes',

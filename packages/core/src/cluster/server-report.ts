@@ -12,7 +12,10 @@ export interface ReplicationSender {
   readonly writeLsn: Lsn | null;
   readonly flushLsn: Lsn | null;
   readonly replayLsn: Lsn | null;
-  /** pg_stat_replication.sync_priority. It is 0 if, by the configuration that this walsender has loaded, its replica is not a synchronous standby. */
+  /**
+   * pg_stat_replication.sync_priority. It is 0 if, by the configuration that this walsender has loaded, its replica is
+   * not a synchronous standby.
+   */
   readonly syncPriority: number;
 }
 
@@ -35,7 +38,9 @@ export interface PrimaryServer {
   readonly synchronousNames: string;
   /** True if every walsender has loaded `synchronousNames` (its sync_priority matches). */
   readonly synchronousNamesInForce: boolean;
-  /** Logical failover slots, which the replicas keep copies of (PostgreSQL 17+). Absent in reports from older releases. */
+  /**
+   * Logical failover slots, which the replicas keep copies of (PostgreSQL 17+). Absent in reports from older releases.
+   */
   readonly failoverSlots?: readonly string[];
 }
 
@@ -46,17 +51,29 @@ export interface ReplicaServer {
   readonly history: TimelineHistory;
   readonly receiveLsn: Lsn | null;
   readonly replayLsn: Lsn | null;
-  /** The end of the replica's durable WAL. Null while it is still replaying local WAL after a restart, because an understated position could make an election lose acknowledged commits. */
+  /**
+   * The end of the replica's durable WAL. Null while it is still replaying local WAL after a restart, because an
+   * understated position could make an election lose acknowledged commits.
+   */
   readonly walEnd: WalPosition | null;
   readonly receiver: WalReceiver | null;
   readonly replayPaused: boolean;
-  /** Descriptions of the settings that are lower than on the primary, if PostgreSQL has paused replay because of them. Absent otherwise. */
+  /**
+   * Descriptions of the settings that are lower than on the primary, if PostgreSQL has paused replay because of them.
+   * Absent otherwise.
+   */
   readonly lacks?: readonly string[];
   /** The application_name in primary_conninfo, or null if the replica has no upstream configured. */
   readonly followsAs: string | null;
-  /** For a member of a standby cluster, the host and port in primary_conninfo. Null or absent if there is none, or if it was not reported. */
+  /**
+   * For a member of a standby cluster, the host and port in primary_conninfo. Null or absent if there is none, or if it
+   * was not reported.
+   */
   readonly followsAt?: { readonly host: string; readonly port: number } | null;
-  /** Commit time of the last replayed transaction, by the wall clock of the server that wrote it. Null if none has been replayed. */
+  /**
+   * Commit time of the last replayed transaction, by the wall clock of the server that wrote it. Null if none has been
+   * replayed.
+   */
   readonly replayedCommitAtMs?: number | null;
 }
 
@@ -64,7 +81,10 @@ export interface ReplicaServer {
 export type ServerReport =
   /** There is no data directory, or only the remains of an unfinished clone. The member cannot be elected. */
   | { readonly kind: 'absent' }
-  /** There is a data directory but no postmaster. `cleanShutdown` means that pg_control records a clean shutdown as a primary; `checkpointLsn` is then the start of the shutdown checkpoint. */
+  /**
+   * There is a data directory but no postmaster. `cleanShutdown` means that pg_control records a clean shutdown as a
+   * primary; `checkpointLsn` is then the start of the shutdown checkpoint.
+   */
   | {
       readonly kind: 'stopped';
       readonly cleanShutdown: boolean;
@@ -75,7 +95,9 @@ export type ServerReport =
   /**
    * The postmaster is running but has not accepted a query yet.
    *
-   * `closed` is set for a consistent replica that refuses connections until a transaction with many subtransactions ends on the primary; its `followsAs` is as in `ReplicaServer`. `replaying` is the WAL file that recovery has reached, if the operating system exposes it.
+   * `closed` is set for a consistent replica that refuses connections until a transaction with many subtransactions
+   * ends on the primary; its `followsAs` is as in `ReplicaServer`. `replaying` is the WAL file that recovery has
+   * reached, if the operating system exposes it.
    */
   | {
       readonly kind: 'starting';
@@ -85,7 +107,18 @@ export type ServerReport =
     }
   | PrimaryServer
   | ReplicaServer
-  /** The postmaster is running and has responded before, but has not responded to a new connection for `forMs`. `was` is its last known role. */
+  /**
+   * The postmaster is running and has responded before, but has not responded to a new connection for `forMs`. `was` is
+   * its last known role.
+   */
   | { readonly kind: 'unresponsive'; readonly forMs: number; readonly was: 'primary' | 'replica' }
-  /** The server responds, but fsync fails on its disk. Only older releases also report a full disk this way; see `MemberReport.diskFullForMs`. */
-  | { readonly kind: 'failing'; readonly forMs: number; readonly was: 'primary' | 'replica'; readonly fault: 'disk-full' | 'fsync' };
+  /**
+   * The server responds, but fsync fails on its disk. Only older releases also report a full disk this way; see
+   * `MemberReport.diskFullForMs`.
+   */
+  | {
+      readonly kind: 'failing';
+      readonly forMs: number;
+      readonly was: 'primary' | 'replica';
+      readonly fault: 'disk-full' | 'fsync';
+    };

@@ -1,7 +1,8 @@
-// The types of Understudy's configuration. Validation, defaults and the description of each setting are in `schemas/settings-schema.ts`.
+// The types of Understudy's configuration. Validation, defaults and the description of each setting are in
+// `schemas/settings-schema.ts`.
 
-import type { FailoverConfig } from './config.ts';
 import type { LogLevel } from './event-levels.ts';
+import type { FailoverConfig } from './failover-config.ts';
 import type { PostgresSettings } from './postgres-settings.ts';
 
 /** The range for the number of replicas that `up` creates. Failover needs at least one. */
@@ -57,7 +58,10 @@ export interface BackupSettings {
   readonly prove: string;
 }
 
-/** Shell commands that read the repository of another backup tool. If both are set, new replicas are created from that repository. */
+/**
+ * Shell commands that read the repository of another backup tool. If both are set, new replicas are created from that
+ * repository.
+ */
 export interface RepositorySettings {
   readonly fetchBackup: string | null;
   readonly fetchWal: string | null;

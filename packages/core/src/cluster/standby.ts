@@ -1,4 +1,5 @@
-// Types for a standby cluster, which replicates another cluster (its source), and the parser for the source's connection string.
+// Types for a standby cluster, which replicates another cluster (its source), and the parser for the source's
+// connection string.
 
 import type { Lsn } from './lsn.ts';
 
@@ -8,7 +9,10 @@ export interface SourceAddress {
   readonly port: number;
 }
 
-/** TLS settings for connections to the source. The modes are those of libpq's sslmode, and paths are resolved on each member's machine. */
+/**
+ * TLS settings for connections to the source. The modes are those of libpq's sslmode, and paths are resolved on each
+ * member's machine.
+ */
 export interface SourceTls {
   readonly mode: 'disable' | 'require' | 'verify-ca' | 'verify-full';
   readonly rootCert: string | null;
@@ -36,12 +40,23 @@ export interface StandbyClusterSpec {
 /** The maximum number of hosts in a source's connection string. */
 export const SOURCE_HOSTS_MAX = 16;
 
-export type ParseSourceResult = { readonly ok: true; readonly source: SourceSpec } | { readonly ok: false; readonly why: string };
+export type ParseSourceResult =
+  | { readonly ok: true; readonly source: SourceSpec }
+  | { readonly ok: false; readonly why: string };
 
-const TLS_MODES: readonly string[] = ['disable', 'require', 'verify-ca', 'verify-full'] satisfies readonly SourceTls['mode'][];
+const TLS_MODES: readonly string[] = [
+  'disable',
+  'require',
+  'verify-ca',
+  'verify-full',
+] satisfies readonly SourceTls['mode'][];
 const ALLOWED_KEYS: readonly string[] = ['host', 'port', 'user', 'sslmode', 'sslrootcert', 'sslcert', 'sslkey'];
 
-/** Parses a libpq connection string such as `host=10.1.0.1,10.1.0.2 port=5433 sslmode=verify-full sslrootcert=/etc/ca.crt`. Only the address, user and TLS options are supported. Any other option is rejected rather than silently ignored. */
+/**
+ * Parses a libpq connection string such as `host=10.1.0.1,10.1.0.2 port=5433 sslmode=verify-full
+ * sslrootcert=/etc/ca.crt`. Only the address, user and TLS options are supported. Any other option is rejected rather
+ * than silently ignored.
+ */
 export function parseSourceConninfo(text: string): ParseSourceResult {
   const failure = (why: string): ParseSourceResult => ({ ok: false, why });
   const options = parseConninfoOptions(text);
@@ -53,9 +68,15 @@ export function parseSourceConninfo(text: string): ParseSourceResult {
   if (typeof hosts === 'string') return failure(hosts);
   const mode = options.get('sslmode') ?? null;
   if (mode !== null && !TLS_MODES.includes(mode)) return failure(`sslmode must be one of ${TLS_MODES.join(', ')}`);
-  const files = { rootCert: options.get('sslrootcert') ?? null, cert: options.get('sslcert') ?? null, key: options.get('sslkey') ?? null };
-  if (mode === null && Object.values(files).some(file => file !== null)) return failure('must say sslmode beside certificates');
-  if ((mode === 'verify-ca' || mode === 'verify-full') && files.rootCert === null) return failure(`must name sslrootcert for ${mode}`);
+  const files = {
+    rootCert: options.get('sslrootcert') ?? null,
+    cert: options.get('sslcert') ?? null,
+    key: options.get('sslkey') ?? null,
+  };
+  if (mode === null && Object.values(files).some(file => file !== null))
+    return failure('must say sslmode beside certificates');
+  if ((mode === 'verify-ca' || mode === 'verify-full') && files.rootCert === null)
+    return failure(`must name sslrootcert for ${mode}`);
   if ((files.cert === null) !== (files.key === null)) return failure('must name both sslcert and sslkey, or neither');
   const tls = mode === null ? null : { mode: mode as SourceTls['mode'], ...files };
   return { ok: true, source: { hosts, user: options.get('user') || null, tls } };
@@ -64,20 +85,25 @@ export function parseSourceConninfo(text: string): ParseSourceResult {
 /** Parses `key=value` pairs with libpq's quoting rules. Returns null if the text has another form. */
 function parseConninfoOptions(text: string): Map<string, string> | null {
   const options = new Map<string, string>();
-  const rest = text.replace(/\s*(\w+)\s*=\s*(?:'((?:\\.|[^'\\])*)'|((?:\\.|[^\s\\'])*))(?=\s|$)/gsy, (_all, key: string, quoted, plain) => {
-    options.set(key, ((quoted ?? plain ?? '') as string).replace(/\\(.)/gs, '$1'));
-    return '';
-  });
+  const rest = text.replace(
+    /\s*(\w+)\s*=\s*(?:'((?:\\.|[^'\\])*)'|((?:\\.|[^\s\\'])*))(?=\s|$)/gsy,
+    (_all, key: string, quoted, plain) => {
+      options.set(key, ((quoted ?? plain ?? '') as string).replace(/\\(.)/gs, '$1'));
+      return '';
+    },
+  );
   return rest.trim() === '' && options.size > 0 ? options : null;
 }
 
 function parseHosts(hostList: string, portList: string): readonly SourceAddress[] | string {
   const names = hostList.split(',').map(name => name.trim());
   const ports = portList.split(',').map(port => port.trim());
-  if (names.some(name => name === '' || name.length > 253 || name.startsWith('/'))) return 'must name one host or more, parted by commas';
+  if (names.some(name => name === '' || name.length > 253 || name.startsWith('/')))
+    return 'must name one host or more, parted by commas';
   if (names.length > SOURCE_HOSTS_MAX) return `must not name more than ${SOURCE_HOSTS_MAX} hosts`;
   if (ports.length !== 1 && ports.length !== names.length) return 'must name one port, or as many as hosts';
-  if (ports.some(port => !/^\d{1,5}$/.test(port) || Number(port) < 1 || Number(port) > 65_535)) return 'must name ports from 1 to 65535';
+  if (ports.some(port => !/^\d{1,5}$/.test(port) || Number(port) < 1 || Number(port) > 65_535))
+    return 'must name ports from 1 to 65535';
   const hosts = names.map((host, i) => ({ host, port: Number(ports.length === 1 ? ports[0] : ports[i]) }));
   return new Set(hosts.map(formatSourceAddress)).size < hosts.length ? 'must not name a server twice' : hosts;
 }
@@ -92,13 +118,22 @@ export function formatSourceHosts({ hosts }: Pick<SourceSpec, 'hosts'>): string 
   return hosts.map(formatSourceAddress).join(', ');
 }
 
-/** Returns the name of the physical slot that a standby cluster keeps on each server of its source. The prefix differs from that of member slots, because the source drops member slots that it does not recognize. */
+/**
+ * Returns the name of the physical slot that a standby cluster keeps on each server of its source. The prefix differs
+ * from that of member slots, because the source drops member slots that it does not recognize.
+ */
 export function standbySlotName(cluster: string): string {
   return `standby_${cluster.replaceAll('-', '_')}`;
 }
 
 /** The reason why a server of the source cannot be followed at the moment. */
-export type SourceFaultCode = 'unreachable' | 'login' | 'other-cluster' | 'other-version' | 'settings' | 'in-this-cluster';
+export type SourceFaultCode =
+  | 'unreachable'
+  | 'login'
+  | 'other-cluster'
+  | 'other-version'
+  | 'settings'
+  | 'in-this-cluster';
 
 export interface SourceFault extends SourceAddress {
   readonly code: SourceFaultCode;
@@ -119,10 +154,16 @@ export interface SourceReport {
   readonly faults: readonly SourceFault[];
   /** Age of the observation when the report was sent, in milliseconds. Null if the source has not been observed yet. */
   readonly ageMs: number | null;
-  /** The furthest position that this agent has ever seen on the source, and the age of that observation. Null if there is none. */
+  /**
+   * The furthest position that this agent has ever seen on the source, and the age of that observation. Null if there
+   * is none.
+   */
   readonly newest: { readonly timeline: number; readonly lsn: Lsn; readonly ageMs: number } | null;
   /** Milliseconds since this agent last saw a primary on the source, or null if it never has. */
   readonly primarySeenMs: number | null;
-  /** True if this member's WAL ends with a shutdown checkpoint, which proves that the source has no further WAL. Null if the current end of WAL has not been checked, because the source's primary still responds or has only just stopped. */
+  /**
+   * True if this member's WAL ends with a shutdown checkpoint, which proves that the source has no further WAL. Null if
+   * the current end of WAL has not been checked, because the source's primary still responds or has only just stopped.
+   */
   readonly endsWithShutdown: boolean | null;
 }

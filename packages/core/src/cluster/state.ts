@@ -1,4 +1,5 @@
-// The two kinds of data in the store: the cluster state, which changes only by compare-and-swap, and the report that each member publishes about itself. Different releases read each other's data, so field names must stay stable.
+// The two kinds of data in the store: the cluster state, which changes only by compare-and-swap, and the report that
+// each member publishes about itself. Different releases read each other's data, so field names must stay stable.
 
 import type { Lsn } from './lsn.ts';
 import type { MemberId, MemberSpec } from './member.ts';
@@ -18,7 +19,8 @@ export const ELECTION_TRIGGERS = [
   'switchover',
   'operator',
   'election-stalled',
-  // For standby clusters: the standby leader was replaced, the cluster was promoted, or an ordinary cluster was demoted.
+  // For standby clusters: the standby leader was replaced, the cluster was promoted, or an ordinary cluster was
+  // demoted.
   'standby-leader-lost',
   'promotion',
   'demotion',
@@ -30,14 +32,22 @@ export interface TermProposal {
   readonly term: number;
   readonly by: MemberId;
   readonly trigger: ElectionTrigger;
-  /** The proposer's wall-clock time. For display only, as is `noticedMs`: how long the proposer had seen the failure. */
+  /**
+   * The proposer's wall-clock time. For display only, as is `noticedMs`: how long the proposer had seen the failure.
+   */
   readonly atMs: number;
   readonly noticedMs: number;
 }
 
 /** A pending operator request. The state holds at most one at a time. */
 export type OperatorIntent =
-  | { readonly kind: 'switchover'; readonly id: string; readonly to: MemberId | null; readonly fromTerm: number; readonly atMs: number }
+  | {
+      readonly kind: 'switchover';
+      readonly id: string;
+      readonly to: MemberId | null;
+      readonly fromTerm: number;
+      readonly atMs: number;
+    }
   | {
       readonly kind: 'failover';
       readonly id: string;
@@ -46,7 +56,10 @@ export type OperatorIntent =
       readonly fromTerm: number;
       readonly atMs: number;
     }
-  /** Restarts the postmaster that started at `startedAtMs` (pg_postmaster_start_time). The intent is complete when a new postmaster has taken over its role. */
+  /**
+   * Restarts the postmaster that started at `startedAtMs` (pg_postmaster_start_time). The intent is complete when a new
+   * postmaster has taken over its role.
+   */
   | {
       readonly kind: 'restart';
       readonly id: string;
@@ -63,27 +76,39 @@ export interface TermRecord {
   readonly timeline: number;
   readonly trigger: ElectionTrigger;
   readonly reason: string;
-  /** How long failure detection took. The timestamps below mark the later phases; each is null until its phase is reached. */
+  /**
+   * How long failure detection took. The timestamps below mark the later phases; each is null until its phase is
+   * reached.
+   */
   readonly detectMs: number | null;
   readonly raisedAtMs: number;
   readonly electedAtMs: number;
   readonly promotedAtMs: number | null;
   readonly establishedAtMs: number | null;
-  /** With `async` durability, the bytes of WAL that the old primary is known to have had and the new primary lacks. 0 with `quorum`. */
+  /**
+   * With `async` durability, the bytes of WAL that the old primary is known to have had and the new primary lacks. 0
+   * with `quorum`.
+   */
   readonly lostBytes: number;
 }
 
 /** The maximum number of term records that are kept. */
 export const MAX_TERM_HISTORY = 100;
 
-/** The cluster's shared state. The store keeps it as a single document with one revision, and replaces it only by compare-and-swap. */
+/**
+ * The cluster's shared state. The store keeps it as a single document with one revision, and replaces it only by
+ * compare-and-swap.
+ */
 export interface ClusterState {
   readonly schema: 1;
   readonly name: string;
   /** PostgreSQL's system identifier in decimal, or null until the first member is initialized. */
   readonly systemId: string | null;
   readonly proposal: TermProposal | null;
-  /** Set in a standby cluster, where `rule.primary` is the standby leader and no member accepts writes. Absent or null in an ordinary cluster. */
+  /**
+   * Set in a standby cluster, where `rule.primary` is the standby leader and no member accepts writes. Absent or null
+   * in an ordinary cluster.
+   */
   readonly standby?: StandbyClusterSpec | null | undefined;
   readonly rule: ReplicationRule | null;
   readonly members: Readonly<Record<MemberId, MemberSpec>>;
@@ -98,7 +123,10 @@ export interface ClusterState {
   readonly archive?: ArchiveSpec | undefined;
   /** Distinguishes a multi-machine cluster from another one that was created from the same data. */
   readonly id?: string | undefined;
-  /** Present if the store was lost and then recovered from a member's copy: the term of that copy. See `failover/store-recovery.ts`. */
+  /**
+   * Present if the store was lost and then recovered from a member's copy: the term of that copy. See
+   * `failover/store-recovery.ts`.
+   */
   readonly recoveredFromTerm?: number | undefined;
   /** The generation of the machines' secrets.json that is in use. Absent means 0. */
   readonly secretsGeneration?: number | undefined;
@@ -110,11 +138,17 @@ export interface ArchiveSpec {
   readonly id: string;
   /** A directory or `s3://bucket/prefix`, or null if archiving is turned off. */
   readonly to: string | null;
-  /** Set once anything has been archived. From then on, an empty location means that the archive was lost, not that it is new. */
+  /**
+   * Set once anything has been archived. From then on, an empty location means that the archive was lost, not that it
+   * is new.
+   */
   readonly begun?: true | undefined;
 }
 
-/** The progress of a release, in which each member turns its server into an unmanaged PostgreSQL server. `done` lists the members that have finished. */
+/**
+ * The progress of a release, in which each member turns its server into an unmanaged PostgreSQL server. `done` lists
+ * the members that have finished.
+ */
 export interface ClusterRelease {
   readonly atMs: number;
   readonly done: readonly MemberId[];
@@ -126,13 +160,19 @@ export interface Durability {
   readonly acks: number;
   /** In `quorum` mode with no replica left: continue without synchronous replication, or block writes. */
   readonly whenAlone: 'continue' | 'block';
-  /** Which replicas may acknowledge commits: all of them, or only those outside the primary's zone as long as there are any. */
+  /**
+   * Which replicas may acknowledge commits: all of them, or only those outside the primary's zone as long as there are
+   * any.
+   */
   readonly acksFrom: 'any-zone' | 'other-zones';
   /** In `async` mode, a replica that lags by more than this is not promoted automatically. */
   readonly maxLossBytes: number;
 }
 
-/** A member's description of its own state, published at every heartbeat. Reports are not subject to compare-and-swap, and each receiver measures their age on its own clock. */
+/**
+ * A member's description of its own state, published at every heartbeat. Reports are not subject to compare-and-swap,
+ * and each receiver measures their age on its own clock.
+ */
 export interface MemberReport {
   readonly id: MemberId;
   /** Increases with each report of one agent process. */
@@ -145,7 +185,10 @@ export interface MemberReport {
   readonly operation: MemberOperation | null;
   readonly postmasterPid: number | null;
   readonly serverVersion: number | null;
-  /** Start time of the postmaster by the server's wall clock, which identifies one run of the server. This field and the following ones are absent in reports from older releases. */
+  /**
+   * Start time of the postmaster by the server's wall clock, which identifies one run of the server. This field and the
+   * following ones are absent in reports from older releases.
+   */
   readonly startedAtMs?: number | null;
   /** server_version_num of the binaries that the next start will use. */
   readonly installedVersion?: number | null;
@@ -154,25 +197,40 @@ export interface MemberReport {
   readonly limits?: StandbyLimits | null;
   /** On a primary that accepts writes: an LSN after the WAL records that it wrote at startup. */
   readonly openLsn?: Lsn | null;
-  /** On a promoted primary: the lowest transaction ID (xid8, in decimal) for which it had received no commit at promotion. Transactions of the previous primary with this or a higher ID certainly did not commit. For lower IDs, pg_xact_status() on this server gives the outcome. Null or absent if unknown. */
+  /**
+   * On a promoted primary: the lowest transaction ID (xid8, in decimal) for which it had received no commit at
+   * promotion. Transactions of the previous primary with this or a higher ID certainly did not commit. For lower IDs,
+   * pg_xact_status() on this server gives the outcome. Null or absent if unknown.
+   */
   readonly xidBoundary?: string | null;
   /** Set on a primary that was restarted as the primary. Null or absent if it was not, or if that is unknown. */
   readonly restart?: PrimaryRestart | null;
-  /** The term in which this primary has confirmed, since its postmaster started, that `acks` cohort members flushed all of its earlier WAL. From then on, its earlier commits cannot be lost. */
+  /**
+   * The term in which this primary has confirmed, since its postmaster started, that `acks` cohort members flushed all
+   * of its earlier WAL. From then on, its earlier commits cannot be lost.
+   */
   readonly openTerm: number | null;
   /** In a standby cluster, the member's observation of the source. */
   readonly source?: SourceReport | null;
   /** Codes of the alarms that this member has raised and that need an operator. */
   readonly alarms: readonly string[];
-  /** Problems that the agent found on its server, as alarm codes with PostgreSQL's message. Absent if there are none. */
+  /**
+   * Problems that the agent found on its server, as alarm codes with PostgreSQL's message. Absent if there are none.
+   */
   readonly findings?: readonly ServerProblem[];
   /** Set if the member's data is known to be corrupt. It receives no reads and is cloned again. */
   readonly isDamaged?: true;
   /** Set if the agent believes that the cluster is paused, and so would not fence a primary whose lease expires. */
   readonly isPaused?: true;
-  /** How long the member's disk has been full; absent if it has free space. The server keeps running, and only operations that need space fail. */
+  /**
+   * How long the member's disk has been full; absent if it has free space. The server keeps running, and only
+   * operations that need space fail.
+   */
   readonly diskFullForMs?: number;
-  /** The results of a replica's probes of the other members. Null or absent unless this or another replica has lost contact with the primary. */
+  /**
+   * The results of a replica's probes of the other members. Null or absent unless this or another replica has lost
+   * contact with the primary.
+   */
   readonly sight?: PeerReachability | null;
   /** How long the member had received no response from the store when it sent this report. */
   readonly unansweredMs?: number;
@@ -180,7 +238,10 @@ export interface MemberReport {
   readonly restMs?: number;
 }
 
-/** Describes a primary that exited and was restarted as the primary. Its unflushed WAL is lost, and the transaction IDs in that WAL are assigned again. */
+/**
+ * Describes a primary that exited and was restarted as the primary. Its unflushed WAL is lost, and the transaction IDs
+ * in that WAL are assigned again.
+ */
 export interface PrimaryRestart {
   /** The `startedAtMs` of the postmaster that exited. */
   readonly before: number;
@@ -194,7 +255,10 @@ export interface ServerProblem {
   readonly words: string;
 }
 
-/** The results of a replica's attempts to connect to the other members' servers. A member with mixed results appears in none of the lists. */
+/**
+ * The results of a replica's attempts to connect to the other members' servers. A member with mixed results appears in
+ * none of the lists.
+ */
 export interface PeerReachability {
   /** Time since the last message from this term's primary, on the monotonic clock. */
   readonly silentMs: number;
@@ -206,7 +270,9 @@ export interface PeerReachability {
   readonly lost: readonly MemberId[];
 }
 
-/** A server's values of `HOT_STANDBY_SETTINGS`, by name. They must be at least as high on a replica as on its primary. */
+/**
+ * A server's values of `HOT_STANDBY_SETTINGS`, by name. They must be at least as high on a replica as on its primary.
+ */
 export interface StandbyLimits {
   readonly running: Readonly<Record<string, number>>;
   /** The values in the configuration files, which the next start will use. */

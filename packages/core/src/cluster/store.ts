@@ -1,4 +1,5 @@
-// The interface of the store (what Patroni calls the DCS), through which members share the cluster state and their reports.
+// The interface of the store (what Patroni calls the DCS), through which members share the cluster state and their
+// reports.
 
 import type { ClusterState, MemberReport } from './state.ts';
 
@@ -22,9 +23,11 @@ export interface StoreListener {
 }
 
 /**
- * Holds the cluster state and distributes member reports. There are two implementations: a file for one machine, and etcd for several.
+ * Holds the cluster state and distributes member reports. There are two implementations: a file for one machine, and
+ * etcd for several.
  *
- * Every method rejects if the store is unreachable. A rejected change may or may not have taken effect; the next state received shows which.
+ * Every method rejects if the store is unreachable. A rejected change may or may not have taken effect; the next state
+ * received shows which.
  */
 export interface Store {
   /** Returns the newest state (a linearizable read). */
@@ -33,7 +36,10 @@ export interface Store {
   change(expectedRevision: number, next: ClusterState): Promise<CompareAndSwapResult>;
   /** Publishes a member's report and renews its lease. Resolves when the store has the report. */
   report(report: MemberReport): Promise<void>;
-  /** Calls the listener with the current state and reports, and then with every change. Returns a function that stops watching. */
+  /**
+   * Calls the listener with the current state and reports, and then with every change. Returns a function that stops
+   * watching.
+   */
   watch(listener: StoreListener): () => void;
   close(): Promise<void>;
 }

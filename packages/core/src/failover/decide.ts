@@ -1,40 +1,52 @@
-// The entry point of the failover logic, comparable to Patroni's HA loop. `decide` keeps no state between calls, so it finds the next step from any situation, including one left by a crash. See docs/internals/failover.md.
+// The entry point of the failover logic, comparable to Patroni's HA loop. `decide` keeps no state between calls, so it
+// finds the next step from any situation, including one left by a crash. See docs/internals/failover.md.
 
 import type { ReplicationRule } from '../cluster/index.ts';
-import type { Decision } from './action.ts';
-import { raiseAlarm } from './alarms.ts';
-import { bootstrapCluster } from './bootstrap.ts';
-import { participateInElection } from './elect.ts';
-import { createDecision, isElectionInProgress, hasForeignSystemId, isMemberLive, getActivePrimary, getOwnReport } from './facts.ts';
-import { followPrimary } from './follow.ts';
-import { dropIntent, handleFailoverIntent } from './intents.ts';
-import { runAsPrimary } from './lead.ts';
-import { decidePromiseAndFence } from './obligations.ts';
-import { decideRelease } from './release.ts';
-import { handleRestartOnReplica } from './restart-order.ts';
-import { becomePrimary, handlePrimaryDiskFull } from './restart.ts';
-import { reconcileSlots } from './slots.ts';
-import { restartForHotStandbyLimits } from './standby-needs.ts';
+import { bootstrapCluster } from './election/bootstrap.ts';
+import { participateInElection } from './election/election.ts';
+import { decidePromiseAndFence } from './election/fencing.ts';
+import { monitorPrimary } from './election/triggers.ts';
+import type { Decision } from './model/action.ts';
+import { raiseAlarm } from './model/alarms.ts';
+import type { AgentView } from './model/view.ts';
+import {
+  createDecision,
+  getActivePrimary,
+  getOwnReport,
+  hasForeignSystemId,
+  isElectionInProgress,
+  isMemberLive,
+} from './model/view-queries.ts';
+import { dropIntent, handleFailoverIntent } from './operations/intents.ts';
+import { decideRelease } from './operations/release.ts';
+import { handleRestartOnReplica } from './operations/restart-intent.ts';
+import { becomePrimary, handlePrimaryDiskFull } from './primary/become-primary.ts';
+import { runAsPrimary } from './primary/running-primary.ts';
+import { followPrimary } from './replication/follow.ts';
+import { restartForHotStandbyLimits } from './replication/hot-standby-limits.ts';
+import { reconcileSlots } from './replication/slots.ts';
 import { bootstrapStandby } from './standby/bootstrap.ts';
 import { decideStandby } from './standby/decide.ts';
-import { monitorPrimary } from './triggers.ts';
-import type { AgentView } from './view.ts';
 
 /**
  * Returns what this member should do next, as a pure function of the view and the monotonic clock.
  *
- * The agent executes the first decision that is not already in progress, observes the result, and calls `decide` again. Alarms are not executed; they stay active for as long as they are returned. Every agent decides independently, and compare-and-swap in the store resolves any races between them.
+ * The agent executes the first decision that is not already in progress, observes the result, and calls `decide` again.
+ * Alarms are not executed; they stay active for as long as they are returned. Every agent decides independently, and
+ * compare-and-swap in the store resolves any races between them.
  */
 export function decide(view: AgentView, nowMs: number): readonly Decision[] {
   const report = getOwnReport(view);
   if (report === null) return [];
-  if (hasForeignSystemId(view.state, report)) return [raiseAlarm('foreign-data', { systemId: report.systemId, expected: view.state.systemId })];
+  if (hasForeignSystemId(view.state, report))
+    return [raiseAlarm('foreign-data', { systemId: report.systemId, expected: view.state.systemId })];
   if (view.state.released !== undefined) return decideRelease(view, view.state.released);
   if (view.state.paused !== null) return decideWhilePaused(view);
   if (view.state.members[view.self] === undefined) return leaveCluster(view, 'It is not a member of this cluster.');
   const rule = view.state.rule;
   const isStandby = view.state.standby != null;
-  if (rule === null) return view.local.busy ? [] : isStandby ? bootstrapStandby(view, nowMs) : bootstrapCluster(view, nowMs);
+  if (rule === null)
+    return view.local.busy ? [] : isStandby ? bootstrapStandby(view, nowMs) : bootstrapCluster(view, nowMs);
   const restart = restartForHotStandbyLimits(view, nowMs);
   if (isStandby) return restart.length > 0 ? restart : decideStandby(view, rule, nowMs);
   const safetyActions = decidePromiseAndFence(view, nowMs);
@@ -46,7 +58,9 @@ export function decide(view: AgentView, nowMs: number): readonly Decision[] {
 }
 
 /**
- * While the cluster is paused, nothing happens automatically, and even a running election stops. That is safe at any step: members that have promised accept no WAL from the old primary, so no commit can be acknowledged that a later election would miss. Operator intents are refused, so that they do not take effect unexpectedly on resume.
+ * While the cluster is paused, nothing happens automatically, and even a running election stops. That is safe at any
+ * step: members that have promised accept no WAL from the old primary, so no commit can be acknowledged that a later
+ * election would miss. Operator intents are refused, so that they do not take effect unexpectedly on resume.
  *
  * The one exception is a primary of an older term without synchronous standbys. It is fenced to prevent split brain.
  */
@@ -54,7 +68,12 @@ function decideWhilePaused(view: AgentView): readonly Decision[] {
   const { rule, intent } = view.state;
   const server = getOwnReport(view)?.server;
   if (rule !== null && rule.primary !== view.self && server?.kind === 'primary' && server.synchronousNames === '')
-    return [createDecision({ kind: 'fence' }, `Member ${rule.primary} leads term ${rule.term}, and this primary has no synchronous replica.`)];
+    return [
+      createDecision(
+        { kind: 'fence' },
+        `Member ${rule.primary} leads term ${rule.term}, and this primary has no synchronous replica.`,
+      ),
+    ];
   if (intent === null || view.local.busy || rule === null) return [];
   return [dropIntent(view, `The ${intent.kind} is refused: the cluster is paused.`)];
 }
@@ -62,10 +81,15 @@ function decideWhilePaused(view: AgentView): readonly Decision[] {
 function decideAsPrimary(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
   const report = getOwnReport(view)!;
   const server = getActivePrimary(report, rule);
-  if (server === null) return [...handleRequestedFailover(view, rule, nowMs), ...becomePrimary(view, rule, report.server, nowMs)];
+  if (server === null)
+    return [...handleRequestedFailover(view, rule, nowMs), ...becomePrimary(view, rule, report.server, nowMs)];
   const diskFull = handlePrimaryDiskFull(view, rule, nowMs);
   if (diskFull?.action.kind === 'change-store') return [diskFull];
-  return [...runAsPrimary(view, rule, server, nowMs), ...reconcileSlots(view, rule, nowMs), ...(diskFull === null ? [] : [diskFull])];
+  return [
+    ...runAsPrimary(view, rule, server, nowMs),
+    ...reconcileSlots(view, rule, nowMs),
+    ...(diskFull === null ? [] : [diskFull]),
+  ];
 }
 
 function decideAsReplica(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {

@@ -8,7 +8,9 @@ export interface Address {
 
 /** PostgreSQL's default port. */
 export const DEFAULT_PORT = 5432;
-/** Splits a connection URL into scheme, credentials, host list and remainder. Unlike `URL`, it accepts several hosts. */
+/**
+ * Splits a connection URL into scheme, credentials, host list and remainder. Unlike `URL`, it accepts several hosts.
+ */
 export const CONNECTION_URL_PATTERN: RegExp = /^([a-z]+(?:\+[a-z]+)?):\/\/(?:([^@/?#]*)@)?([^/?#]*)(.*)$/s;
 
 const MAX_PORT = 65_535;
@@ -22,7 +24,8 @@ export function parseAddress(text: string, defaultPort: number = DEFAULT_PORT): 
   const [, bracketed, plain, digits] = /^(?:\[([^\]]+)\]|([^:,\s]+))(?::(\d+))?$/.exec(hostAndPort) ?? [];
   const host = bracketed ?? plain;
   const port = digits === undefined ? defaultPort : Number(digits);
-  if (host === undefined || port < 1 || port > MAX_PORT) throw new TypeError(`"${text}" is not host, host:port or a connection string`);
+  if (host === undefined || port < 1 || port > MAX_PORT)
+    throw new TypeError(`"${text}" is not host, host:port or a connection string`);
   return { host, port };
 }
 
@@ -35,7 +38,10 @@ export function parseAddresses(text: string, defaultPort: number = DEFAULT_PORT)
   return [...new Map(addresses.map(address => [formatAddress(address), address])).values()];
 }
 
-/** Formats an address in the form that {@link parseAddress} accepts. The result also serves as the ID of a server that has no member name. */
+/**
+ * Formats an address in the form that {@link parseAddress} accepts. The result also serves as the ID of a server that
+ * has no member name.
+ */
 export function formatAddress({ host, port }: Address): string {
   return host.includes(':') ? `[${host}]:${port}` : `${host}:${port}`;
 }

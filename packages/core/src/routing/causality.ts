@@ -1,14 +1,21 @@
-// Tracks which commits later reads must see, for the router as a whole (`strong` consistency) and for each session (read-your-writes and monotonic reads).
+// Tracks which commits later reads must see, for the router as a whole (`strong` consistency) and for each session
+// (read-your-writes and monotonic reads).
 //
-// PostgreSQL does not return the LSN of a commit, and querying it after every statement would cost a round trip. The router therefore records only the ID of the next probe (a query for the server's WAL position). That probe is sent after the statement completed, so its result is at or past everything the statement wrote or saw. Once the result arrives it becomes a floor: the minimum WAL position that a replica must have replayed to serve the read.
+// PostgreSQL does not return the LSN of a commit, and querying it after every statement would cost a round trip. The
+// router therefore records only the ID of the next probe (a query for the server's WAL position). That probe is sent
+// after the statement completed, so its result is at or past everything the statement wrote or saw. Once the result
+// arrives it becomes a floor: the minimum WAL position that a replica must have replayed to serve the read.
 
 import type { MemberId } from '../cluster/member.ts';
 import { type Floor, mergeFloors, NO_FLOOR } from './floors.ts';
-import { nextProbeId, newProbeCounters, type ProbeCounters, recordProbeAnswered } from './probes.ts';
-import type { ReplicaState } from './replica.ts';
+import { newProbeCounters, nextProbeId, type ProbeCounters, recordProbeAnswered } from './probes.ts';
+import type { ReplicaState } from './replica-state.ts';
 import type { Topology } from './topology.ts';
 
-/** Tracks the commits that the router has acknowledged, shared by all its sessions and workers. The functions in this file mutate it in place. */
+/**
+ * Tracks the commits that the router has acknowledged, shared by all its sessions and workers. The functions in this
+ * file mutate it in place.
+ */
 export interface RouterCausality {
   /** Counts the probes for the primary's WAL insert position. */
   readonly probes: ProbeCounters;
@@ -21,15 +28,24 @@ export interface RouterCausality {
 /** Tracks what one session has written and read. The functions in this file mutate it in place. */
 export interface SessionCausality {
   floor: Floor;
-  /** ID of the primary's probe that covers the session's work on the primary, or 0 if `floor` already includes that work. */
+  /**
+   * ID of the primary's probe that covers the session's work on the primary, or 0 if `floor` already includes that
+   * work.
+   */
   primaryProbeId: number;
-  /** The replica that served the session's last read, until a probe has returned that replica's position. Null otherwise. */
+  /**
+   * The replica that served the session's last read, until a probe has returned that replica's position. Null
+   * otherwise.
+   */
   replicaId: MemberId | null;
   /** ID of that replica's probe whose result is at or past everything the read saw. */
   replicaProbeId: number;
 }
 
-/** Creates the router's state. The first probe is required from the start, because reads must also see commits that the router acknowledged before it restarted. */
+/**
+ * Creates the router's state. The first probe is required from the start, because reads must also see commits that the
+ * router acknowledged before it restarted.
+ */
 export function newRouterCausality(): RouterCausality {
   return { probes: newProbeCounters(), floor: NO_FLOOR, probeId: 1 };
 }
@@ -39,19 +55,28 @@ export function newSessionCausality(): SessionCausality {
   return { floor: NO_FLOOR, primaryProbeId: 0, replicaId: null, replicaProbeId: 0 };
 }
 
-/** Records that a transaction that may have written has committed on the primary. Call it before the commit is acknowledged to the client. */
+/**
+ * Records that a transaction that may have written has committed on the primary. Call it before the commit is
+ * acknowledged to the client.
+ */
 export function recordCommit(router: RouterCausality, session: SessionCausality): void {
   const probeId = nextProbeId(router.probes);
   router.probeId = probeId;
   session.primaryProbeId = probeId;
 }
 
-/** Records a read on the primary, so that this session's later reads cannot see older data. Other sessions are unaffected. Call it after the response has arrived. */
+/**
+ * Records a read on the primary, so that this session's later reads cannot see older data. Other sessions are
+ * unaffected. Call it after the response has arrived.
+ */
 export function recordPrimaryRead(router: RouterCausality, session: SessionCausality): void {
   session.primaryProbeId = nextProbeId(router.probes);
 }
 
-/** Records a read on a replica, so that this session's later reads cannot see older data. Call it after the response has arrived. */
+/**
+ * Records a read on a replica, so that this session's later reads cannot see older data. Call it after the response has
+ * arrived.
+ */
 export function recordReplicaRead(replica: ReplicaState, session: SessionCausality): void {
   session.replicaId = replica.server.id;
   session.replicaProbeId = nextProbeId(replica.probes);
@@ -62,14 +87,25 @@ export function applyTokenFloor(session: SessionCausality, floor: Floor, topolog
   session.floor = mergeFloors(session.floor, floor, topology);
 }
 
-/** Records the insert position that the primary returned for probe `probeId`. Results that arrive out of order are ignored. */
-export function recordPrimaryPosition(router: RouterCausality, probeId: number, floor: Floor, topology: Topology): void {
+/**
+ * Records the insert position that the primary returned for probe `probeId`. Results that arrive out of order are
+ * ignored.
+ */
+export function recordPrimaryPosition(
+  router: RouterCausality,
+  probeId: number,
+  floor: Floor,
+  topology: Topology,
+): void {
   if (probeId <= router.probes.answered) return;
   recordProbeAnswered(router.probes, probeId);
   router.floor = mergeFloors(router.floor, floor, topology);
 }
 
-/** Records that another worker of this router acknowledged a commit, which reads that begin from now on must see. Call it before starting such a read. */
+/**
+ * Records that another worker of this router acknowledged a commit, which reads that begin from now on must see. Call
+ * it before starting such a read.
+ */
 export function recordOtherWorkerCommit(router: RouterCausality): void {
   router.probeId = nextProbeId(router.probes);
 }

@@ -1,9 +1,13 @@
-// Compares WAL positions across timelines. A floor is the minimum WAL position that a read must see; these functions decide whether a server has reached it, including after failovers have forked the timeline.
+// Compares WAL positions across timelines. A floor is the minimum WAL position that a read must see; these functions
+// decide whether a server has reached it, including after failovers have forked the timeline.
 
 import { type Lsn, maxLsn, minLsn } from '../cluster/lsn.ts';
 import type { Topology } from './topology.ts';
 
-/** The minimum WAL position that a read must see. It is sampled on the primary after the commit has completed, so it is never before the end of the commit record. Timeline 0 stands for the primary's current timeline. */
+/**
+ * The minimum WAL position that a read must see. It is sampled on the primary after the commit has completed, so it is
+ * never before the end of the commit record. Timeline 0 stands for the primary's current timeline.
+ */
 export interface Floor {
   readonly timeline: number;
   readonly lsn: Lsn;
@@ -20,7 +24,9 @@ export interface TimelinePosition {
 
 /** Returns the timeline that the primary writes, or 0 if it is unknown. */
 export function currentTimeline(topology: Topology): number {
-  return topology.primary.kind === 'absent' ? newestTimeline(topology) : topology.primary.server.timeline || newestTimeline(topology);
+  return topology.primary.kind === 'absent'
+    ? newestTimeline(topology)
+    : topology.primary.server.timeline || newestTimeline(topology);
 }
 
 /** Returns the newest timeline that any replica follows. Positions refer to it while there is no primary. */
@@ -33,7 +39,10 @@ function newestTimeline(topology: Topology): number {
 /**
  * Translates a floor to the primary's current timeline.
  *
- * WAL past the point where the floor's timeline forked is lost, so the floor is capped at the fork point. A timeline missing from the history either never belonged to this cluster or is too old to be listed; to be safe it maps to the newest fork point. A floor on a timeline newer than the topology's is returned unchanged, so only a server on that timeline satisfies it.
+ * WAL past the point where the floor's timeline forked is lost, so the floor is capped at the fork point. A timeline
+ * missing from the history either never belonged to this cluster or is too old to be listed; to be safe it maps to the
+ * newest fork point. A floor on a timeline newer than the topology's is returned unchanged, so only a server on that
+ * timeline satisfies it.
  */
 export function mapFloorToCurrentTimeline(floor: Floor, topology: Topology): Floor {
   const current = currentTimeline(topology);
@@ -62,13 +71,18 @@ export function mergeFloors(a: Floor, b: Floor, topology: Topology): Floor {
   return { timeline: left.timeline, lsn: maxLsn(left.lsn, right.lsn) };
 }
 
-/** Returns true if a server at `position` has all WAL up to `floor`. A server still on an older timeline has only the WAL that its timeline shares with the floor's. If it has passed the fork point, it has diverged and satisfies no floor. */
+/**
+ * Returns true if a server at `position` has all WAL up to `floor`. A server still on an older timeline has only the
+ * WAL that its timeline shares with the floor's. If it has passed the fork point, it has diverged and satisfies no
+ * floor.
+ */
 export function satisfiesFloor(position: TimelinePosition, floor: Floor, topology: Topology): boolean {
   if (floor.lsn === 0n) return true;
   const fork = findForkPoint(position.timeline, topology);
   if (fork === null && position.timeline === floor.timeline) return position.lsn >= floor.lsn;
   if (fork !== null && position.lsn > fork) return false;
   const mapped = mapFloorToCurrentTimeline(floor, topology);
-  const isComparable = position.timeline === mapped.timeline || (fork !== null && mapped.timeline === currentTimeline(topology));
+  const isComparable =
+    position.timeline === mapped.timeline || (fork !== null && mapped.timeline === currentTimeline(topology));
   return isComparable && position.lsn >= mapped.lsn;
 }

@@ -1,29 +1,30 @@
-// Routing policy: which server may run a statement, given the topology, replica positions and the consistency level. This code performs no I/O; the router package acts on its decisions.
+// Routing policy: which server may run a statement, given the topology, replica positions and the consistency level.
+// This code performs no I/O; the router package acts on its decisions.
 
 export * from './address.ts';
+export { buildTopology, type DrainDeadline, findDrainingIntent } from './build-topology.ts';
 export * from './causality.ts';
-export * from './choose.ts';
-export * from './discovered.ts';
-export * from './discovery.ts';
+export * from './choose-server.ts';
+export * from './commit-status.ts';
+export * from './consistency-levels.ts';
+export * from './consistency-token.ts';
+export * from './discovery/infer-topology.ts';
+export * from './discovery/patroni.ts';
+export * from './discovery/role-query.ts';
+export * from './discovery/topology-discovery.ts';
 export * from './floors.ts';
-export * from './histogram.ts';
-export * from './lag-clock.ts';
-export * from './levels.ts';
-export * from './lost-commit.ts';
-export * from './patroni.ts';
-export * from './pick.ts';
+export * from './freshness-requirement.ts';
+export * from './lag-tracker.ts';
+export * from './load-balancer.ts';
 export * from './probes.ts';
-export type * from './read-need.ts';
-export * from './reasons.ts';
-export * from './replica.ts';
-export * from './requirement.ts';
-export type * from './routed.ts';
-export * from './self-report.ts';
+export type * from './read-barrier.ts';
+export * from './replica-state.ts';
+export * from './route-reasons.ts';
+export * from './router-view.ts';
 export * from './server-clock.ts';
-export * from './tokens.ts';
+export * from './stats/histogram.ts';
+export type * from './stats/statement-sample.ts';
+export * from './stats/traffic.ts';
 export * from './topology.ts';
-export * from './traffic.ts';
-export { type DrainDeadline, findDrainingIntent, buildTopology } from './topology-of.ts';
-export * from './view.ts';
-export * from './waiting.ts';
+export * from './wait-queue.ts';
 export * from './xid-boundaries.ts';

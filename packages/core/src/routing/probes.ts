@@ -1,4 +1,6 @@
-// Numbers the probes (queries for a server's current WAL position) that the router sends. A probe's result covers everything that happened before the probe was sent, so one probe in flight serves all sessions: anything that happens now is covered by the next probe.
+// Numbers the probes (queries for a server's current WAL position) that the router sends. A probe's result covers
+// everything that happened before the probe was sent, so one probe in flight serves all sessions: anything that happens
+// now is covered by the next probe.
 
 /** Counts the probes sent to one server and answered by it. The functions in this file mutate it in place. */
 export interface ProbeCounters {
@@ -12,7 +14,9 @@ export function newProbeCounters(): ProbeCounters {
   return { sent: 0, answered: 0 };
 }
 
-/** Returns the ID of the next probe. Its result, or that of any later probe, covers everything that has happened so far. */
+/**
+ * Returns the ID of the next probe. Its result, or that of any later probe, covers everything that has happened so far.
+ */
 export function nextProbeId(probes: ProbeCounters): number {
   return probes.sent + 1;
 }
@@ -22,7 +26,10 @@ export function isProbeAnswered(probes: ProbeCounters, probeId: number): boolean
   return probes.answered >= probeId;
 }
 
-/** Records that a probe is being sent and returns its ID. If its connection breaks, the probe is never answered and the caller sends another. */
+/**
+ * Records that a probe is being sent and returns its ID. If its connection breaks, the probe is never answered and the
+ * caller sends another.
+ */
 export function recordProbeSent(probes: ProbeCounters): number {
   probes.sent++;
   return probes.sent;

@@ -1,6 +1,9 @@
 // Estimates the offset between a server's clock and this process's clock from query round trips.
 
-/** A time reported by a server, with the local times at which the query was sent and the response arrived. All values are in milliseconds. */
+/**
+ * A time reported by a server, with the local times at which the query was sent and the response arrived. All values
+ * are in milliseconds.
+ */
 export interface ClockReading {
   readonly clockMs: number;
   readonly askedAtMs: number;
@@ -9,7 +12,10 @@ export interface ClockReading {
 
 const MAX_READINGS = 20;
 
-/** Bounds how far a server's clock is ahead of the local clock, using recent readings. The fastest round trips give the tightest bounds. */
+/**
+ * Bounds how far a server's clock is ahead of the local clock, using recent readings. The fastest round trips give the
+ * tightest bounds.
+ */
 export class ServerClock {
   readonly #readings: ClockReading[] = [];
 
@@ -31,7 +37,9 @@ export class ServerClock {
   }
 }
 
-/** Returns the most by which `clock` can be behind `other`, in milliseconds. Returns 0 if either clock has no readings. */
+/**
+ * Returns the most by which `clock` can be behind `other`, in milliseconds. Returns 0 if either clock has no readings.
+ */
 export function clockBehindMs(clock: ServerClock, other: ServerClock): number {
   const behindMs = other.maxOffsetMs - clock.minOffsetMs;
   return Number.isFinite(behindMs) ? Math.max(0, behindMs) : 0;

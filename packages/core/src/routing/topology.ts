@@ -1,4 +1,5 @@
-// The router's view of the cluster: the primary and its state, the replicas, and the timeline history. It is built from the cluster state or, for an externally managed cluster, by discovery.
+// The router's view of the cluster: the primary and its state, the replicas, and the timeline history. It is built from
+// the cluster state or, for an externally managed cluster, by discovery.
 
 import type { MemberId } from '../cluster/member.ts';
 import type { PrimaryRestart } from '../cluster/state.ts';
@@ -22,15 +23,22 @@ export interface RoutableServer {
 /** Whether statements can be sent to the primary now (`open`), and if not, why. */
 export type PrimaryState =
   | { readonly kind: 'open'; readonly server: RoutableServer }
-  /** Work is held because the primary's rule is not established yet, or because the primary restarted and its earlier commits are not yet confirmed. */
+  /**
+   * Work is held because the primary's rule is not established yet, or because the primary restarted and its earlier
+   * commits are not yet confirmed.
+   */
   | { readonly kind: 'unconfirmed'; readonly server: RoutableServer }
-  /** A switchover is draining the primary: open transactions may finish until `drainUntilMs` (on the router's monotonic clock), and new work is held. */
+  /**
+   * A switchover is draining the primary: open transactions may finish until `drainUntilMs` (on the router's monotonic
+   * clock), and new work is held.
+   */
   | { readonly kind: 'draining'; readonly server: RoutableServer; readonly drainUntilMs: number }
   /**
    * There is no primary.
    *
    * - `last`: the previous primary, in an externally managed cluster.
-   * - `next`: the elected replica that is being promoted. The router may connect to it in advance but must not send queries.
+   * - `next`: the elected replica that is being promoted. The router may connect to it in advance but must not send
+   *   queries.
    * - `elsewhere`: in a standby cluster, the addresses of the source cluster that accepts the writes.
    */
   | {
@@ -53,7 +61,10 @@ export interface Topology {
   readonly primary: PrimaryState;
   /** The replicas that follow this term's primary and may serve reads if they are fresh enough. */
   readonly replicas: readonly RoutableServer[];
-  /** Set if the topology has gone unconfirmed for too long. Another primary may be accepting writes, so `strong` reads are not served. */
+  /**
+   * Set if the topology has gone unconfirmed for too long. Another primary may be accepting writes, so `strong` reads
+   * are not served.
+   */
   readonly isStale?: true;
   /** Set if the primary's disk is full and no member can take over. Statements that need disk space are rejected. */
   readonly isFull?: true;
@@ -63,9 +74,14 @@ export interface Topology {
   readonly xidBoundary?: string;
   /** Set if the primary restarted during this term; see `MemberReport`. */
   readonly restart?: PrimaryRestart;
-  /** When the primary's postmaster started; see `MemberReport`. A change also reveals a restart for which no XID boundary was recorded. */
+  /**
+   * When the primary's postmaster started; see `MemberReport`. A change also reveals a restart for which no XID
+   * boundary was recorded.
+   */
   readonly startedAtMs?: number;
-  /** The timeline whose primary is restarting. That primary may assign transaction IDs before its next report arrives. */
+  /**
+   * The timeline whose primary is restarting. That primary may assign transaction IDs before its next report arrives.
+   */
   readonly restartsOn?: number;
   /** The fork points of the primary's timeline: where each older timeline ended, newest last. */
   readonly history: readonly { readonly timeline: number; readonly endLsn: bigint }[];

@@ -1,30 +1,32 @@
-// SQL classification: whether a statement reads or writes, where it can run, and how it affects its session and transaction.
+// SQL classification: whether a statement reads or writes, where it can run, and how it affects its session and
+// transaction.
 //
-// The subfolders, from the lowest layer up: `syntax` and `builtins`, then `fingerprint`, `rewrite` and `statement`, then `transaction`, `catalog` and `classify`. Start reading at `SqlClassifier`.
+// The subfolders, from the lowest layer up: `syntax` and `builtins`, then `fingerprint`, `rewrite` and `statement`,
+// then `transaction`, `catalog` and `classify`. Start reading at `SqlClassifier`.
 
-export * from './cache.ts';
-export * from './classifier.ts';
-export * from './encodings.ts';
-export { NO_EFFECTS, type TransitiveEffects } from './evidence/closure.ts';
-export { CatalogSnapshot } from './evidence/database-evidence.ts';
-export { CurrentDatabaseFacts } from './evidence/learned-facts.ts';
-export { CATALOG_FINGERPRINT_QUERY } from './evidence/questions.ts';
-export { readCatalog, type FunctionSourceCache } from './evidence/reading.ts';
-export type { SessionSideEffect } from './leftover.ts';
-export * from './fingerprint.ts';
-export { MAX_FINGERPRINT_BYTES } from './fingerprint-output.ts';
-export * from './functions.ts';
-export * from './hints.ts';
-export * from './insert-with.ts';
-export { needsDiskSpace } from './needs-room.ts';
-export * from './outcome.ts';
-export * from './parser.ts';
-export { isRoleSetting, isParserSetting } from './parser-settings.ts';
-export * from './reasons.ts';
-export * from './repeatable.ts';
-export * from './replica-transaction.ts';
-export * from './router-commands.ts';
-export { toOffsettableQuery } from './rows-query.ts';
-export * from './settings.ts';
-export * from './statement.ts';
-export { findStatementEnds } from './statement-ends.ts';
+export { isParserSetting, isRoleSetting } from './builtins/parser-settings.ts';
+export { CatalogSnapshot } from './catalog/catalog-snapshot.ts';
+export { CurrentDatabaseFacts } from './catalog/current-facts.ts';
+export * from './catalog/database-facts.ts';
+export { NO_EFFECTS, type TransitiveEffects } from './catalog/dependency-closure.ts';
+export { CATALOG_FINGERPRINT_QUERY } from './catalog/queries.ts';
+export { type FunctionSourceCache, readCatalog } from './catalog/read-catalog.ts';
+export * from './classify/classifier.ts';
+export * from './classify/statement-cache.ts';
+export { MAX_FINGERPRINT_BYTES } from './fingerprint/buffer.ts';
+export * from './fingerprint/fingerprinter.ts';
+export * from './rewrite/insert-values.ts';
+export { toOffsettableQuery } from './rewrite/offsettable-query.ts';
+export { findStatementEnds } from './rewrite/statement-ends.ts';
+export { needsDiskSpace } from './statement/disk-space.ts';
+export * from './statement/hints.ts';
+export * from './statement/parsed-query.ts';
+export * from './statement/reasons.ts';
+export * from './statement/router-commands.ts';
+export * from './statement/set-statement.ts';
+export type { SessionSideEffect } from './statement/side-effects.ts';
+export * from './syntax/encodings.ts';
+export * from './syntax/parser.ts';
+export * from './transaction/modes.ts';
+export * from './transaction/replayable.ts';
+export * from './transaction/state.ts';

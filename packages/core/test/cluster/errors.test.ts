@@ -48,7 +48,12 @@ test('a missing detail leaves its placeholder visible instead of throwing', () =
 test('the cause and the details are kept', () => {
   const cause = new Error('inner');
   const error = new UnderstudyError('timed-out', { what: 'It', limitMs: 5 }, { cause });
-  expect(error).toMatchObject({ name: 'UnderstudyError', code: 'timed-out', details: { what: 'It', limitMs: 5 }, cause });
+  expect(error).toMatchObject({
+    name: 'UnderstudyError',
+    code: 'timed-out',
+    details: { what: 'It', limitMs: 5 },
+    cause,
+  });
 });
 
 test('every event kind has a description in sentence form', () => {

@@ -22,12 +22,23 @@ test('every LSN round-trips through its text form', () => {
   );
 });
 
-test.each(['', '0', '0/', '/0', '0/0/0', ' 0/0', '0/0 ', '0/g', '123456789/0', '0/123456789', '-1/0', '0x1/0', '0/0\n'])(
-  'rejects %j',
-  text => {
-    expect(() => parseLsn(text)).toThrow(RangeError);
-  },
-);
+test.each([
+  '',
+  '0',
+  '0/',
+  '/0',
+  '0/0/0',
+  ' 0/0',
+  '0/0 ',
+  '0/g',
+  '123456789/0',
+  '0/123456789',
+  '-1/0',
+  '0x1/0',
+  '0/0\n',
+])('rejects %j', text => {
+  expect(() => parseLsn(text)).toThrow(RangeError);
+});
 
 test('minLsn, maxLsn and lagBytes agree with numeric order', () => {
   fc.assert(
@@ -46,4 +57,6 @@ test.each([
   ['0/4000028', '0/4000000'],
   // A record ends at this position.
   ['0/3002019', '0/3002019'],
-])('with insert LSN %s, the last record ends at %s', (insert, end) => expect(endOfLastRecord(parseLsn(insert))).toBe(parseLsn(end)));
+])('with insert LSN %s, the last record ends at %s', (insert, end) =>
+  expect(endOfLastRecord(parseLsn(insert))).toBe(parseLsn(end)),
+);

@@ -1,6 +1,12 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { formatCascadeStreamName, isMemberId, parseReplicationName, parseStreamName, formatStreamName } from '../../src/cluster/index.ts';
+import {
+  formatCascadeStreamName,
+  formatStreamName,
+  isMemberId,
+  parseReplicationName,
+  parseStreamName,
+} from '../../src/cluster/index.ts';
 
 const memberId = fc.stringMatching(/^[a-z][a-z0-9]{0,15}$/);
 
@@ -31,12 +37,22 @@ test('a cascade name also encodes the upstream, and does not parse as a stream n
   expect(parseReplicationName('n4_t7_from_')).toBeNull();
 });
 
-test.each(['', 'n2', 'n2_t', '_t7', 'N2_t7', '2n_t7', 'n2_t7 ', 'n2_t-7', 'n2_tx', 'pg_basebackup', 'n2_t7_t8', 'n_2_t7'])(
-  '%j is not a stream name',
-  name => {
-    expect(parseStreamName(name)).toBeNull();
-  },
-);
+test.each([
+  '',
+  'n2',
+  'n2_t',
+  '_t7',
+  'N2_t7',
+  '2n_t7',
+  'n2_t7 ',
+  'n2_t-7',
+  'n2_tx',
+  'pg_basebackup',
+  'n2_t7_t8',
+  'n_2_t7',
+])('%j is not a stream name', name => {
+  expect(parseStreamName(name)).toBeNull();
+});
 
 test.each([
   ['n1', true],

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { type AckRule, hasElectionQuorum, type ReplicationRule, isRevocationQuorum } from '../../src/cluster/index.ts';
+import { type AckRule, hasElectionQuorum, isRevocationQuorum, type ReplicationRule } from '../../src/cluster/index.ts';
 
 const IDS = ['n1', 'n2', 'n3', 'n4', 'n5'];
 
@@ -32,7 +32,11 @@ test('voters form a quorum exactly when they intersect every set that could have
   for (const rule of rules) {
     for (const recruits of subsets(IDS)) {
       const set = new Set(recruits);
-      expect([rule, recruits, isRevocationQuorum(rule, set)]).toEqual([rule, recruits, isQuorumByDefinition(rule, set)]);
+      expect([rule, recruits, isRevocationQuorum(rule, set)]).toEqual([
+        rule,
+        recruits,
+        isQuorumByDefinition(rule, set),
+      ]);
     }
   }
 });
@@ -49,10 +53,22 @@ test('the members outside a quorum are too few to acknowledge a commit', () => {
 
 const older: AckRule = { term: 5, primary: 'n1', cohort: ['n2', 'n3'], acks: 1 };
 const middle: AckRule = { term: 6, primary: 'n2', cohort: ['n3', 'n4'], acks: 1 };
-const newest: ReplicationRule = { term: 7, primary: 'n5', cohort: ['n4'], acks: 1, timeline: 4, established: false, before: [older, middle] };
+const newest: ReplicationRule = {
+  term: 7,
+  primary: 'n5',
+  cohort: ['n4'],
+  acks: 1,
+  timeline: 4,
+  established: false,
+  before: [older, middle],
+};
 
 test.each([
-  { recruits: ['n5'], may: true, why: 'the primary of the newest rule was elected with all that was acknowledged before' },
+  {
+    recruits: ['n5'],
+    may: true,
+    why: 'the primary of the newest rule was elected with all that was acknowledged before',
+  },
   { recruits: ['n4'], may: false, why: 'n3 and n2 may have acknowledged in term 6' },
   { recruits: ['n3', 'n4'], may: false, why: 'of term 5, n2 alone may hold a commit' },
   { recruits: ['n2', 'n4'], may: true, why: 'n2 was elected for term 6 with all of term 5' },
@@ -73,7 +89,8 @@ test('an established rule needs no quorum under earlier rules', () => {
 test('adding a voter never loses the quorum', () => {
   for (const recruits of subsets(IDS)) {
     for (const id of IDS) {
-      if (hasElectionQuorum(newest, new Set(recruits))) expect(hasElectionQuorum(newest, new Set([...recruits, id]))).toBe(true);
+      if (hasElectionQuorum(newest, new Set(recruits)))
+        expect(hasElectionQuorum(newest, new Set([...recruits, id]))).toBe(true);
     }
   }
 });

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest';
-import { DEFAULT_FAILOVER_CONFIG, formatBytes, findClosestName, parseBytes } from '../../src/cluster/index.ts';
+import { DEFAULT_FAILOVER_CONFIG, findClosestName, formatBytes, parseBytes } from '../../src/cluster/index.ts';
 import { describeSettings, parseSettings } from '../../src/schemas/index.ts';
 
 describe('parseSettings', () => {
@@ -54,12 +54,24 @@ describe('parseSettings', () => {
   });
 
   it('reads PostgreSQL settings from a file and from the environment', () => {
-    const settings = { work_mem: '16MB', max_connections: '300', log_checkpoints: 'on', 'auto_explain.log_min_duration': '1s' };
+    const settings = {
+      work_mem: '16MB',
+      max_connections: '300',
+      log_checkpoints: 'on',
+      'auto_explain.log_min_duration': '1s',
+    };
     const file = parseSettings({
-      postgres: { Work_Mem: '16MB', max_connections: 300, log_checkpoints: true, 'auto_explain.log_min_duration': '1s' },
+      postgres: {
+        Work_Mem: '16MB',
+        max_connections: 300,
+        log_checkpoints: true,
+        'auto_explain.log_min_duration': '1s',
+      },
     });
     expect(file).toMatchObject({ ok: true, settings: { postgres: settings } });
-    const text = parseSettings({ postgres: 'work_mem=16MB, max_connections=300,log_checkpoints=on,auto_explain.log_min_duration=1s' });
+    const text = parseSettings({
+      postgres: 'work_mem=16MB, max_connections=300,log_checkpoints=on,auto_explain.log_min_duration=1s',
+    });
     expect(text).toMatchObject({ ok: true, settings: { postgres: settings } });
   });
 
@@ -77,9 +89,14 @@ describe('parseSettings', () => {
 describe('describeSettings', () => {
   it('describes every leaf and never leaves a description out', () => {
     const settings = describeSettings();
-    expect(settings.map(setting => setting.key)).toEqual(expect.arrayContaining(['port', 'failover.leaseMs', 'proxy.holdTimeoutMs']));
+    expect(settings.map(setting => setting.key)).toEqual(
+      expect.arrayContaining(['port', 'failover.leaseMs', 'proxy.holdTimeoutMs']),
+    );
     expect(settings.filter(setting => setting.description === '')).toEqual([]);
-    expect(settings.find(setting => setting.key === 'durability')).toMatchObject({ default: 'quorum', values: 'quorum | async' });
+    expect(settings.find(setting => setting.key === 'durability')).toMatchObject({
+      default: 'quorum',
+      values: 'quorum | async',
+    });
   });
 });
 

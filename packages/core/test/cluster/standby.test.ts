@@ -1,16 +1,16 @@
 import { describe, expect, test } from 'vitest';
 import {
-  formatSourceAddress,
   deriveStateChangeEvents,
+  formatSourceAddress,
+  formatSourceHosts,
+  formatStandbyStreamName,
   parseReplicationName,
   parseSourceConninfo,
   parseStreamName,
-  formatSourceHosts,
   standbySlotName,
-  formatStandbyStreamName,
 } from '../../src/cluster/index.ts';
-import { decodeState, encodeState } from '../../src/cluster/state-text.ts';
-import { parseClusterState } from '../../src/cluster/state-schema.ts';
+import { decodeState, encodeState } from '../../src/cluster/state-json.ts';
+import { parseClusterState } from '../../src/schemas/state-schema.ts';
 import { buildState } from '../failover/view-builder.ts';
 
 const parsed = (text: string) => {
@@ -38,7 +38,10 @@ describe('the source connection string', () => {
       { host: 'b', port: 2 },
     ]);
     expect(parsed('host=a').hosts).toEqual([{ host: 'a', port: 5432 }]);
-    expect(parsed("  user = 'o\\'neill'   host='a'  ")).toMatchObject({ user: "o'neill", hosts: [{ host: 'a', port: 5432 }] });
+    expect(parsed("  user = 'o\\'neill'   host='a'  ")).toMatchObject({
+      user: "o'neill",
+      hosts: [{ host: 'a', port: 5432 }],
+    });
   });
 
   test('takes TLS options', () => {
@@ -94,7 +97,8 @@ test('the state preserves the source, and a state from an older release has none
 test('a leader change, a promotion and a demotion each produce an event', () => {
   const cause = { by: 'n1', atMs: 0, reason: 'so', inputs: {} };
   const before = buildState({ standby: { source: parsed('host=a'), sinceMs: 0 } });
-  const kinds = (a: Parameters<typeof deriveStateChangeEvents>[0], b: typeof a) => deriveStateChangeEvents(a, b, cause).map(({ kind }) => kind);
+  const kinds = (a: Parameters<typeof deriveStateChangeEvents>[0], b: typeof a) =>
+    deriveStateChangeEvents(a, b, cause).map(({ kind }) => kind);
   expect(kinds(before, { ...before, rule: { ...before.rule!, term: 8, primary: 'n2', cohort: [], acks: 0 } })).toEqual([
     'standby-leader-changed',
   ]);

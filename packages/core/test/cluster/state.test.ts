@@ -1,8 +1,14 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { type ClusterState, decodeState, encodeState, MAX_TERM_HISTORY, type TermRecord } from '../../src/cluster/index.ts';
+import {
+  type ClusterState,
+  decodeState,
+  encodeState,
+  MAX_TERM_HISTORY,
+  type TermRecord,
+} from '../../src/cluster/index.ts';
 import { parseClusterState } from '../../src/schemas/index.ts';
-import { DEFAULT_RULE, memberSpec, buildState } from '../failover/view-builder.ts';
+import { buildState, DEFAULT_RULE, memberSpec } from '../failover/view-builder.ts';
 
 const record: TermRecord = {
   term: 7,
@@ -31,10 +37,24 @@ describe('state encoding', () => {
   });
 
   test('round-trips any plain data, including LSNs and strings that look like them', () => {
-    const text = fc.oneof(fc.string(), fc.constantFrom('lsn:', 'lsn:0/0', 'lsn:zz', 'text:', 'text:lsn:0/0', 'text:text:'));
-    const leaf = fc.oneof(text, fc.bigInt({ min: 0n, max: 2n ** 64n - 1n }), fc.integer(), fc.boolean(), fc.constant(null));
+    const text = fc.oneof(
+      fc.string(),
+      fc.constantFrom('lsn:', 'lsn:0/0', 'lsn:zz', 'text:', 'text:lsn:0/0', 'text:text:'),
+    );
+    const leaf = fc.oneof(
+      text,
+      fc.bigInt({ min: 0n, max: 2n ** 64n - 1n }),
+      fc.integer(),
+      fc.boolean(),
+      fc.constant(null),
+    );
     const value = fc.letrec<{ any: unknown }>(tie => ({
-      any: fc.oneof({ maxDepth: 3 }, leaf, fc.array(tie('any')), fc.dictionary(fc.stringMatching(/^[a-z]{1,5}$/), tie('any'))),
+      any: fc.oneof(
+        { maxDepth: 3 },
+        leaf,
+        fc.array(tie('any')),
+        fc.dictionary(fc.stringMatching(/^[a-z]{1,5}$/), tie('any')),
+      ),
     })).any;
     fc.assert(
       fc.property(value, v => {
@@ -96,7 +116,10 @@ describe('parseClusterState', () => {
     ['a rule with a name that is none', { rule: { ...DEFAULT_RULE, primary: 'N1' } }],
     ['a rule that counts its own primary', { rule: { ...DEFAULT_RULE, cohort: ['n1', 'n2'] } }],
     ['a rule that asks for more than its cohort', { rule: { ...DEFAULT_RULE, acks: 3 } }],
-    ['an older rule that asks for more than its cohort', { rule: { ...DEFAULT_RULE, before: [{ term: 6, primary: 'n2', cohort: [], acks: 1 }] } }],
+    [
+      'an older rule that asks for more than its cohort',
+      { rule: { ...DEFAULT_RULE, before: [{ term: 6, primary: 'n2', cohort: [], acks: 1 }] } },
+    ],
     ['a proposal for no reason', { proposal: { term: 8, by: 'n1', trigger: '', atMs: 0, noticedMs: 0 } }],
     ['a member under the name of another', { members: { n1: memberSpec('n2') } }],
     ['a member on port 0', { members: { n1: memberSpec('n1', { port: 0 }) } }],
@@ -110,6 +133,7 @@ describe('parseClusterState', () => {
 
   test('rejects truncated JSON', () => {
     const text = encodeState(full);
-    for (let end = 0; end < text.length; end += 7) expect(() => parseClusterState(decodeState(text.slice(0, end)))).toThrow();
+    for (let end = 0; end < text.length; end += 7)
+      expect(() => parseClusterState(decodeState(text.slice(0, end)))).toThrow();
   });
 });

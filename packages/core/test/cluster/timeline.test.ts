@@ -1,7 +1,10 @@
 import { describe, expect, test } from 'vitest';
-import { findLastCommonLsn, compareWalPositions, isAncestor, type WalPosition } from '../../src/cluster/index.ts';
+import { compareWalPositions, findLastCommonLsn, isAncestor, type WalPosition } from '../../src/cluster/index.ts';
 
-/** Builds a position from the ends of its ancestor timelines: `at(150n, [1, 100n])` is LSN 150 on timeline 2, which forked from timeline 1 at 100. */
+/**
+ * Builds a position from the ends of its ancestor timelines: `at(150n, [1, 100n])` is LSN 150 on timeline 2, which
+ * forked from timeline 1 at 100.
+ */
 function at(lsn: bigint, ...ends: readonly (readonly [timeline: number, endLsn: bigint])[]): WalPosition {
   const history = ends.map(([timeline, endLsn]) => ({ timeline, endLsn }));
   return { timeline: (ends.at(-1)?.[0] ?? 0) + 1, lsn, history };
@@ -15,7 +18,12 @@ const cases: readonly (readonly [name: string, a: WalPosition, b: WalPosition, c
   ['siblings of one parent', { ...at(150n, [1, 100n]), timeline: 2 }, { ...at(160n, [1, 90n]), timeline: 3 }, 90n],
   ['two forks on', at(120n), at(300n, [1, 100n], [2, 200n]), 100n],
   ['in the second of three', at(180n, [1, 100n]), at(300n, [1, 100n], [2, 200n]), 180n],
-  ['a history that skips a timeline', at(180n, [1, 100n]), { timeline: 3, lsn: 300n, history: [{ timeline: 1, endLsn: 100n }] }, 100n],
+  [
+    'a history that skips a timeline',
+    at(180n, [1, 100n]),
+    { timeline: 3, lsn: 300n, history: [{ timeline: 1, endLsn: 100n }] },
+    100n,
+  ],
   ['nothing in common', { timeline: 5, lsn: 10n, history: [] }, at(20n), 0n],
 ];
 

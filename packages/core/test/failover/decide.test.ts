@@ -1,9 +1,22 @@
 import { describe, expect, it } from 'vitest';
 import type { ClusterState, MemberReport, ServerReport } from '../../src/cluster/index.ts';
 import { type AgentAction, decide } from '../../src/failover/index.ts';
-import { DEFAULT_HISTORY, healthyReports, NOW_MS, primary, replica, report, DEFAULT_RULE, memberSpec, streaming, type ViewParts, buildView } from './view-builder.ts';
+import {
+  buildView,
+  DEFAULT_HISTORY,
+  DEFAULT_RULE,
+  healthyReports,
+  memberSpec,
+  NOW_MS,
+  primary,
+  replica,
+  report,
+  streaming,
+  type ViewParts,
+} from './view-builder.ts';
 
-const actions = (parts: ViewParts): readonly AgentAction[] => decide(buildView(parts), NOW_MS).map(({ action }) => action);
+const actions = (parts: ViewParts): readonly AgentAction[] =>
+  decide(buildView(parts), NOW_MS).map(({ action }) => action);
 const kinds = (parts: ViewParts): readonly string[] =>
   actions(parts).map(action => (action.kind === 'alarm' ? `alarm ${action.code}` : action.kind));
 
@@ -22,7 +35,8 @@ const stopped = (crashed: boolean, timeline = 4): ServerReport => ({
   crashed,
 });
 const ELECTION = { proposal: { term: 8, by: 'n2', trigger: 'primary-lost', atMs: 0, noticedMs: 0 } } as const;
-const vote = (id: string, change: Parameters<typeof replica>[0] = {}): MemberReport => report(id, replica(change), { promisedTerm: 8 });
+const vote = (id: string, change: Parameters<typeof replica>[0] = {}): MemberReport =>
+  report(id, replica(change), { promisedTerm: 8 });
 
 describe('a healthy cluster', () => {
   it('needs no action from any member', () => {
@@ -32,9 +46,15 @@ describe('a healthy cluster', () => {
   it('demotes no primary and declares no member dead when the store is lost', () => {
     for (const self of ['n1', 'n2']) {
       const silentMs = { n1: self === 'n1' ? 0 : 20_000, n2: self === 'n2' ? 0 : 20_000, n3: 20_000 };
-      expect(kinds({ self, reports: healthyReports(), silentMs, storeSyncedAtMs: NOW_MS - 20_000, local: { leaseSentAtMs: NOW_MS - 20_000 } })).toEqual(
-        [],
-      );
+      expect(
+        kinds({
+          self,
+          reports: healthyReports(),
+          silentMs,
+          storeSyncedAtMs: NOW_MS - 20_000,
+          local: { leaseSentAtMs: NOW_MS - 20_000 },
+        }),
+      ).toEqual([]);
     }
   });
 
@@ -49,17 +69,21 @@ describe('a healthy cluster', () => {
     const asked = (to: string | null, slots: readonly string[]) =>
       actions({ self: 'n2', reports: healthyReports(), local: { slots }, state: { archive: { id: 'a', to } } });
     const members = ['understudy_n1', 'understudy_n3'];
-    expect(asked('/archive', members)).toEqual([{ kind: 'slots', ensure: ['understudy__archive', ...members], drop: [] }]);
+    expect(asked('/archive', members)).toEqual([
+      { kind: 'slots', ensure: ['understudy__archive', ...members], drop: [] },
+    ]);
     expect(asked('/archive', ['understudy__archive', ...members])).toEqual([]);
-    expect(asked(null, ['understudy__archive', ...members])).toEqual([{ kind: 'slots', ensure: members, drop: ['understudy__archive'] }]);
+    expect(asked(null, ['understudy__archive', ...members])).toEqual([
+      { kind: 'slots', ensure: members, drop: ['understudy__archive'] },
+    ]);
   });
 });
 
 describe('a logical failover slot left on a former primary', () => {
   const local = { slots: ['understudy_n1', 'understudy_n3'], leftoverSlots: ['feed'] };
   const drops = (failoverSlots: readonly string[], server = streaming('n2')) =>
-    actions({ self: 'n2', reports: healthyReports({ n1: primary({ failoverSlots }), n2: server }), local }).flatMap(action =>
-      action.kind === 'slots' ? action.drop : [],
+    actions({ self: 'n2', reports: healthyReports({ n1: primary({ failoverSlots }), n2: server }), local }).flatMap(
+      action => (action.kind === 'slots' ? action.drop : []),
     );
 
   it('is dropped once this replica streams from a primary that has the slot', () => {
@@ -81,7 +105,11 @@ describe('failure detection', () => {
   it.each([
     ['hangs for less than the timeout', { kind: 'unresponsive', forMs: 1400, was: 'primary' }, []],
     ['hangs', { kind: 'unresponsive', forMs: 1500, was: 'primary' }, ['change-store']],
-    ['has a disk that takes no fsync', { kind: 'failing', forMs: 1500, was: 'primary', fault: 'fsync' }, ['change-store']],
+    [
+      'has a disk that takes no fsync',
+      { kind: 'failing', forMs: 1500, was: 'primary', fault: 'fsync' },
+      ['change-store'],
+    ],
     ['has lost its data', { kind: 'absent' }, ['change-store']],
   ] as const)('reacts correctly when the primary %s', (_name, server, expected) => {
     expect(kinds({ self: 'n1', reports: healthyReports({ n1: server }) })).toEqual(expected);
@@ -89,7 +117,10 @@ describe('failure detection', () => {
 
   it('raises the term on a replica when the primary is unresponsive and no replica streams from it', () => {
     const reports = healthyReports({ n2: replica({ followsAs: 'n2_t7' }), n3: replica({ followsAs: 'n3_t7' }) });
-    expect(nextState({ self: 'n2', reports, silentMs: { n1: 2000 } }).proposal).toMatchObject({ term: 8, trigger: 'primary-lost' });
+    expect(nextState({ self: 'n2', reports, silentMs: { n1: 2000 } }).proposal).toMatchObject({
+      term: 8,
+      trigger: 'primary-lost',
+    });
   });
 
   it('is vetoed by a replica that still streams', () => {
@@ -100,7 +131,9 @@ describe('failure detection', () => {
   it('is not vetoed by streams that have carried no recent message', () => {
     const dead = streaming('n3', { receiver: { applicationName: 'n3_t7', streaming: true, lastMessageAgeMs: 1500 } });
     const own = streaming('n2', { receiver: { applicationName: 'n2_t7', streaming: true, lastMessageAgeMs: 1500 } });
-    expect(kinds({ self: 'n2', reports: healthyReports({ n2: own, n3: dead }), silentMs: { n1: 2000 } })).toEqual(['change-store']);
+    expect(kinds({ self: 'n2', reports: healthyReports({ n2: own, n3: dead }), silentMs: { n1: 2000 } })).toEqual([
+      'change-store',
+    ]);
   });
 
   it('does not fence a live primary for an election that could not succeed', () => {
@@ -150,13 +183,17 @@ describe('a full disk', () => {
     healthyReports().map(each => (full.includes(each.id) ? { ...each, diskFullForMs: 1500 } : each));
 
   it('on the primary causes a failover to a member with free space', () => {
-    expect(nextState({ self: 'n1', reports: withFull('n1', 'n3') }).proposal).toMatchObject({ term: 8, trigger: 'primary-failing' });
+    expect(nextState({ self: 'n1', reports: withFull('n1', 'n3') }).proposal).toMatchObject({
+      term: 8,
+      trigger: 'primary-failing',
+    });
     const reports = healthyReports().map(each => ({ ...each, ...(each.id === 'n1' ? { diskFullForMs: 1400 } : {}) }));
     expect(kinds({ self: 'n1', reports })).toEqual([]);
   });
 
   it('that members share causes no failover while space is returning to all of them', () => {
-    const at = (ms: number) => kinds({ self: 'n1', reports: withFull('n1'), local: { diskFullAtMs: { n2: NOW_MS - ms, n3: NOW_MS - ms } } });
+    const at = (ms: number) =>
+      kinds({ self: 'n1', reports: withFull('n1'), local: { diskFullAtMs: { n2: NOW_MS - ms, n3: NOW_MS - ms } } });
     expect([at(2900), at(3000)]).toEqual([['alarm primary-disk-full'], ['change-store']]);
   });
 
@@ -171,7 +208,9 @@ describe('a full disk', () => {
   });
 
   it('that prevents the primary from starting does not suggest accepting data loss', () => {
-    const reports = withFull('n1', 'n2', 'n3').map(each => (each.id === 'n1' ? { ...each, server: stopped(true) } : each));
+    const reports = withFull('n1', 'n2', 'n3').map(each =>
+      each.id === 'n1' ? { ...each, server: stopped(true) } : each,
+    );
     const repair = { attempts: 9, lastAtMs: 0, fault: 'environment' } as const;
     expect(kinds({ self: 'n1', reports, local: { repair } })).toEqual(['start-primary', 'alarm primary-disk-full']);
   });
@@ -187,7 +226,10 @@ describe('a full disk', () => {
 describe('an election', () => {
   it('makes the primary promise and fence itself, even while busy', () => {
     for (const busy of [false, true])
-      expect(kinds({ self: 'n1', reports: healthyReports(), state: ELECTION, local: { busy } }).slice(0, 2)).toEqual(['promise', 'fence']);
+      expect(kinds({ self: 'n1', reports: healthyReports(), state: ELECTION, local: { busy } }).slice(0, 2)).toEqual([
+        'promise',
+        'fence',
+      ]);
   });
 
   it('makes a replica promise, isolate itself, and then wait', () => {
@@ -211,7 +253,12 @@ describe('an election', () => {
 
   it('chooses the voter with the most advanced WAL, and allocates an unused timeline', () => {
     const ahead = vote('n3', { timeline: 6, walEnd: { timeline: 6, lsn: 900n, history: [] } });
-    const next = nextState({ self: 'n2', reports: [report('n1', primary()), vote('n2'), ahead], state: ELECTION, silentMs });
+    const next = nextState({
+      self: 'n2',
+      reports: [report('n1', primary()), vote('n2'), ahead],
+      state: ELECTION,
+      silentMs,
+    });
     expect(next.rule).toMatchObject({
       term: 8,
       primary: 'n3',
@@ -224,7 +271,11 @@ describe('an election', () => {
 
   it('breaks ties by priority, then by name', () => {
     const reports = [report('n1', primary()), vote('n2'), vote('n3')];
-    expect(nextState({ self: 'n2', reports, state: ELECTION, silentMs }).rule).toMatchObject({ primary: 'n2', cohort: ['n3'], acks: 1 });
+    expect(nextState({ self: 'n2', reports, state: ELECTION, silentMs }).rule).toMatchObject({
+      primary: 'n2',
+      cohort: ['n3'],
+      acks: 1,
+    });
     const members = { n1: memberSpec('n1'), n2: memberSpec('n2'), n3: memberSpec('n3', { priority: 200 }) };
     expect(nextState({ self: 'n2', reports, state: { ...ELECTION, members }, silentMs }).rule).toMatchObject({
       primary: 'n3',
@@ -235,7 +286,11 @@ describe('an election', () => {
   it.each([
     ['promised another term', report('n3', replica(), { promisedTerm: 7 }), 'waits'],
     ['still follows', vote('n3', { followsAs: 'n3_t7' }), 'waits'],
-    ['still has a walreceiver', vote('n3', { receiver: { applicationName: 'n3_t7', streaming: true, lastMessageAgeMs: 0 } }), 'waits'],
+    [
+      'still has a walreceiver',
+      vote('n3', { receiver: { applicationName: 'n3_t7', streaming: true, lastMessageAgeMs: 0 } }),
+      'waits',
+    ],
     ['still replays what it has', vote('n3', { walEnd: null }), 'waits'],
     ['is being promoted', report('n3', replica(), { promisedTerm: 8, operation: { kind: 'promoting' } }), 'waits'],
     ['has half a clone', report('n3', { kind: 'absent' }, { promisedTerm: 8 }), 'needs-members'],
@@ -244,7 +299,9 @@ describe('an election', () => {
     const reports = [report('n1', primary()), vote('n2'), third];
     expect(kinds({ self: 'n2', reports, state: ELECTION, silentMs })).toEqual([`alarm election-${alarm}`]);
     // Accepting data loss is suggested only once a member is lost, not while it may merely be slow.
-    expect(kinds({ self: 'n2', reports, state: ELECTION, silentMs: { n1: 15_000 } })).toEqual(['alarm election-needs-members']);
+    expect(kinds({ self: 'n2', reports, state: ELECTION, silentMs: { n1: 15_000 } })).toEqual([
+      'alarm election-needs-members',
+    ]);
   });
 
   it('needs a quorum under the earlier rules while the current one is not established', () => {
@@ -257,7 +314,9 @@ describe('an election', () => {
       before: [{ term: 6, primary: 'n1', cohort: ['n2', 'n3'], acks: 1 }],
     };
     const alone = [report('n1', primary()), vote('n2'), report('n3', { kind: 'absent' }, { promisedTerm: 7 })];
-    expect(kinds({ self: 'n2', reports: alone, state: { ...ELECTION, rule }, silentMs })).toEqual(['alarm election-needs-members']);
+    expect(kinds({ self: 'n2', reports: alone, state: { ...ELECTION, rule }, silentMs })).toEqual([
+      'alarm election-needs-members',
+    ]);
     const winner = [report('n1', primary()), report('n2', { kind: 'absent' }, { promisedTerm: 7 }), vote('n3')];
     expect(nextState({ self: 'n3', reports: winner, state: { ...ELECTION, rule }, silentMs }).rule).toMatchObject({
       primary: 'n3',
@@ -269,13 +328,21 @@ describe('an election', () => {
     const members = { n1: memberSpec('n1'), n2: memberSpec('n2'), n3: memberSpec('n3', { nofailover: true }) };
     const tie = [report('n1', primary()), vote('n2'), vote('n3')];
     expect(nextState({ self: 'n2', reports: tie, state: { ...ELECTION, members }, silentMs }).rule?.primary).toBe('n2');
-    const ahead = [report('n1', primary()), vote('n2'), vote('n3', { walEnd: { timeline: 4, lsn: 1001n, history: [] } })];
-    expect(kinds({ self: 'n2', reports: ahead, state: { ...ELECTION, members }, silentMs })).toEqual(['alarm only-nofailover-holds-data']);
+    const ahead = [
+      report('n1', primary()),
+      vote('n2'),
+      vote('n3', { walEnd: { timeline: 4, lsn: 1001n, history: [] } }),
+    ];
+    expect(kinds({ self: 'n2', reports: ahead, state: { ...ELECTION, members }, silentMs })).toEqual([
+      'alarm only-nofailover-holds-data',
+    ]);
   });
 
   it('counts a cleanly stopped server as a vote, but does not elect it', () => {
     const reports = [report('n1', stopped(false), { promisedTerm: 8 }), vote('n2'), report('n3', streaming('n3'))];
-    expect(nextState({ self: 'n2', reports, state: { ...ELECTION, rule: { ...DEFAULT_RULE, cohort: [], acks: 0 } } }).rule).toMatchObject({
+    expect(
+      nextState({ self: 'n2', reports, state: { ...ELECTION, rule: { ...DEFAULT_RULE, cohort: [], acks: 0 } } }).rule,
+    ).toMatchObject({
       primary: 'n2',
     });
   });
@@ -285,7 +352,9 @@ describe('an election', () => {
     const reports = [report('n1', primary()), vote('n2'), vote('n3')];
     expect(kinds({ self: 'n2', reports, state: { ...ELECTION, rule }, silentMs })).toEqual(['alarm election-waits']);
     const gone = { n1: 15_000 };
-    expect(kinds({ self: 'n2', reports, state: { ...ELECTION, rule }, silentMs: gone })).toEqual(['alarm needs-accept-data-loss']);
+    expect(kinds({ self: 'n2', reports, state: { ...ELECTION, rule }, silentMs: gone })).toEqual([
+      'alarm needs-accept-data-loss',
+    ]);
     const intent = { kind: 'failover', id: 'x', to: 'n3', acceptDataLoss: true, fromTerm: 7, atMs: 0 } as const;
     expect(nextState({ self: 'n2', reports, state: { ...ELECTION, rule, intent }, silentMs })).toMatchObject({
       intent: null,
@@ -295,7 +364,13 @@ describe('an election', () => {
 });
 
 describe('asynchronous durability', () => {
-  const durability = { mode: 'async', acks: 1, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 100 } as const;
+  const durability = {
+    mode: 'async',
+    acks: 1,
+    whenAlone: 'continue',
+    acksFrom: 'any-zone',
+    maxLossBytes: 100,
+  } as const;
   const rule = { ...DEFAULT_RULE, cohort: [], acks: 0 };
   const at = (lsn: bigint): readonly MemberReport[] => [
     report('n1', primary()),
@@ -311,8 +386,12 @@ describe('asynchronous durability', () => {
   });
 
   it('elects no replica beyond maxLossBytes, or before the lease has expired', () => {
-    expect(kinds({ self: 'n2', reports: at(850n), state, silentMs: { n1: 15_000 }, local })).toEqual(['alarm needs-accept-data-loss']);
-    expect(kinds({ self: 'n2', reports: at(950n), state, silentMs: { n1: 1200 }, local })).toEqual(['alarm election-waits']);
+    expect(kinds({ self: 'n2', reports: at(850n), state, silentMs: { n1: 15_000 }, local })).toEqual([
+      'alarm needs-accept-data-loss',
+    ]);
+    expect(kinds({ self: 'n2', reports: at(950n), state, silentMs: { n1: 1200 }, local })).toEqual([
+      'alarm election-waits',
+    ]);
   });
 
   it('fences a primary whose last renewal was sent more than a lease ago', () => {
@@ -320,7 +399,9 @@ describe('asynchronous durability', () => {
     const own = { durability, rule };
     expect(kinds({ self: 'n1', reports, state: own, local: { leaseSentAtMs: NOW_MS - 999 } })).toEqual([]);
     expect(kinds({ self: 'n1', reports, state: own, local: { leaseSentAtMs: NOW_MS - 1001 } })).toEqual(['fence']);
-    expect(kinds({ self: 'n1', reports, state: { ...own, members: { n1: memberSpec('n1') } }, local: { leaseSentAtMs: 0 } })).toEqual([]);
+    expect(
+      kinds({ self: 'n1', reports, state: { ...own, members: { n1: memberSpec('n1') } }, local: { leaseSentAtMs: 0 } }),
+    ).toEqual([]);
   });
 
   it('corrects the recorded loss when the old primary returns with more WAL', () => {
@@ -339,7 +420,9 @@ describe('asynchronous durability', () => {
         lostBytes: 50,
       },
     ] as const;
-    const leader = report('n2', primary({ timeline: 5, history: [{ timeline: 4, endLsn: 950n }], senders: [] }), { openTerm: 7 });
+    const leader = report('n2', primary({ timeline: 5, history: [{ timeline: 4, endLsn: 950n }], senders: [] }), {
+      openTerm: 7,
+    });
     const back = report('n1', replica({ walEnd: { timeline: 4, lsn: 1070n, history: [] } }));
     const next = nextState({
       self: 'n1',
@@ -383,17 +466,31 @@ describe('the winner', () => {
     seen: { proposalAtMs: NOW_MS - 20, ruleAtMs: NOW_MS - 10, intentAtMs: 0, leadingAtMs: NOW_MS },
   };
   const primaryFlushedTo = (flushLsn: bigint): ServerReport =>
-    primary({ timeline: 5, flushLsn: 1100n, synchronousNames: 'ANY 1 (n3_t7)', senders: [{ ...primary().senders[1]!, flushLsn }] });
+    primary({
+      timeline: 5,
+      flushLsn: 1100n,
+      synchronousNames: 'ANY 1 (n3_t7)',
+      senders: [{ ...primary().senders[1]!, flushLsn }],
+    });
 
   it('records its barrier, is established when the cohort has flushed it, and is confirmed after that', () => {
-    expect(kinds({ self, reports: withWinner(primaryFlushedTo(0n)), state: { rule }, local: { open: null } })).toEqual(['begin-confirm']);
+    expect(kinds({ self, reports: withWinner(primaryFlushedTo(0n)), state: { rule }, local: { open: null } })).toEqual([
+      'begin-confirm',
+    ]);
     expect(kinds({ self, reports: withWinner(primaryFlushedTo(1099n)), state: { rule }, local: opened })).toEqual([]);
-    expect(nextState({ self, reports: withWinner(primaryFlushedTo(1100n)), state: { rule }, local: opened }).rule).toMatchObject({
+    expect(
+      nextState({ self, reports: withWinner(primaryFlushedTo(1100n)), state: { rule }, local: opened }).rule,
+    ).toMatchObject({
       established: true,
       before: [],
     });
     expect(
-      kinds({ self, reports: withWinner(primaryFlushedTo(1100n)), state: { rule: { ...rule, established: true, before: [] } }, local: opened })[0],
+      kinds({
+        self,
+        reports: withWinner(primaryFlushedTo(1100n)),
+        state: { rule: { ...rule, established: true, before: [] } },
+        local: opened,
+      })[0],
     ).toBe('confirm');
   });
 });
@@ -411,21 +508,33 @@ describe('a primary that stopped', () => {
   });
 
   it('never starts as a primary once a newer term is proposed', () => {
-    expect(kinds({ self: 'n1', reports: healthyReports({ n1: stopped(true) }), state: ELECTION, silentMs: { n2: 9000, n3: 9000 } })).toEqual([
-      'promise',
-      'alarm election-waits',
-      'start-isolated',
-    ]);
+    expect(
+      kinds({
+        self: 'n1',
+        reports: healthyReports({ n1: stopped(true) }),
+        state: ELECTION,
+        silentMs: { n2: 9000, n3: 9000 },
+      }),
+    ).toEqual(['promise', 'alarm election-waits', 'start-isolated']);
   });
 
   it('is restarted if it was elected but accepts no connections', () => {
-    expect(kinds({ self: 'n1', reports: healthyReports({ n1: { kind: 'starting', sinceMs: 9, closed: { followsAs: 'n1_t6' } } }) })).toEqual([
-      'fence',
-    ]);
+    expect(
+      kinds({
+        self: 'n1',
+        reports: healthyReports({ n1: { kind: 'starting', sinceMs: 9, closed: { followsAs: 'n1_t6' } } }),
+      }),
+    ).toEqual(['fence']);
   });
 
   it('is fenced when another member is the primary', () => {
-    expect(kinds({ self: 'n1', reports: healthyReports(), state: { rule: { ...DEFAULT_RULE, primary: 'n2', timeline: 5 } } })).toEqual(['fence']);
+    expect(
+      kinds({
+        self: 'n1',
+        reports: healthyReports(),
+        state: { rule: { ...DEFAULT_RULE, primary: 'n2', timeline: 5 } },
+      }),
+    ).toEqual(['fence']);
   });
 });
 
@@ -446,7 +555,8 @@ describe('a replica', () => {
       kinds({ self, state: { rule }, reports: healthyReports({ n1: elected, n3: own }) });
     expect(asked(replica())).toEqual(['follow']);
     expect(asked(replica({ receiveLsn: null }))).toEqual(['follow']);
-    // The elected member has an incomplete record. Flushing that fragment must not count as acknowledging the WAL that replaces it.
+    // The elected member has an incomplete record. Flushing that fragment must not count as acknowledging the WAL that
+    // replaces it.
     expect(asked(replica({ receiveLsn: 1040n }))).toEqual([]);
     expect(asked(replica({ followsAs: 'n1_t6' }))).toEqual([]);
     expect(asked(replica(), replica({ walEnd: { timeline: 4, lsn: 1001n, history: DEFAULT_HISTORY } }))).toEqual([]);
@@ -458,7 +568,12 @@ describe('a replica', () => {
 
   it('is rewound or cloned when its WAL goes past the fork', () => {
     const diverged = replica({ timeline: 2, walEnd: { timeline: 2, lsn: 501n, history: [] } });
-    expect(actions({ self, reports: own(diverged) })[0]).toMatchObject({ kind: 'rejoin', primary: 'n1', fromLsn: 500n, toLsn: 501n });
+    expect(actions({ self, reports: own(diverged) })[0]).toMatchObject({
+      kind: 'rejoin',
+      primary: 'n1',
+      fromLsn: 500n,
+      toLsn: 501n,
+    });
   });
 
   it('is neither rewound nor cloned unless the primary is seen to be active', () => {
@@ -472,10 +587,18 @@ describe('a replica', () => {
   it('is cloned when it has no data, with backoff after failures and finally an alarm', () => {
     expect(kinds({ self, reports: own({ kind: 'absent' }) })).toEqual(['clone']);
     expect(
-      kinds({ self, reports: own({ kind: 'absent' }), local: { repair: { attempts: 2, lastAtMs: NOW_MS - 900, fault: 'unknown' } } }),
+      kinds({
+        self,
+        reports: own({ kind: 'absent' }),
+        local: { repair: { attempts: 2, lastAtMs: NOW_MS - 900, fault: 'unknown' } },
+      }),
     ).toEqual([]);
     expect(
-      kinds({ self, reports: own({ kind: 'absent' }), local: { repair: { attempts: 5, lastAtMs: NOW_MS - 9000, fault: 'unknown' } } }),
+      kinds({
+        self,
+        reports: own({ kind: 'absent' }),
+        local: { repair: { attempts: 5, lastAtMs: NOW_MS - 9000, fault: 'unknown' } },
+      }),
     ).toEqual(['clone', 'alarm repair-failed']);
   });
 
@@ -503,7 +626,8 @@ describe('a replica', () => {
   });
 
   it('that accepts no connections is restarted unless it follows in the current term', () => {
-    const closed = (followsAs: string | null) => kinds({ self, reports: own({ kind: 'starting', sinceMs: 9000, closed: { followsAs } }) });
+    const closed = (followsAs: string | null) =>
+      kinds({ self, reports: own({ kind: 'starting', sinceMs: 9000, closed: { followsAs } }) });
     expect([closed('n3_t7'), closed('n3_t6'), closed(null)]).toEqual([[], ['fence'], ['fence']]);
   });
 
@@ -519,17 +643,25 @@ describe('operator requests', () => {
   it('a pause stops all actions, and intents are refused', () => {
     for (const n1 of [stopped(true), { kind: 'unresponsive', forMs: 9999, was: 'primary' } as const])
       for (const self of ['n1', 'n2', 'n3'])
-        expect(kinds({ self, reports: healthyReports({ n1 }), state: { ...ELECTION, paused: { atMs: 0 } } })).toEqual([]);
-    expect(nextState({ self: 'n2', reports: healthyReports(), state: { paused: { atMs: 0 }, intent: switchover('n2') } }).intent).toBeNull();
+        expect(kinds({ self, reports: healthyReports({ n1 }), state: { ...ELECTION, paused: { atMs: 0 } } })).toEqual(
+          [],
+        );
+    expect(
+      nextState({ self: 'n2', reports: healthyReports(), state: { paused: { atMs: 0 }, intent: switchover('n2') } })
+        .intent,
+    ).toBeNull();
   });
 
   it('a pause still fences an old primary that has no synchronous standbys', () => {
     const state = { paused: { atMs: 0 }, rule: { ...DEFAULT_RULE, primary: 'n2', timeline: 5 } };
-    expect(kinds({ self: 'n1', reports: healthyReports({ n1: primary({ synchronousNames: '' }) }), state })).toEqual(['fence']);
+    expect(kinds({ self: 'n1', reports: healthyReports({ n1: primary({ synchronousNames: '' }) }), state })).toEqual([
+      'fence',
+    ]);
     expect(kinds({ self: 'n1', reports: healthyReports(), state })).toEqual([]);
   });
 
-  const restart = (member: string, startedAtMs = 5) => ({ kind: 'restart', id: 'r', member, startedAtMs, fromTerm: 7, atMs: 0 }) as const;
+  const restart = (member: string, startedAtMs = 5) =>
+    ({ kind: 'restart', id: 'r', member, startedAtMs, fromTerm: 7, atMs: 0 }) as const;
   const startedAt = (startedAtMs: number) => healthyReports().map(each => ({ ...each, startedAtMs }));
 
   it('a replica restart waits for the routers, shuts down, and completes when the new server streams', () => {
@@ -545,7 +677,11 @@ describe('operator requests', () => {
     expect(kinds({ self: 'n2', reports: startedAt(5), state })).toEqual(['shutdown']);
     expect(kinds({ self: 'n3', reports: startedAt(5), state })).toEqual([]);
     expect(
-      kinds({ self: 'n2', reports: startedAt(5).map(each => (each.id === 'n2' ? { ...each, server: stopped(false) } : each)), state }),
+      kinds({
+        self: 'n2',
+        reports: startedAt(5).map(each => (each.id === 'n2' ? { ...each, server: stopped(false) } : each)),
+        state,
+      }),
     ).toEqual(['start-isolated']);
     const again = startedAt(6).map(each => (each.id === 'n2' ? { ...each, server: replica() } : each));
     expect(kinds({ self: 'n2', reports: again, state })).toEqual(['follow']);
@@ -553,22 +689,29 @@ describe('operator requests', () => {
   });
 
   it('G2: a replica restart is refused if commits could not be acknowledged without it', () => {
-    const silent = startedAt(5).map(each => (each.id === 'n3' ? { ...each, server: streaming('n3', { receiver: null }) } : each));
+    const silent = startedAt(5).map(each =>
+      each.id === 'n3' ? { ...each, server: streaming('n3', { receiver: null }) } : each,
+    );
     const parts = { self: 'n2', reports: silent, state: { intent: restart('n2') } };
     expect(nextState(parts).intent).toBeNull();
     expect(kinds({ ...parts, reports: startedAt(5), silentMs: { n3: 5000 } })).toEqual(['change-store']);
   });
 
   it('an intent from a newer release is left alone', () => {
-    const later = { kind: 'rebalance', id: 'x', fromTerm: 7, atMs: 0 } as unknown as NonNullable<ClusterState['intent']>;
-    for (const self of ['n1', 'n2', 'n3']) expect(kinds({ self, reports: healthyReports(), state: { intent: later } })).toEqual([]);
+    const later = { kind: 'rebalance', id: 'x', fromTerm: 7, atMs: 0 } as unknown as NonNullable<
+      ClusterState['intent']
+    >;
+    for (const self of ['n1', 'n2', 'n3'])
+      expect(kinds({ self, reports: healthyReports(), state: { intent: later } })).toEqual([]);
   });
 
   it('a primary restart drains, shuts down, starts in the same term, and then completes', () => {
     const state = { intent: restart('n1') };
     const seen = { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: NOW_MS, leadingAtMs: NOW_MS };
     expect(kinds({ self: 'n1', reports: startedAt(5), state, local: { seen } })).toEqual([]);
-    expect(kinds({ self: 'n1', reports: startedAt(5), state, local: { seen, routersDrained: true } })).toEqual(['shutdown']);
+    expect(kinds({ self: 'n1', reports: startedAt(5), state, local: { seen, routersDrained: true } })).toEqual([
+      'shutdown',
+    ]);
     const down = startedAt(5).map(each => (each.id === 'n1' ? { ...each, server: stopped(false) } : each));
     expect(kinds({ self: 'n1', reports: down, state })).toEqual(['start-primary']);
     expect(kinds({ self: 'n1', reports: startedAt(6), state, local: { open: null } })).toEqual(['begin-confirm']);
@@ -578,7 +721,12 @@ describe('operator requests', () => {
 
   it('a switchover shuts the primary down after draining or after the timeout', () => {
     const at = (local: ViewParts['local']): readonly string[] =>
-      kinds({ self: 'n1', reports: healthyReports(), state: { intent: switchover('n2') }, ...(local ? { local } : {}) });
+      kinds({
+        self: 'n1',
+        reports: healthyReports(),
+        state: { intent: switchover('n2') },
+        ...(local ? { local } : {}),
+      });
     expect(at({ seen: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: NOW_MS - 100, leadingAtMs: NOW_MS } })).toEqual([]);
     expect(at({ routersDrained: true })).toEqual(['shutdown']);
     expect(at({})).toEqual(['shutdown']);
@@ -600,14 +748,24 @@ describe('operator requests', () => {
   });
 
   it('a switchover raises the term once the primary has shut down', () => {
-    const next = nextState({ self: 'n1', reports: healthyReports({ n1: stopped(false) }), state: { intent: switchover('n3') } });
+    const next = nextState({
+      self: 'n1',
+      reports: healthyReports({ n1: stopped(false) }),
+      state: { intent: switchover('n3') },
+    });
     expect(next.proposal?.trigger).toBe('switchover');
   });
 
   it.each([
     ['does not exist', 'n9', {}],
     ['is the primary', 'n1', {}],
-    ['must not lead', 'n2', { state: { members: { n1: memberSpec('n1'), n2: memberSpec('n2', { nofailover: true }), n3: memberSpec('n3') } } }],
+    [
+      'must not lead',
+      'n2',
+      {
+        state: { members: { n1: memberSpec('n1'), n2: memberSpec('n2', { nofailover: true }), n3: memberSpec('n3') } },
+      },
+    ],
     ['does not answer', 'n2', { silentMs: { n2: 5000 } }],
   ] as const)('a switchover is refused to a member that %s', (_name, to, parts) => {
     const state = { ...('state' in parts ? parts.state : {}), intent: switchover(to) };
@@ -617,8 +775,16 @@ describe('operator requests', () => {
 
   it('a failover starts immediately if it can succeed, and is refused otherwise', () => {
     const intent = { kind: 'failover', id: 'f', to: null, acceptDataLoss: false, fromTerm: 7, atMs: 0 } as const;
-    expect(nextState({ self: 'n1', reports: healthyReports(), state: { intent } }).proposal).toMatchObject({ term: 8, trigger: 'operator' });
-    const refused = nextState({ self: 'n1', reports: healthyReports(), state: { intent }, silentMs: { n2: 9000, n3: 9000 } });
+    expect(nextState({ self: 'n1', reports: healthyReports(), state: { intent } }).proposal).toMatchObject({
+      term: 8,
+      trigger: 'operator',
+    });
+    const refused = nextState({
+      self: 'n1',
+      reports: healthyReports(),
+      state: { intent },
+      silentMs: { n2: 9000, n3: 9000 },
+    });
     expect([refused.intent, refused.proposal?.term]).toEqual([null, 7]);
   });
 
@@ -631,7 +797,10 @@ describe('operator requests', () => {
     const rule = { ...DEFAULT_RULE, cohort: ['n2'] };
     expect(kinds({ self: 'n3', reports: healthyReports(), state: { members, rule } })).toEqual(['leave']);
     const left = healthyReports({ n1: primary({ synchronousNames: 'ANY 1 (n2_t7)' }), n3: stopped(false) });
-    expect(Object.keys(nextState({ self: 'n1', reports: left, state: { members, rule } }).members)).toEqual(['n1', 'n2']);
+    expect(Object.keys(nextState({ self: 'n1', reports: left, state: { members, rule } }).members)).toEqual([
+      'n1',
+      'n2',
+    ]);
   });
 });
 
@@ -651,23 +820,29 @@ describe('the cohort', () => {
 
   it('gains a caught-up replica in the store first', () => {
     const reports = healthyReports({ n1: primary({ synchronousNames: 'ANY 1 (n2_t7)' }) });
-    expect(nextState({ self: 'n1', reports, state: { rule: { ...DEFAULT_RULE, cohort: ['n2'] } } }).rule?.cohort).toEqual(['n2', 'n3']);
+    expect(
+      nextState({ self: 'n1', reports, state: { rule: { ...DEFAULT_RULE, cohort: ['n2'] } } }).rule?.cohort,
+    ).toEqual(['n2', 'n3']);
   });
 
   it('becomes empty or blocks writes when no replica is left, according to whenAlone', () => {
     const local = { streamedAtMs: {} };
-    expect(nextState({ self: 'n1', reports: healthyReports({ n1: primary({ senders: [] }) }), local }).rule).toMatchObject({
+    expect(
+      nextState({ self: 'n1', reports: healthyReports({ n1: primary({ senders: [] }) }), local }).rule,
+    ).toMatchObject({
       cohort: [],
       acks: 0,
     });
     const durability = { mode: 'quorum', acks: 1, whenAlone: 'block', acksFrom: 'any-zone', maxLossBytes: 0 } as const;
-    expect(kinds({ self: 'n1', reports: healthyReports({ n1: primary({ senders: [] }) }), local, state: { durability } })).toEqual([
-      'alarm writes-blocked',
-    ]);
+    expect(
+      kinds({ self: 'n1', reports: healthyReports({ n1: primary({ senders: [] }) }), local, state: { durability } }),
+    ).toEqual(['alarm writes-blocked']);
   });
 
   it('is not changed until every walsender has loaded the current names', () => {
-    const reports = healthyReports({ n1: primary({ synchronousNames: 'ANY 1 (n2_t7)', synchronousNamesInForce: false }) });
+    const reports = healthyReports({
+      n1: primary({ synchronousNames: 'ANY 1 (n2_t7)', synchronousNamesInForce: false }),
+    });
     expect(kinds({ self: 'n1', reports, state: { rule: { ...DEFAULT_RULE, cohort: ['n2'] } } })).toEqual([]);
   });
 });
@@ -694,7 +869,11 @@ describe('bootstrap', () => {
   });
 
   it('raises an alarm when two members already have data', () => {
-    const two = [report('n1', stopped(false, 1), { systemId: '1' }), report('n2', stopped(false, 1), { systemId: '2' }), empty('n3')];
+    const two = [
+      report('n1', stopped(false, 1), { systemId: '1' }),
+      report('n2', stopped(false, 1), { systemId: '2' }),
+      empty('n3'),
+    ];
     expect(kinds({ self: 'n1', reports: two, state })).toEqual(['alarm several-data-directories']);
   });
 });

@@ -1,18 +1,35 @@
 import { describe, expect, test } from 'vitest';
-import type { ClusterState, MemberId, MemberReport, ReplicaServer, ReplicationRule, ServerReport, SourceReport } from '../../src/cluster/index.ts';
+import type {
+  ClusterState,
+  MemberId,
+  MemberReport,
+  ReplicaServer,
+  ReplicationRule,
+  ServerReport,
+  SourceReport,
+} from '../../src/cluster/index.ts';
 import { formatCascadeStreamName, formatStandbyStreamName } from '../../src/cluster/index.ts';
 import {
+  checkPromotion,
   chooseSourceServer,
-  decide,
   createDemotedState,
+  createPromotedState,
+  decide,
   findForkPoint,
   hasObservedSourceSince,
-  checkPromotion,
-  createPromotedState,
-  type ObservedSourceServer,
   type ObservedSourceCluster,
+  type ObservedSourceServer,
 } from '../../src/failover/index.ts';
-import { DEFAULT_HISTORY, NOW_MS, primary, replica, report, buildState, type ViewParts, buildView } from './view-builder.ts';
+import {
+  buildState,
+  buildView,
+  DEFAULT_HISTORY,
+  NOW_MS,
+  primary,
+  replica,
+  report,
+  type ViewParts,
+} from './view-builder.ts';
 
 const SOURCE = {
   hosts: [
@@ -23,7 +40,15 @@ const SOURCE = {
   tls: null,
 };
 const PLAIN_PROMOTION = { acceptDataLoss: false, split: false };
-const STANDBY_RULE: ReplicationRule = { term: 7, primary: 'n1', cohort: [], acks: 0, timeline: 4, established: true, before: [] };
+const STANDBY_RULE: ReplicationRule = {
+  term: 7,
+  primary: 'n1',
+  cohort: [],
+  acks: 0,
+  timeline: 4,
+  established: true,
+  before: [],
+};
 const STANDBY: Partial<ClusterState> = { standby: { source: SOURCE, sinceMs: 0 }, rule: STANDBY_RULE };
 
 const seen = (change: Partial<ObservedSourceServer> = {}): ObservedSourceServer => ({
@@ -36,13 +61,19 @@ const seen = (change: Partial<ObservedSourceServer> = {}): ObservedSourceServer 
   slotLsn: 900n,
   ...change,
 });
-const observation = (servers: readonly ObservedSourceServer[], change: Partial<ObservedSourceCluster> = {}): ObservedSourceCluster => ({
+const observation = (
+  servers: readonly ObservedSourceServer[],
+  change: Partial<ObservedSourceCluster> = {},
+): ObservedSourceCluster => ({
   systemId: '42',
   servers,
   faults: [],
   ...change,
 });
-const UNREACHABLE = observation([], { systemId: null, faults: [{ host: 'a.test', port: 5432, code: 'unreachable', why: 'refused' }] });
+const UNREACHABLE = observation([], {
+  systemId: null,
+  faults: [{ host: 'a.test', port: 5432, code: 'unreachable', why: 'refused' }],
+});
 
 /** A replica that streams from the source, or from the leader of term 7. */
 const streamingAs = (as: 'leader' | MemberId, change: Partial<ReplicaServer> = {}): ReplicaServer => {
@@ -63,11 +94,27 @@ interface Situation {
 }
 
 /** Returns the decisions in a healthy standby cluster of three led by n1, with the given overrides. */
-function decided({ self, servers = {}, state = {}, source = observation([seen()]), local = {}, silent = [], reported = {} }: Situation) {
-  const all: Record<MemberId, ServerReport> = { n1: streamingAs('leader'), n2: streamingAs('n2'), n3: streamingAs('n3'), ...servers };
+function decided({
+  self,
+  servers = {},
+  state = {},
+  source = observation([seen()]),
+  local = {},
+  silent = [],
+  reported = {},
+}: Situation) {
+  const all: Record<MemberId, ServerReport> = {
+    n1: streamingAs('leader'),
+    n2: streamingAs('n2'),
+    n3: streamingAs('n3'),
+    ...servers,
+  };
   const reports = Object.entries(all).map(([id, server]) => report(id, server, reported[id] ?? {}));
   const silentMs = Object.fromEntries(silent.map(id => [id, 2000]));
-  return decide(buildView({ self, state: { ...STANDBY, ...state }, reports, silentMs, local: { source, ...local } }), NOW_MS);
+  return decide(
+    buildView({ self, state: { ...STANDBY, ...state }, reports, silentMs, local: { source, ...local } }),
+    NOW_MS,
+  );
 }
 const kinds = (situation: Situation): readonly string[] =>
   decided(situation).map(({ action }) => (action.kind === 'alarm' ? action.code : action.kind));
@@ -89,7 +136,11 @@ describe('choosing a source server', () => {
 
   test('finds a fork only if a newer history leaves the local one before its end', () => {
     const end = { timeline: 4, lsn: 1000n, history: DEFAULT_HISTORY };
-    const newer = (endLsn: bigint) => ({ timeline: 5, lsn: 2000n, history: [...DEFAULT_HISTORY, { timeline: 4, endLsn }] });
+    const newer = (endLsn: bigint) => ({
+      timeline: 5,
+      lsn: 2000n,
+      history: [...DEFAULT_HISTORY, { timeline: 4, endLsn }],
+    });
     expect(findForkPoint(end, newer(1000n))).toBeNull();
     expect(findForkPoint(end, newer(990n))).toBe(990n);
     // An upstream that is behind on the same timeline, or on an older one, only has to catch up.
@@ -103,25 +154,39 @@ describe('the standby leader', () => {
 
   test("follows the source under a standby stream name, through the cluster's slot", () => {
     const [first] = decided({ self: 'n1', servers: { n1: replica() } });
-    expect(first?.action).toMatchObject({ kind: 'follow-source', host: 'a.test', applicationName: 'n1_t7_standby', slot: 'standby_main' });
+    expect(first?.action).toMatchObject({
+      kind: 'follow-source',
+      host: 'a.test',
+      applicationName: 'n1_t7_standby',
+      slot: 'standby_main',
+    });
   });
 
   test('disconnects from a replaced source server, and from a stream of an older term', () => {
-    const replaced = observation([seen(), seen({ host: 'b.test', timeline: 5, history: [...DEFAULT_HISTORY, { timeline: 4, endLsn: 1000n }] })]);
+    const replaced = observation([
+      seen(),
+      seen({ host: 'b.test', timeline: 5, history: [...DEFAULT_HISTORY, { timeline: 4, endLsn: 1000n }] }),
+    ]);
     expect(kinds({ self: 'n1', source: replaced })).toEqual(['isolate']);
-    expect(kinds({ self: 'n1', servers: { n1: streamingAs('leader', { followsAs: 'n1_t6_from_n2' }) } })).toEqual(['isolate']);
+    expect(kinds({ self: 'n1', servers: { n1: streamingAs('leader', { followsAs: 'n1_t6_from_n2' }) } })).toEqual([
+      'isolate',
+    ]);
   });
 
   test('keeps streaming from a primary that is shutting down before it switches to a replica', () => {
     const source = observation([seen({ host: 'b.test', role: 'replica' })]);
     expect(kinds({ self: 'n1', source })).toEqual([]);
-    expect(kinds({ self: 'n1', source, servers: { n1: streamingAs('leader', { receiver: null }) } })).toEqual(['isolate']);
+    expect(kinds({ self: 'n1', source, servers: { n1: streamingAs('leader', { receiver: null }) } })).toEqual([
+      'isolate',
+    ]);
   });
 
   test('raises an alarm about an unusable source only if it is not streaming', () => {
     expect(kinds({ self: 'n1', source: UNREACHABLE })).toEqual([]);
     expect(kinds({ self: 'n1', servers: { n1: replica() }, source: UNREACHABLE })).toEqual(['source-unreachable']);
-    const other = observation([], { faults: [{ host: 'a.test', port: 5432, code: 'other-cluster', why: 'it is another one' }] });
+    const other = observation([], {
+      faults: [{ host: 'a.test', port: 5432, code: 'other-cluster', why: 'it is another one' }],
+    });
     expect(kinds({ self: 'n1', servers: { n1: replica() }, source: other })).toEqual(['source-unfit']);
   });
 
@@ -135,32 +200,50 @@ describe('the standby leader', () => {
 
   test('is cloned again for missing WAL only if its slot shows that the WAL was removed', () => {
     const notStreaming = streamingAs('leader', { receiver: null });
-    const since = { streamedAtMs: { n1: NOW_MS - 40_000 }, seen: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: NOW_MS } };
+    const since = {
+      streamedAtMs: { n1: NOW_MS - 40_000 },
+      seen: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: NOW_MS },
+    };
     const ahead = (slotLsn: bigint | null) => observation([seen({ lsn: 5000n, slotLsn })]);
     const situation = { self: 'n1', servers: { n1: notStreaming }, local: since };
     expect(kinds({ ...situation, source: ahead(1001n) })).toEqual(['copy-source']);
     expect(kinds({ ...situation, source: ahead(900n) })).toEqual(['source-silent']);
     expect(kinds({ ...situation, source: observation([seen()]) })).toEqual([]);
-    expect(kinds({ ...situation, source: ahead(1001n), local: { ...since, streamedAtMs: { n1: NOW_MS - 1000 } } })).toEqual([]);
+    expect(
+      kinds({ ...situation, source: ahead(1001n), local: { ...since, streamedAtMs: { n1: NOW_MS - 1000 } } }),
+    ).toEqual([]);
   });
 
   test('hands over to the most advanced replica when its server stops, or restarts if there is none', () => {
     const stopped = { kind: 'stopped', cleanShutdown: false, timeline: 4, checkpointLsn: 900n, crashed: true } as const;
-    const servers = { n1: stopped, n2: streamingAs('n2', { receiveLsn: 1000n }), n3: streamingAs('n3', { receiveLsn: 1010n }) };
+    const servers = {
+      n1: stopped,
+      n2: streamingAs('n2', { receiveLsn: 1000n }),
+      n3: streamingAs('n3', { receiveLsn: 1010n }),
+    };
     expect(nextRule({ self: 'n1', servers })).toEqual({ ...STANDBY_RULE, term: 8, primary: 'n3' });
     expect(kinds({ self: 'n1', servers: { n1: stopped, n2: stopped, n3: stopped } })).toEqual(['start-isolated']);
   });
 
   test('never promotes a server, and shuts down one that is still a primary', () => {
     expect(kinds({ self: 'n1', servers: { n1: primary() } })).toEqual(['shutdown']);
-    expect(kinds({ self: 'n1', servers: { n1: { kind: 'unresponsive', forMs: 5000, was: 'primary' } } })).toEqual(['fence']);
-    const promoting = decided({ self: 'n1', servers: { n1: replica() }, state: { rule: { ...STANDBY_RULE, timeline: 9 } } });
+    expect(kinds({ self: 'n1', servers: { n1: { kind: 'unresponsive', forMs: 5000, was: 'primary' } } })).toEqual([
+      'fence',
+    ]);
+    const promoting = decided({
+      self: 'n1',
+      servers: { n1: replica() },
+      state: { rule: { ...STANDBY_RULE, timeline: 9 } },
+    });
     expect(promoting.map(({ action }) => action.kind)).not.toContain('promote');
   });
 
   test('drops a switchover intent', () => {
     const intent = { kind: 'switchover', id: 'x', to: 'n2', fromTerm: 7, atMs: 0 } as const;
-    expect(decided({ self: 'n1', state: { intent } })[0]?.action).toMatchObject({ kind: 'change-store', next: { intent: null } });
+    expect(decided({ self: 'n1', state: { intent } })[0]?.action).toMatchObject({
+      kind: 'change-store',
+      next: { intent: null },
+    });
   });
 });
 
@@ -176,14 +259,19 @@ describe('a follower in a standby cluster', () => {
     expect(kinds({ self: 'n2', servers: { n2: ahead } })).toEqual(['follow']);
     const history = [...DEFAULT_HISTORY, { timeline: 4, endLsn: 990n }];
     const moved = streamingAs('leader', { timeline: 5, history });
-    expect(decided({ self: 'n2', servers: { n1: moved, n2: replica() } })[0]?.action).toMatchObject({ kind: 'rejoin', fromLsn: 990n });
+    expect(decided({ self: 'n2', servers: { n1: moved, n2: replica() } })[0]?.action).toMatchObject({
+      kind: 'rejoin',
+      fromLsn: 990n,
+    });
     const older = streamingAs('leader', { timeline: 2, history: [], receiveLsn: 400n, replayLsn: 400n });
     expect(kinds({ self: 'n2', servers: { n1: older, n2: replica() } })).toEqual(['follow']);
   });
 
   test('clones the leader when it has no data, once the leader is running', () => {
     expect(kinds({ self: 'n2', servers: { n2: { kind: 'absent' } } })).toEqual(['clone']);
-    expect(kinds({ self: 'n2', servers: { n1: { kind: 'starting', sinceMs: 1 }, n2: { kind: 'absent' } } })).toEqual([]);
+    expect(kinds({ self: 'n2', servers: { n1: { kind: 'starting', sinceMs: 1 }, n2: { kind: 'absent' } } })).toEqual(
+      [],
+    );
   });
 
   test('replaces an unresponsive leader with the most advanced replica, without promises', () => {
@@ -196,7 +284,10 @@ describe('a follower in a standby cluster', () => {
   test('replaces a leader that cannot reach the source when others can', () => {
     const nothing = { servers: [], faults: [], ageMs: 10, newest: null, primarySeenMs: null, endsWithShutdown: false };
     const situation = { self: 'n2', servers: { n1: replica() }, reported: { n1: { source: nothing } } };
-    const local = { streamedAtMs: { n1: NOW_MS - 20_000 }, seen: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: NOW_MS } };
+    const local = {
+      streamedAtMs: { n1: NOW_MS - 20_000 },
+      seen: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: NOW_MS },
+    };
     expect(nextRule({ ...situation, local })?.primary).toBe('n2');
     expect(nextRule({ ...situation, local, source: UNREACHABLE })).toBeNull();
     expect(nextRule({ ...situation, local: { ...local, streamedAtMs: { n1: NOW_MS - 1000 } } })).toBeNull();
@@ -218,16 +309,30 @@ describe('a new standby cluster', () => {
       kind: 'change-store',
       next: { proposal: { by: 'n1' }, rule: null },
     });
-    expect(decided({ ...situation, state: claimed })[0]?.action).toMatchObject({ kind: 'change-store', next: { systemId: '42' } });
+    expect(decided({ ...situation, state: claimed })[0]?.action).toMatchObject({
+      kind: 'change-store',
+      next: { systemId: '42' },
+    });
     expect(kinds({ ...situation, state: { ...claimed, systemId: '42' } })).toEqual(['copy-source']);
     expect(kinds({ ...situation, state: claimed, source: UNREACHABLE })).toEqual(['source-unreachable']);
     expect(kinds({ ...situation, self: 'n2', state: claimed })).toEqual([]);
   });
 
   test('makes the member that has the clone the leader', () => {
-    const stopped = { kind: 'stopped', cleanShutdown: false, timeline: 4, checkpointLsn: 900n, crashed: false } as const;
+    const stopped = {
+      kind: 'stopped',
+      cleanShutdown: false,
+      timeline: 4,
+      checkpointLsn: 900n,
+      crashed: false,
+    } as const;
     const state = { ...claimed, systemId: '42' };
-    const next = nextRule({ ...situation, servers: { ...absent, n1: stopped }, state, reported: { n2: none, n3: none } });
+    const next = nextRule({
+      ...situation,
+      servers: { ...absent, n1: stopped },
+      state,
+      reported: { n2: none, n3: none },
+    });
     expect(next).toMatchObject({ term: 2, primary: 'n1', cohort: [], acks: 0, established: true });
   });
 });
@@ -285,7 +390,10 @@ describe('a promotion', () => {
     expect(check(null).kind).toBe('wait');
     // The current end of WAL was checked, and no more WAL is arriving.
     expect(check(source({ endsWithShutdown: false })).kind).toBe('refused');
-    expect(checkPromotion(state, reportsWith(source({ endsWithShutdown: false }), streamingAs('leader')), PLAIN_PROMOTION).kind).toBe('wait');
+    expect(
+      checkPromotion(state, reportsWith(source({ endsWithShutdown: false }), streamingAs('leader')), PLAIN_PROMOTION)
+        .kind,
+    ).toBe('wait');
   });
 
   test('reports the lag behind the furthest position that any member has seen', () => {
@@ -295,7 +403,9 @@ describe('a promotion', () => {
       loss: 'unknown',
       gap: { leader: 'n1', behindBytes: 500, knownMs: 2000, lastCommitAtMs: 77 },
     });
-    expect(check(source({ newest: null }), { ...PLAIN_PROMOTION, acceptDataLoss: true })).toMatchObject({ gap: { behindBytes: null } });
+    expect(check(source({ newest: null }), { ...PLAIN_PROMOTION, acceptDataLoss: true })).toMatchObject({
+      gap: { behindBytes: null },
+    });
   });
 
   test('is refused for a cluster that is not a standby', () =>
@@ -303,13 +413,20 @@ describe('a promotion', () => {
 
   test("starts an ordinary election, on a timeline well above the source's", () => {
     const next = createPromotedState(state, reportsWith(source({ newest: { ...newest, timeline: 6 } })), 5);
-    expect(next).toMatchObject({ standby: null, proposal: { term: 9, trigger: 'promotion' }, rule: { term: 8, primary: 'n1', acks: 0 } });
+    expect(next).toMatchObject({
+      standby: null,
+      proposal: { term: 9, trigger: 'promotion' },
+      rule: { term: 8, primary: 'n1', acks: 0 },
+    });
     expect(next.rule!.timeline).toBeGreaterThanOrEqual(16);
     // The election needs the leader's vote, because only the leader is known to have all WAL.
     const end = (withLeader: boolean) => {
       const isolated = (id: MemberId) => report(id, replica(), { promisedTerm: 9 });
       const reports = [...(withLeader ? [isolated('n1')] : []), isolated('n2'), isolated('n3')];
-      const local = { promisedTerm: 9, seen: { proposalAtMs: NOW_MS - 1000, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: 0 } };
+      const local = {
+        promisedTerm: 9,
+        seen: { proposalAtMs: NOW_MS - 1000, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: 0 },
+      };
       return decide(buildView({ self: 'n2', state: next, reports, local }), NOW_MS).flatMap(({ action }) =>
         action.kind === 'change-store' ? [action.next.rule] : [],
       );

@@ -1,4 +1,5 @@
-// Builders for the cluster states, reports and views of the failover unit tests. The default is a healthy cluster of three in term 7, with n1 as the primary.
+// Builders for the cluster states, reports and views of the failover unit tests. The default is a healthy cluster of
+// three in term 7, with n1 as the primary.
 
 import type {
   ClusterState,
@@ -11,12 +12,20 @@ import type {
   ServerReport,
 } from '../../src/cluster/index.ts';
 import { DEFAULT_FAILOVER_CONFIG, formatStreamName } from '../../src/cluster/index.ts';
-import type { LocalAgentState, AgentView } from '../../src/failover/index.ts';
+import type { AgentView, LocalAgentState } from '../../src/failover/index.ts';
 import { formatSynchronousNames } from '../../src/failover/index.ts';
 
 export const NOW_MS = 100_000;
 
-export const DEFAULT_RULE: ReplicationRule = { term: 7, primary: 'n1', cohort: ['n2', 'n3'], acks: 1, timeline: 4, established: true, before: [] };
+export const DEFAULT_RULE: ReplicationRule = {
+  term: 7,
+  primary: 'n1',
+  cohort: ['n2', 'n3'],
+  acks: 1,
+  timeline: 4,
+  established: true,
+  before: [],
+};
 
 export const DEFAULT_HISTORY = [{ timeline: 2, endLsn: 500n }];
 
@@ -92,7 +101,11 @@ export function replica(change: Partial<ReplicaServer> = {}): ReplicaServer {
 
 export function streaming(id: MemberId, change: Partial<ReplicaServer> = {}): ReplicaServer {
   const applicationName = formatStreamName(id, 7);
-  return replica({ followsAs: applicationName, receiver: { applicationName, streaming: true, lastMessageAgeMs: 100 }, ...change });
+  return replica({
+    followsAs: applicationName,
+    receiver: { applicationName, streaming: true, lastMessageAgeMs: 100 },
+    ...change,
+  });
 }
 
 export function report(id: MemberId, server: ServerReport, change: Partial<MemberReport> = {}): MemberReport {
@@ -139,8 +152,17 @@ export interface ViewParts {
   readonly storeSyncedAtMs?: number;
 }
 
-export function buildView({ self, reports, state = {}, local = {}, silentMs = {}, storeSyncedAtMs = NOW_MS }: ViewParts): AgentView {
-  const members = Object.fromEntries(reports.map(each => [each.id, { report: each, lastSeenAtMs: NOW_MS - (silentMs[each.id] ?? 0) }]));
+export function buildView({
+  self,
+  reports,
+  state = {},
+  local = {},
+  silentMs = {},
+  storeSyncedAtMs = NOW_MS,
+}: ViewParts): AgentView {
+  const members = Object.fromEntries(
+    reports.map(each => [each.id, { report: each, lastSeenAtMs: NOW_MS - (silentMs[each.id] ?? 0) }]),
+  );
   const promisedTerm = reports.find(each => each.id === self)?.promisedTerm ?? 7;
   return {
     self,

@@ -1,14 +1,16 @@
-// An executable model of the failover protocol (see docs/internals/failover.md). It visits every reachable state of a small cluster, and checks that no newly promoted primary lacks an acknowledged write. Crashes and partitions need no steps of their own: an absent member simply takes no steps, and every interleaving is visited.
+// An executable model of the failover protocol (see docs/internals/failover.md). It visits every reachable state of a
+// small cluster, and checks that no newly promoted primary lacks an acknowledged write. Crashes and partitions need no
+// steps of their own: an absent member simply takes no steps, and every interleaving is visited.
 //
-//   node failover-model.mjs [terms=3] [entries=2] [limit=3000000] [trace=0]     complete in about two minutes, 1,346,018 states
-//   node --max-old-space-size=20000 failover-model.mjs terms=4 entries=1 limit=9000000     5,732,896 states
+//   node failover-model.mjs [terms=3] [entries=2] [limit=3000000] [trace=0] complete in about two minutes, 1,346,018
+//   states node --max-old-space-size=20000 failover-model.mjs terms=4 entries=1 limit=9000000 5,732,896 states
 //
 // Each of these options disables one rule. The model then finds a lost write, and prints the shortest trace to it:
-//   recruit=1      promote after one vote instead of an election quorum
-//   joint=0        an election under an unestablished rule ignores the earlier rules
-//   barrier=0      the store adopts a smaller cohort (or leaves acks 0) before its members have every acknowledged write
-//   syncfirst=0    the winner accepts writes before its synchronous names are set
-//   oldack=1       (terms=4 entries=1) writes of an older term count as acknowledged before the new rule is established (Raft, figure 8)
+//   recruit=1 promote after one vote instead of an election quorum joint=0 an election under an unestablished rule
+//   ignores the earlier rules barrier=0 the store adopts a smaller cohort (or leaves acks 0) before its members have
+//   every acknowledged write syncfirst=0 the winner accepts writes before its synchronous names are set oldack=1
+//   (terms=4 entries=1) writes of an older term count as acknowledged before the new rule is established (Raft, figure
+//   8)
 
 const opt = Object.fromEntries(process.argv.slice(2).map(a => a.split('=')));
 const on = (name, byDefault) => (opt[name] ?? byDefault) === '1';
@@ -23,7 +25,8 @@ const MAX_TERM = +(opt.terms ?? 3),
   LIMIT = +(opt.limit ?? 3e6);
 const MEMBERS = [0, 1, 2];
 
-// Sets of members are bit masks. A WAL is a string in which a letter is a write, and a digit marks the promotion that began that term.
+// Sets of members are bit masks. A WAL is a string in which a letter is a write, and a digit marks the promotion that
+// began that term.
 const bit = i => 1 << i;
 const size = set => {
   let n = 0;
@@ -72,9 +75,11 @@ const resign = (n, i) => {
   n.sync[i] = null;
 };
 
-// Voters form a quorum if they include the primary (which has every write that it acknowledged), or if too few cohort members remain to acknowledge.
+// Voters form a quorum if they include the primary (which has every write that it acknowledged), or if too few cohort
+// members remain to acknowledge.
 const isRevocationQuorum = (rule, voters) =>
-  (voters & bit(rule.primary)) !== 0 || (rule.acks > 0 && size(voters & rule.cohort) >= size(rule.cohort) - rule.acks + 1);
+  (voters & bit(rule.primary)) !== 0 ||
+  (rule.acks > 0 && size(voters & rule.cohort) >= size(rule.cohort) - rule.acks + 1);
 const chain = (rules, voters) => {
   for (const r of rules) {
     if (!isRevocationQuorum(r, voters)) return false;
@@ -108,7 +113,9 @@ function* steps(s) {
         if (isWrite(w) && !s.acknowledged.includes(w)) {
           const ofThisTerm = s.wal[i].indexOf(w) > s.wal[i].indexOf(String(term));
           if (!OLD_ACK && !ofThisTerm && !(rule.established && rule.term === term)) continue;
-          const holders = MEMBERS.filter(f => f !== i && sync.cohort & bit(f) && s.follows[f] === term && s.wal[f].includes(w));
+          const holders = MEMBERS.filter(
+            f => f !== i && sync.cohort & bit(f) && s.follows[f] === term && s.wal[f].includes(w),
+          );
           if (holders.length >= sync.acks)
             yield [
               `acknowledge ${w} at ${i}`,
@@ -118,7 +125,14 @@ function* steps(s) {
             ];
         }
     for (const p of MEMBERS)
-      if (p !== i && !term && s.primaryOf[p] && s.follows[i] === s.primaryOf[p] && s.wal[p].startsWith(s.wal[i]) && s.wal[i] !== s.wal[p])
+      if (
+        p !== i &&
+        !term &&
+        s.primaryOf[p] &&
+        s.follows[i] === s.primaryOf[p] &&
+        s.wal[p].startsWith(s.wal[i]) &&
+        s.wal[i] !== s.wal[p]
+      )
         yield [
           `${i} receives from ${p}`,
           change(s, n => {
@@ -172,7 +186,9 @@ function* steps(s) {
     const promised = MEMBERS.reduce((set, i) => (s.promised[i] === s.proposal ? set | bit(i) : set), 0);
     for (let voters = promised; voters; voters = (voters - 1) & promised) {
       if (!hasElectionQuorum(rule, voters)) continue;
-      const winner = MEMBERS.filter(i => voters & bit(i)).reduce((best, i) => (better(s.wal[i], s.wal[best]) ? i : best));
+      const winner = MEMBERS.filter(i => voters & bit(i)).reduce((best, i) =>
+        better(s.wal[i], s.wal[best]) ? i : best,
+      );
       for (const cohort of new Set([others(winner), voters & ~bit(winner)]))
         yield [
           `elect ${winner}, cohort ${cohort.toString(2)}`,
@@ -202,7 +218,8 @@ function* steps(s) {
   if (rule.established && leads) yield* cohortSteps(s);
 }
 
-// To grow the cohort or lower acks, change the store first. To shrink the cohort or raise acks, change PostgreSQL first, pass a barrier, then change the store.
+// To grow the cohort or lower acks, change the store first. To shrink the cohort or raise acks, change PostgreSQL
+// first, pass a barrier, then change the store.
 function* cohortSteps(s) {
   const { rule } = s,
     p = rule.primary,
@@ -246,7 +263,9 @@ function* cohortSteps(s) {
   const shrinks = rule.acks === sync.acks && (sync.cohort & ~rule.cohort) === 0,
     grows = rule.acks === sync.acks && (rule.cohort & ~sync.cohort) === 0;
   if (shrinks || (!rule.acks && sync.acks)) {
-    const caughtUp = MEMBERS.filter(f => sync.cohort & bit(f) && s.follows[f] === rule.term && s.wal[f] === s.wal[p]).length;
+    const caughtUp = MEMBERS.filter(
+      f => sync.cohort & bit(f) && s.follows[f] === rule.term && s.wal[f] === s.wal[p],
+    ).length;
     if (!BARRIER || caughtUp >= sync.acks)
       yield [
         'the store follows PostgreSQL',

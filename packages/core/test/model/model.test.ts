@@ -6,7 +6,9 @@ const MODEL = fileURLToPath(new URL('./failover-model.mjs', import.meta.url));
 
 describe('the exhaustive model of the protocol', () => {
   it('loses no acknowledged write in any state of two terms', () => {
-    expect(execFileSync(process.execPath, [MODEL, 'terms=2'], { encoding: 'utf8' })).toMatch(/^complete: no violation in \d+ states/);
+    expect(execFileSync(process.execPath, [MODEL, 'terms=2'], { encoding: 'utf8' })).toMatch(
+      /^complete: no violation in \d+ states/,
+    );
   });
 
   it('finds a lost write when the election quorum is disabled', () => {

@@ -1,5 +1,7 @@
 import { describe, expect, it } from 'vitest';
 import {
+  applyTokenFloor,
+  computeFreshnessRequirement,
   EVENTUAL_CONSISTENCY,
   newRouterCausality,
   newSessionCausality,
@@ -7,14 +9,12 @@ import {
   recordOtherWorkerCommit,
   recordPrimaryPosition,
   recordPrimaryRead,
-  recordReplicaRead,
-  applyTokenFloor,
   recordProbeSent,
-  computeFreshnessRequirement,
+  recordReplicaRead,
   SESSION_CONSISTENCY,
   STRONG_CONSISTENCY,
 } from '../../src/routing/index.ts';
-import { probePrimary, replicaAt, report, routerAt, topology, buildTestView } from './fixtures.ts';
+import { buildTestView, probePrimary, replicaAt, report, routerAt, topology } from './fixtures.ts';
 
 const NOW = 1000;
 const PRIMARY_ONLY = topology([]);
@@ -26,17 +26,29 @@ describe('the freshness requirement of a read', () => {
     recordCommit(causality, session);
     const view = buildTestView([], { causality });
     for (const level of [EVENTUAL_CONSISTENCY, { kind: 'bounded', maxLagMs: 5 }] as const) {
-      expect(computeFreshnessRequirement(level, session, view, NOW)).toMatchObject({ kind: 'floor', floor: { lsn: 0n } });
+      expect(computeFreshnessRequirement(level, session, view, NOW)).toMatchObject({
+        kind: 'floor',
+        floor: { lsn: 0n },
+      });
     }
   });
 
   it('waits for the first probe at the strong level, to cover commits from before a router restart', () => {
     const causality = newRouterCausality();
     const view = buildTestView([], { causality });
-    expect(computeFreshnessRequirement(STRONG_CONSISTENCY, newSessionCausality(), view, NOW)).toEqual({ kind: 'pending', probeId: 1 });
-    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, newSessionCausality(), view, NOW)).toMatchObject({ kind: 'floor', floor: { lsn: 0n } });
+    expect(computeFreshnessRequirement(STRONG_CONSISTENCY, newSessionCausality(), view, NOW)).toEqual({
+      kind: 'pending',
+      probeId: 1,
+    });
+    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, newSessionCausality(), view, NOW)).toMatchObject({
+      kind: 'floor',
+      floor: { lsn: 0n },
+    });
     probePrimary(causality, 50n, PRIMARY_ONLY);
-    expect(computeFreshnessRequirement(STRONG_CONSISTENCY, newSessionCausality(), view, NOW)).toMatchObject({ kind: 'floor', floor: { timeline: 1, lsn: 50n } });
+    expect(computeFreshnessRequirement(STRONG_CONSISTENCY, newSessionCausality(), view, NOW)).toMatchObject({
+      kind: 'floor',
+      floor: { timeline: 1, lsn: 50n },
+    });
   });
 
   it('is met only by a probe sent after the commit, not by one already in flight', () => {
@@ -46,13 +58,31 @@ describe('the freshness requirement of a read', () => {
     const inFlightProbe = recordProbeSent(causality.probes);
     recordCommit(causality, writer);
     recordPrimaryPosition(causality, inFlightProbe, { timeline: 1, lsn: 90n }, PRIMARY_ONLY);
-    expect(computeFreshnessRequirement(STRONG_CONSISTENCY, reader, view, NOW)).toEqual({ kind: 'pending', probeId: inFlightProbe + 1 });
-    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, writer, view, NOW)).toEqual({ kind: 'pending', probeId: inFlightProbe + 1 });
-    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, reader, view, NOW)).toMatchObject({ kind: 'floor', floor: { lsn: 0n } });
+    expect(computeFreshnessRequirement(STRONG_CONSISTENCY, reader, view, NOW)).toEqual({
+      kind: 'pending',
+      probeId: inFlightProbe + 1,
+    });
+    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, writer, view, NOW)).toEqual({
+      kind: 'pending',
+      probeId: inFlightProbe + 1,
+    });
+    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, reader, view, NOW)).toMatchObject({
+      kind: 'floor',
+      floor: { lsn: 0n },
+    });
     probePrimary(causality, 100n, PRIMARY_ONLY);
-    expect(computeFreshnessRequirement(STRONG_CONSISTENCY, reader, view, NOW)).toMatchObject({ kind: 'floor', floor: { lsn: 100n } });
-    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, writer, view, NOW)).toMatchObject({ kind: 'floor', floor: { lsn: 100n } });
-    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, reader, view, NOW)).toMatchObject({ kind: 'floor', floor: { lsn: 0n } });
+    expect(computeFreshnessRequirement(STRONG_CONSISTENCY, reader, view, NOW)).toMatchObject({
+      kind: 'floor',
+      floor: { lsn: 100n },
+    });
+    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, writer, view, NOW)).toMatchObject({
+      kind: 'floor',
+      floor: { lsn: 100n },
+    });
+    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, reader, view, NOW)).toMatchObject({
+      kind: 'floor',
+      floor: { lsn: 0n },
+    });
   });
 
   it('ignores a probe result that arrives out of order', () => {
@@ -71,13 +101,18 @@ describe('the freshness requirement of a read', () => {
     recordProbeSent(causality.probes);
     const again = recordProbeSent(causality.probes);
     recordPrimaryPosition(causality, again, { timeline: 1, lsn: 60n }, PRIMARY_ONLY);
-    expect(computeFreshnessRequirement(STRONG_CONSISTENCY, session, buildTestView([], { causality }), NOW)).toMatchObject({ kind: 'floor', floor: { lsn: 60n } });
+    expect(
+      computeFreshnessRequirement(STRONG_CONSISTENCY, session, buildTestView([], { causality }), NOW),
+    ).toMatchObject({ kind: 'floor', floor: { lsn: 60n } });
   });
 
   it('includes the commits of other workers as soon as they are recorded', () => {
     const causality = routerAt(10n, PRIMARY_ONLY);
     recordOtherWorkerCommit(causality);
-    expect(computeFreshnessRequirement(STRONG_CONSISTENCY, newSessionCausality(), buildTestView([], { causality }), NOW).kind).toBe('pending');
+    expect(
+      computeFreshnessRequirement(STRONG_CONSISTENCY, newSessionCausality(), buildTestView([], { causality }), NOW)
+        .kind,
+    ).toBe('pending');
   });
 
   it('is raised by a token, never lowered', () => {
@@ -85,7 +120,10 @@ describe('the freshness requirement of a read', () => {
     const view = buildTestView([], { causality: routerAt(0n, PRIMARY_ONLY) });
     applyTokenFloor(session, { timeline: 1, lsn: 70n }, PRIMARY_ONLY);
     applyTokenFloor(session, { timeline: 1, lsn: 30n }, PRIMARY_ONLY);
-    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, NOW)).toMatchObject({ kind: 'floor', floor: { lsn: 70n } });
+    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, NOW)).toMatchObject({
+      kind: 'floor',
+      floor: { lsn: 70n },
+    });
   });
 
   it('includes the position of the primary after a read there, for that session only', () => {
@@ -93,10 +131,16 @@ describe('the freshness requirement of a read', () => {
     const [reader, other] = [newSessionCausality(), newSessionCausality()];
     recordPrimaryRead(causality, reader);
     const view = buildTestView([], { causality });
-    expect(computeFreshnessRequirement(STRONG_CONSISTENCY, other, view, NOW)).toMatchObject({ kind: 'floor', floor: { lsn: 10n } });
+    expect(computeFreshnessRequirement(STRONG_CONSISTENCY, other, view, NOW)).toMatchObject({
+      kind: 'floor',
+      floor: { lsn: 10n },
+    });
     expect(computeFreshnessRequirement(SESSION_CONSISTENCY, reader, view, NOW).kind).toBe('pending');
     probePrimary(causality, 40n, PRIMARY_ONLY);
-    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, reader, view, NOW)).toMatchObject({ kind: 'floor', floor: { lsn: 40n } });
+    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, reader, view, NOW)).toMatchObject({
+      kind: 'floor',
+      floor: { lsn: 40n },
+    });
   });
 });
 
@@ -106,11 +150,18 @@ describe('monotonic reads within a session', () => {
     const view = buildTestView([ahead, behind]);
     const session = newSessionCausality();
     recordReplicaRead(ahead, session);
-    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, NOW)).toMatchObject({ kind: 'floor', onlyReplica: 'n2' });
+    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, NOW)).toMatchObject({
+      kind: 'floor',
+      onlyReplica: 'n2',
+    });
     report(behind, 80n, NOW);
     expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, NOW)).toMatchObject({ onlyReplica: 'n2' });
     report(ahead, 90n, NOW);
-    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, NOW)).toMatchObject({ kind: 'floor', floor: { lsn: 90n }, onlyReplica: null });
+    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, NOW)).toMatchObject({
+      kind: 'floor',
+      floor: { lsn: 90n },
+      onlyReplica: null,
+    });
   });
 
   it('does not accept the result of a probe sent before the read', () => {
@@ -129,9 +180,16 @@ describe('monotonic reads within a session', () => {
       const session = newSessionCausality();
       recordReplicaRead(replica, session);
       const later = NOW + view.policy.balance.maxSilenceMs + 1;
-      expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, later)).toEqual({ kind: 'pending', probeId: 2 });
+      expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, later)).toEqual({
+        kind: 'pending',
+        probeId: 2,
+      });
       probePrimary(causality, 99n, PRIMARY_ONLY);
-      expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, later)).toMatchObject({ kind: 'floor', floor: { lsn: 99n }, onlyReplica: null });
+      expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, later)).toMatchObject({
+        kind: 'floor',
+        floor: { lsn: 99n },
+        onlyReplica: null,
+      });
     }
   });
 });

@@ -1,19 +1,19 @@
 // Builders for the topologies, replica states and router views that the routing tests use.
 
 import {
+  buildRouterView,
   DEFAULT_READ_POLICY,
   newReplicaState,
   newRouterCausality,
-  recordPrimaryPosition,
   observeReplay,
   type PrimaryState,
-  recordProbeSent,
   type ReadPolicy,
   type ReplicaState,
   type RoutableServer,
   type RouterCausality,
   type RouterView,
-  buildRouterView,
+  recordPrimaryPosition,
+  recordProbeSent,
   type Topology,
 } from '../../src/routing/index.ts';
 

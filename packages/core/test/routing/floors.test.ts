@@ -1,6 +1,14 @@
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
-import { type Floor, formatToken, mapFloorToCurrentTimeline, mergeFloors, NO_FLOOR, parseToken, satisfiesFloor } from '../../src/routing/index.ts';
+import {
+  type Floor,
+  formatToken,
+  mapFloorToCurrentTimeline,
+  mergeFloors,
+  NO_FLOOR,
+  parseToken,
+  satisfiesFloor,
+} from '../../src/routing/index.ts';
 import { server, topology } from './fixtures.ts';
 
 const SEED = 7;
@@ -18,7 +26,11 @@ describe('a floor across failovers', () => {
   it.each([
     ['on the present timeline stays', { timeline: 3, lsn: 2500n }, { timeline: 3, lsn: 2500n }],
     ['before the fork keeps its place', { timeline: 1, lsn: 900n }, { timeline: 3, lsn: 900n }],
-    ['past the fork falls back to it: what lay there is lost', { timeline: 1, lsn: 1500n }, { timeline: 3, lsn: 1000n }],
+    [
+      'past the fork falls back to it: what lay there is lost',
+      { timeline: 1, lsn: 1500n },
+      { timeline: 3, lsn: 1000n },
+    ],
     ['of each timeline has its own fork', { timeline: 2, lsn: 1500n }, { timeline: 3, lsn: 1500n }],
     ['without a timeline is on the present one', { timeline: 0, lsn: 2100n }, { timeline: 3, lsn: 2100n }],
     ['of a timeline nobody knows asks for the newest fork', { timeline: -1, lsn: 5n }, { timeline: 3, lsn: 2000n }],
@@ -32,13 +44,23 @@ describe('a floor across failovers', () => {
     ['is there', { timeline: 3, lsn: 2500n }, { timeline: 3, lsn: 2500n }, true],
     ['is not there yet', { timeline: 3, lsn: 2499n }, { timeline: 3, lsn: 2500n }, false],
     ['has the older timeline whole', { timeline: 3, lsn: 2000n }, { timeline: 1, lsn: 5000n }, true],
-    ['is still on the shared part of an older timeline', { timeline: 2, lsn: 1800n }, { timeline: 3, lsn: 1700n }, true],
+    [
+      'is still on the shared part of an older timeline',
+      { timeline: 2, lsn: 1800n },
+      { timeline: 3, lsn: 1700n },
+      true,
+    ],
     ['is on the shared part and not far enough', { timeline: 2, lsn: 1800n }, { timeline: 3, lsn: 1900n }, false],
     ['went past the fork on the old timeline: astray', { timeline: 2, lsn: 2001n }, { timeline: 3, lsn: 1900n }, false],
     ['follows a timeline of which nothing is known', { timeline: 9, lsn: 9999n }, { timeline: 3, lsn: 1n }, false],
     ['has not promoted with the floor', { timeline: 3, lsn: 9999n }, { timeline: 4, lsn: 1n }, false],
     ['needs nothing', { timeline: 0, lsn: 0n }, NO_FLOOR, true],
-    ['and its old primary agree on the same old timeline', { timeline: 2, lsn: 1900n }, { timeline: 2, lsn: 1900n }, true],
+    [
+      'and its old primary agree on the same old timeline',
+      { timeline: 2, lsn: 1900n },
+      { timeline: 2, lsn: 1900n },
+      true,
+    ],
   ])('a server that %s', (_, position, floor, expected) => {
     expect(satisfiesFloor(position, floor, THIRD_TIMELINE)).toBe(expected);
   });
@@ -54,7 +76,9 @@ describe('a floor across failovers', () => {
     fc.assert(
       fc.property(floors, floors, floors, (a, b, position) => {
         const merged = mergeFloors(a, b, THIRD_TIMELINE);
-        const both = satisfiesFloor(position, mapFloorToCurrentTimeline(a, THIRD_TIMELINE), THIRD_TIMELINE) && satisfiesFloor(position, mapFloorToCurrentTimeline(b, THIRD_TIMELINE), THIRD_TIMELINE);
+        const both =
+          satisfiesFloor(position, mapFloorToCurrentTimeline(a, THIRD_TIMELINE), THIRD_TIMELINE) &&
+          satisfiesFloor(position, mapFloorToCurrentTimeline(b, THIRD_TIMELINE), THIRD_TIMELINE);
         expect(satisfiesFloor(position, merged, THIRD_TIMELINE)).toBe(both);
       }),
       { seed: SEED, numRuns: 5000 },
@@ -65,7 +89,8 @@ describe('a floor across failovers', () => {
     fc.assert(
       fc.property(floors, floors, fc.bigInt({ min: 0n, max: 500n }), (floor, position, more) => {
         const higher: Floor = { timeline: floor.timeline, lsn: floor.lsn + more };
-        if (floor.lsn > 0n && satisfiesFloor(position, higher, THIRD_TIMELINE)) expect(satisfiesFloor(position, floor, THIRD_TIMELINE)).toBe(true);
+        if (floor.lsn > 0n && satisfiesFloor(position, higher, THIRD_TIMELINE))
+          expect(satisfiesFloor(position, floor, THIRD_TIMELINE)).toBe(true);
       }),
       { seed: SEED, numRuns: 5000 },
     );

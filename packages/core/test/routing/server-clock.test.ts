@@ -1,5 +1,5 @@
+import { type ClockReading, clockBehindMs, ServerClock } from '@understudy/core/routing';
 import { expect, test } from 'vitest';
-import { clockBehindMs, type ClockReading, ServerClock } from '@understudy/core/routing';
 
 /** Creates a reading from a server whose clock is `aheadMs` ahead, with the given network delay in each direction. */
 const reading = (atMs: number, aheadMs: number, requestMs: number, responseMs: number): ClockReading => ({

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { planCommitStatusCheck, XidBoundaries } from '../../src/routing/index.ts';
-import { topologyWithTimelines } from './succession.ts';
+import { topologyWithTimelines } from './timeline-fixtures.ts';
 
 test('a commit is classified by the boundary of the first failover after it', () => {
   const boundaries = new XidBoundaries();
@@ -22,7 +22,11 @@ test('the result is unknown for an abandoned timeline, the current one, or one w
   // Timeline 2 was abandoned: the next primary forked from the end of timeline 1.
   const next = topologyWithTimelines([1, 3]);
   boundaries.record(next);
-  expect([1, 2, 3].map(timeline => boundaries.classifyAfterFailover('699', timeline, next))).toEqual(['unknown', 'unknown', 'unknown']);
+  expect([1, 2, 3].map(timeline => boundaries.classifyAfterFailover('699', timeline, next))).toEqual([
+    'unknown',
+    'unknown',
+    'unknown',
+  ]);
 });
 
 test('a restart between a commit and a failover takes precedence over the failover', () => {
@@ -31,7 +35,11 @@ test('a restart between a commit and a failover takes precedence over the failov
   const next = topologyWithTimelines([1, 2], '700');
   boundaries.record(next);
   const statusOf = (id: string, startedAtMs: number) =>
-    planCommitStatusCheck({ id, term: 1, timeline: 1, incarnation: { startedAtMs, statsResetAtMs: 0 } }, next, boundaries).kind;
+    planCommitStatusCheck(
+      { id, term: 1, timeline: 1, incarnation: { startedAtMs, statsResetAtMs: 0 } },
+      next,
+      boundaries,
+    ).kind;
   expect([statusOf('599', 20), statusOf('600', 20)]).toEqual(['ask', 'rolled-back']);
   // A commit sent after the restart, and one sent before an earlier, unrecorded restart.
   expect([statusOf('600', 30), statusOf('599', 10)]).toEqual(['ask', 'unknown']);
@@ -43,6 +51,10 @@ test('after a restart without a boundary, the status from the next primary is no
   const next = topologyWithTimelines([1, 2], '700');
   boundaries.record(next);
   const statusOf = (id: string, startedAtMs: number) =>
-    planCommitStatusCheck({ id, term: 1, timeline: 1, incarnation: { startedAtMs, statsResetAtMs: 0 } }, next, boundaries).kind;
+    planCommitStatusCheck(
+      { id, term: 1, timeline: 1, incarnation: { startedAtMs, statsResetAtMs: 0 } },
+      next,
+      boundaries,
+    ).kind;
   expect([statusOf('600', 20), statusOf('700', 20), statusOf('600', 30)]).toEqual(['unknown', 'rolled-back', 'ask']);
 });

@@ -1,4 +1,5 @@
-// The program behind `npm run sim`. It runs a range of seeds, and prints a minimal fault list and trace for the first one that violates an invariant. Options: --seed N, --seeds COUNT, --mutation NAME, --trace, --keep-going.
+// The program behind `npm run check -- sim`. It runs a range of seeds, and prints a minimal fault list and trace for
+// the first one that violates an invariant. Options: --seed N, --seeds COUNT, --mutation NAME, --trace, --keep-going.
 
 import { describeFault } from './faults.ts';
 import { MUTATIONS } from './mutations.ts';

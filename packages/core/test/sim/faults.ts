@@ -1,6 +1,7 @@
-// Generates random fault schedules and injects them: crashes, frozen processes, disk and network faults, clock jumps and operator commands.
+// Generates random fault schedules and injects them: crashes, frozen processes, disk and network faults, clock jumps
+// and operator commands.
 
-import { STORE_NODE } from './network.ts';
+import { STORE_NODE } from './cluster/network.ts';
 import type { SeededRandom } from './random.ts';
 import type { SimWorld } from './world.ts';
 
@@ -37,10 +38,15 @@ const KINDS = [
 
 export type FaultKind = (typeof KINDS)[number];
 
-/** The state change that sets off an armed fault. Random timing would rarely hit the moment right after such a change. */
+/**
+ * The state change that sets off an armed fault. Random timing would rarely hit the moment right after such a change.
+ */
 export type FaultTrigger = 'election' | 'cohort' | 'established' | null;
 
-/** One fault and its duration. Its targets are chosen up front, so that removing one fault from a schedule does not change the others. */
+/**
+ * One fault and its duration. Its targets are chosen up front, so that removing one fault from a schedule does not
+ * change the others.
+ */
 export interface Fault {
   readonly atMs: number;
   readonly kind: FaultKind;
@@ -93,7 +99,9 @@ function generateScattered(random: SeededRandom, members: number, forMs: number)
 
 function generateBurst(random: SeededRandom, members: number, forMs: number): readonly Fault[] {
   const startMs = random.between(0, forMs - 2500);
-  return Array.from({ length: random.int(2, 8) }, () => draw(random, members, KINDS, startMs + random.between(0, 2500)));
+  return Array.from({ length: random.int(2, 8) }, () =>
+    draw(random, members, KINDS, startMs + random.between(0, 2500)),
+  );
 }
 
 /** Makes a replica lag, then fails several primaries in a row. */
@@ -108,7 +116,10 @@ function generateChain(random: SeededRandom, members: number, forMs: number): re
   const faults: Fault[] = [lagFault];
   for (let i = random.int(1, 3); i > 0; i--) {
     atMs += random.between(30, 1800);
-    faults.push({ ...draw(random, members, random.chance(0.2) ? ['clock-jump'] : PRIMARY_FAULTS, atMs), target: 'primary' });
+    faults.push({
+      ...draw(random, members, random.chance(0.2) ? ['clock-jump'] : PRIMARY_FAULTS, atMs),
+      target: 'primary',
+    });
   }
   return faults;
 }
@@ -138,7 +149,10 @@ export function scheduleFaults(world: SimWorld, faults: readonly Fault[], startM
   for (const fault of faults)
     world.events.at(startMs + fault.atMs, () => {
       if (fault.trigger)
-        world.armed.push({ on: fault.trigger, inject: () => world.events.after(fault.delayMs ?? 0, () => injectFault(world, fault)) });
+        world.armed.push({
+          on: fault.trigger,
+          inject: () => world.events.after(fault.delayMs ?? 0, () => injectFault(world, fault)),
+        });
       else injectFault(world, fault);
     });
 }
@@ -147,9 +161,14 @@ export function scheduleFaults(world: SimWorld, faults: readonly Fault[], startM
 export function injectFault(world: SimWorld, fault: Fault): void {
   if (world.healed) return;
   const ids = [...world.agents.keys()];
-  const id = fault.target === 'primary' ? (world.store.state.rule?.primary ?? ids[0]!) : ids[fault.target % ids.length]!;
+  const id =
+    fault.target === 'primary' ? (world.store.state.rule?.primary ?? ids[0]!) : ids[fault.target % ids.length]!;
   const other = ids[fault.other % ids.length]!;
-  const affectsAllNodes = fault.kind === 'store-down' || fault.kind === 'network-slow' || fault.kind === 'cut-all' || fault.kind === 'cut-members';
+  const affectsAllNodes =
+    fault.kind === 'store-down' ||
+    fault.kind === 'network-slow' ||
+    fault.kind === 'cut-all' ||
+    fault.kind === 'cut-members';
   const nodes = affectsAllNodes ? [STORE_NODE, ...ids] : [id, other];
   world.disturb(nodes);
   const undo = applyFault(world, fault.kind, id, other, fault);
@@ -260,7 +279,8 @@ function applyNetworkFault(world: SimWorld, kind: NetworkFault, id: string, othe
     [a, b],
     [b, a],
   ];
-  const oneWay = (a: string, b: string): readonly (readonly [string, string])[] => (fault.forMs % 2 < 1 ? [[a, b]] : [[b, a]]);
+  const oneWay = (a: string, b: string): readonly (readonly [string, string])[] =>
+    fault.forMs % 2 < 1 ? [[a, b]] : [[b, a]];
   switch (kind) {
     case 'store-down':
       store.available = false;
@@ -307,7 +327,10 @@ function applyOperatorCommand(world: SimWorld, kind: Command, id: string, other:
       return () => resume(world);
     case 'switchover':
       world.routersDrained = fault.forMs % 3 < 2;
-      store.change(state => ({ ...state, intent: { ...intent, kind: 'switchover', to: fault.forMs % 2 < 1 ? null : other } }));
+      store.change(state => ({
+        ...state,
+        intent: { ...intent, kind: 'switchover', to: fault.forMs % 2 < 1 ? null : other },
+      }));
       return null;
     case 'failover':
       store.change(state => ({ ...state, intent: { ...intent, kind: 'failover', acceptDataLoss: false } }));

@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest';
-import { IgnoresFailoverCooldown, MUTATIONS, IgnoresWinnerReachability } from './mutations.ts';
+import { IgnoresFailoverCooldown, IgnoresWinnerReachability, MUTATIONS } from './mutations.ts';
 import { runSeed } from './run.ts';
-import { ScriptedCluster } from './scenario.ts';
+import { ScriptedCluster } from './scripted-cluster.ts';
 
 /** Fewer seeds than the full suite runs. */
 const MAX_SEEDS = 8000;
@@ -29,7 +29,10 @@ const CAUGHT_BY: Readonly<Record<string, readonly string[]>> = {
   'a commit without an answer is repeated': ['C2'],
 };
 
-/** For mutations that few seeds expose, a seed that is known to have exposed it. The search starts there, but any seed may succeed. */
+/**
+ * For mutations that few seeds expose, a seed that is known to have exposed it. The search starts there, but any seed
+ * may succeed.
+ */
 const FIRST_SEED: Readonly<Record<string, number>> = {
   'one promise elects': 66,
   'the store follows a smaller cohort without a barrier': 169,

@@ -1,13 +1,20 @@
-// Mutation testing for the simulator. Each mutation injects one bug into the protocol, and `mutations.test.ts` verifies that an invariant catches it.
+// Mutation testing for the simulator. Each mutation injects one bug into the protocol, and `mutations.test.ts` verifies
+// that an invariant catches it.
 
-import type { ClusterState, MemberReport, ServerReport, PeerReachability, WalPosition } from '../../src/cluster/index.ts';
-import { parseReplicationName, formatStreamName } from '../../src/cluster/index.ts';
-import type { Decision, AgentView } from '../../src/failover/index.ts';
+import type {
+  ClusterState,
+  MemberReport,
+  PeerReachability,
+  ServerReport,
+  WalPosition,
+} from '../../src/cluster/index.ts';
+import { formatStreamName, parseReplicationName } from '../../src/cluster/index.ts';
+import type { AgentView, Decision } from '../../src/failover/index.ts';
 import { isElectionInProgress } from '../../src/failover/index.ts';
 import type { CommitStatusStep } from '../../src/routing/index.ts';
-import type { SimAgent } from './agent.ts';
-import type { SimPostgres } from './postgres.ts';
-import { FIRST_LSN, type SimWalRecord } from './wal.ts';
+import type { SimAgent } from './cluster/agent.ts';
+import type { SimPostgres } from './cluster/postgres.ts';
+import { FIRST_LSN, type SimWalRecord } from './cluster/wal.ts';
 
 /** Hooks that inject a bug into `decide`, the agent or the simulated PostgreSQL. The base class injects none. */
 export class Mutation {
@@ -94,13 +101,29 @@ class OpensBeforeEstablished extends Mutation {
   override view(view: AgentView): AgentView {
     const { rule } = view.state;
     const member = view.members[view.self];
-    if (rule === null || member?.report.server.kind !== 'primary' || isElectionInProgress(view.state) || view.local.open?.confirmed) return view;
+    if (
+      rule === null ||
+      member?.report.server.kind !== 'primary' ||
+      isElectionInProgress(view.state) ||
+      view.local.open?.confirmed
+    )
+      return view;
     const { server } = member.report;
-    const sender = { state: 'streaming', sentLsn: null, writeLsn: null, flushLsn: 1n << 62n, replayLsn: null, syncPriority: 1 };
+    const sender = {
+      state: 'streaming',
+      sentLsn: null,
+      writeLsn: null,
+      flushLsn: 1n << 62n,
+      replayLsn: null,
+      syncPriority: 1,
+    };
     const senders = rule.cohort.map(id => Object.assign({ applicationName: formatStreamName(id, rule.term) }, sender));
     return {
       ...view,
-      members: { ...view.members, [view.self]: { ...member, report: { ...member.report, server: { ...server, senders } } } },
+      members: {
+        ...view.members,
+        [view.self]: { ...member, report: { ...member.report, server: { ...server, senders } } },
+      },
     };
   }
 }
@@ -183,7 +206,13 @@ class NoVeto extends Mutation {
         if (id === view.self || server.kind !== 'replica' || server.receiver === null) return [id, member];
         return [
           id,
-          { ...member, report: { ...member.report, server: { ...server, receiver: { ...server.receiver, lastMessageAgeMs: 1e6 } } } },
+          {
+            ...member,
+            report: {
+              ...member.report,
+              server: { ...server, receiver: { ...server.receiver, lastMessageAgeMs: 1e6 } },
+            },
+          },
         ];
       }),
     );
@@ -235,7 +264,10 @@ class NoLeaseFence extends Mutation {
   }
 }
 
-const withReachability = (view: AgentView, change: (sight: PeerReachability, others: readonly string[]) => PeerReachability): AgentView => ({
+const withReachability = (
+  view: AgentView,
+  change: (sight: PeerReachability, others: readonly string[]) => PeerReachability,
+): AgentView => ({
   ...view,
   members: Object.fromEntries(
     Object.entries(view.members).map(([id, member]) => {

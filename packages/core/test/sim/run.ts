@@ -1,8 +1,9 @@
-// Runs one simulation: derives a cluster and a fault schedule from a seed, injects the faults, ends them, and requires the cluster to recover.
+// Runs one simulation: derives a cluster and a fault schedule from a seed, injects the faults, ends them, and requires
+// the cluster to recover.
 
 import type { Durability, MemberSpec } from '../../src/cluster/index.ts';
-import { InvariantViolation } from './checks.ts';
-import { generateFaults, type Fault, healAllFaults, scheduleFaults } from './faults.ts';
+import { type Fault, generateFaults, healAllFaults, scheduleFaults } from './faults.ts';
+import { InvariantViolation } from './invariants.ts';
 import { type Mutation, NO_MUTATION } from './mutations.ts';
 import { SeededRandom } from './random.ts';
 import { SimWorld, type SimWorldOptions } from './world.ts';
@@ -58,7 +59,11 @@ export function generateScenario(seed: number): SimScenario {
   return { options, faults: generateFaults(random, members, FAULT_PERIOD_MS) };
 }
 
-export function runScenario({ options, faults }: SimScenario, mutation: Mutation = NO_MUTATION, trace = false): SimOutcome {
+export function runScenario(
+  { options, faults }: SimScenario,
+  mutation: Mutation = NO_MUTATION,
+  trace = false,
+): SimOutcome {
   const world = new SimWorld({ ...options, mutation, trace });
   const outcome = (violation: SimOutcome['violation']): SimOutcome => ({
     seed: options.seed,
@@ -74,7 +79,11 @@ export function runScenario({ options, faults }: SimScenario, mutation: Mutation
     world.run(startMs + (faults.at(-1)?.atMs ?? 0) + 3000);
     healAllFaults(world);
     const healthy = world.runUntil(() => world.findHealthProblem() === null, RECOVERY_TIMEOUT_MS);
-    if (!healthy) return outcome({ code: 'L1', message: `L1: not healthy after ${RECOVERY_TIMEOUT_MS} ms: ${world.findHealthProblem()}` });
+    if (!healthy)
+      return outcome({
+        code: 'L1',
+        message: `L1: not healthy after ${RECOVERY_TIMEOUT_MS} ms: ${world.findHealthProblem()}`,
+      });
     if (world.store.state.rule === null) return outcome(null);
     const before = world.checks.acknowledgements;
     if (!world.runUntil(() => world.checks.acknowledgements > before, 5000))

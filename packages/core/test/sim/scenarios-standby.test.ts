@@ -1,13 +1,16 @@
 import { describe, expect, it } from 'vitest';
 import { generateFaults, healAllFaults, scheduleFaults } from './faults.ts';
-import { PromotesAnyStandbyMember, type Mutation } from './mutations.ts';
+import { type Mutation, PromotesAnyStandbyMember } from './mutations.ts';
 import { SeededRandom } from './random.ts';
-import { ScriptedCluster } from './scenario.ts';
+import { ScriptedCluster } from './scripted-cluster.ts';
 
 const SEEDS = 300;
 const FAULTS_MS = 5000;
 
-/** Returns a standby cluster of three in which only the leader has the newest WAL, because the others are partitioned from it. */
+/**
+ * Returns a standby cluster of three in which only the leader has the newest WAL, because the others are partitioned
+ * from it.
+ */
 function standbyWithLeaderAhead(mutation?: Mutation): ScriptedCluster {
   const cluster = new ScriptedCluster({ standby: true, ...(mutation ? { mutation } : {}) });
   for (const other of ['n2', 'n3']) cluster.inject('n1', 'cut-pair', 1e9, other);
@@ -59,7 +62,11 @@ describe('a standby cluster', () => {
       const random = new SeededRandom(seed, 0);
       const members = random.pick([2, 3, 3, 5]);
       const cluster = new ScriptedCluster({ seed, members, standby: true });
-      cluster.waitFor('replicas', () => [...cluster.world.servers.values()].every(server => server.process === 'up'), 5000);
+      cluster.waitFor(
+        'replicas',
+        () => [...cluster.world.servers.values()].every(server => server.process === 'up'),
+        5000,
+      );
       cluster.advance(random.between(0, 300));
       scheduleFaults(cluster.world, generateFaults(random, members, FAULTS_MS), cluster.world.now);
       cluster.world.promote();

@@ -1,20 +1,33 @@
 // The deterministic simulation of a whole cluster: servers, agents, store, network and clients in virtual time.
 
-import type { ClusterState, Durability, FailoverConfig, MemberId, MemberSpec, ReplicationRule } from '../../src/cluster/index.ts';
+import type {
+  ClusterState,
+  Durability,
+  FailoverConfig,
+  MemberId,
+  MemberSpec,
+  ReplicationRule,
+} from '../../src/cluster/index.ts';
 import { DEFAULT_FAILOVER_CONFIG, isSyncEligible } from '../../src/cluster/index.ts';
-import { filterByAckZone, decide, createPromotedState, formatSynchronousNames, resolveUpstream } from '../../src/failover/index.ts';
-import { SimAgent } from './agent.ts';
-import { InvariantChecker } from './checks.ts';
-import { EventQueue } from './events.ts';
-import { type Mutation, NO_MUTATION } from './mutations.ts';
+import {
+  createPromotedState,
+  decide,
+  filterByAckZone,
+  formatSynchronousNames,
+  resolveUpstream,
+} from '../../src/failover/index.ts';
+import { SimAgent } from './cluster/agent.ts';
+import { SimNetwork, STORE_NODE } from './cluster/network.ts';
+import { SimPostgres } from './cluster/postgres.ts';
+import { SimStore, type StoredReport } from './cluster/store.ts';
+import { runWalReceiver } from './cluster/streaming.ts';
+import { appendRecord, type SimWalRecord } from './cluster/wal.ts';
+import { SimWriters } from './cluster/writers.ts';
+import { EventQueue } from './event-queue.ts';
 import type { FaultTrigger } from './faults.ts';
-import { SimNetwork, STORE_NODE } from './network.ts';
-import { SimPostgres } from './postgres.ts';
+import { InvariantChecker } from './invariants.ts';
+import { type Mutation, NO_MUTATION } from './mutations.ts';
 import { SeededRandom } from './random.ts';
-import { SimStore, type StoredReport } from './store.ts';
-import { runWalReceiver } from './streaming.ts';
-import { appendRecord, type SimWalRecord } from './wal.ts';
-import { SimWriters } from './writers.ts';
 
 export interface SimWorldOptions {
   readonly seed: number;
@@ -26,7 +39,10 @@ export interface SimWorldOptions {
   readonly mutation?: Mutation;
   readonly trace?: boolean;
   readonly registered?: number;
-  /** Start as a standby cluster whose leader has more WAL than the others. All of the leader's WAL counts as acknowledged by the source. */
+  /**
+   * Start as a standby cluster whose leader has more WAL than the others. All of the leader's WAL counts as
+   * acknowledged by the source.
+   */
   readonly standby?: true;
 }
 
@@ -95,7 +111,8 @@ export class SimWorld {
       server.wal = [...first.wal];
       server.flushed = server.wal.length;
     }
-    const cohort = durability.mode === 'async' ? [] : others.filter(id => isSyncEligible(this.store.state.members[id]!));
+    const cohort =
+      durability.mode === 'async' ? [] : others.filter(id => isSyncEligible(this.store.state.members[id]!));
     const rule: ReplicationRule = {
       term: 1,
       primary,
@@ -125,7 +142,15 @@ export class SimWorld {
       this.agents.get(id)!.durablePromise = 1;
     });
     this.checks.acknowledged = [...wal];
-    const rule: ReplicationRule = { term: 1, primary: leader, cohort: [], acks: 0, timeline: 1, established: true, before: [] };
+    const rule: ReplicationRule = {
+      term: 1,
+      primary: leader,
+      cohort: [],
+      acks: 0,
+      timeline: 1,
+      established: true,
+      before: [],
+    };
     const proposal = { term: 1, by: leader, trigger: 'bootstrap', atMs: 0, noticedMs: 0 } as const;
     const source = { hosts: [{ host: 'elsewhere', port: 5432 }], user: null, tls: null };
     this.store.state = { ...this.store.state, systemId: 'sys', rule, proposal, standby: { source, sinceMs: 0 } };
@@ -174,7 +199,11 @@ export class SimWorld {
   isUndisturbed(id: string): boolean {
     const agent = this.agents.get(id);
     const disturbedMs = Math.max(this.#disturbedMs.get(id) ?? 0, this.#disturbedMs.get(STORE_NODE) ?? 0);
-    return this.now - disturbedMs > 3000 && this.network.isConnected(id, STORE_NODE) && (agent === undefined || agent.isRunning);
+    return (
+      this.now - disturbedMs > 3000 &&
+      this.network.isConnected(id, STORE_NODE) &&
+      (agent === undefined || agent.isRunning)
+    );
   }
 
   run(forMs: number): void {
@@ -212,14 +241,17 @@ export class SimWorld {
     if (activePrimary === null || activePrimary.frozen) return 'no primary';
     const open = this.agents.get(activePrimary.id)!.open;
     if (!open?.confirmed || open.term !== rule.term) return 'the primary is not open';
-    const eligible = Object.values(members).flatMap(spec => (isSyncEligible(spec) && spec.id !== activePrimary.id ? [spec.id] : []));
+    const eligible = Object.values(members).flatMap(spec =>
+      isSyncEligible(spec) && spec.id !== activePrimary.id ? [spec.id] : [],
+    );
     const counted = filterByAckZone(this.store.state, activePrimary.id, eligible);
     for (const { id, lifecycle } of Object.values(members)) {
       if (id === activePrimary.id || this.agents.get(id)!.alarms.includes('foreign-data')) continue;
       if (lifecycle === 'leaving') return `${id} has not left`;
       const from = this.servers.get(resolveUpstream(this.store.state, rule, id) ?? activePrimary.id)!;
       if (from.connections.get(id) === undefined) return `${id} does not stream from ${from.id}`;
-      if (durability.mode === 'quorum' && counted.includes(id) && !rule.cohort.includes(id)) return `${id} is not in the cohort`;
+      if (durability.mode === 'quorum' && counted.includes(id) && !rule.cohort.includes(id))
+        return `${id} is not in the cohort`;
     }
     const acks = durability.mode === 'async' ? 0 : Math.min(durability.acks, rule.cohort.length);
     return rule.acks === acks && activePrimary.namesInForce() ? null : 'the cohort is being changed';

@@ -1,7 +1,13 @@
 // Loads PostgreSQL's real parser, and provides sample catalog facts for the SQL tests.
 
 import { createRequire } from 'node:module';
-import { type DatabaseFacts, NO_DATABASE_FACTS, type TransitiveEffects, type ParseTree, type SqlParser } from '../../src/sql/index.ts';
+import {
+  type DatabaseFacts,
+  NO_DATABASE_FACTS,
+  type ParseTree,
+  type SqlParser,
+  type TransitiveEffects,
+} from '../../src/sql/index.ts';
 
 interface LibPgQuery {
   loadModule(): Promise<void>;
@@ -24,10 +30,14 @@ const HARMLESS = { primaryReason: null, sideEffects: 'nothing' } as const;
 export const FACTS: DatabaseFacts = {
   ...NO_DATABASE_FACTS,
   function({ schema, name }) {
-    if (name.startsWith('known_')) return name === 'known_volatile' ? writes(schema === null ? name : `${schema}.${name}`) : HARMLESS;
+    if (name.startsWith('known_'))
+      return name === 'known_volatile' ? writes(schema === null ? name : `${schema}.${name}`) : HARMLESS;
     if (name === 'crypt') return HARMLESS;
     return name === 'lower' && schema === null ? writes(name) : null;
   },
 };
 
-export const OVERRIDES = { allow: new Set(['allowed_function', 'app.allowed_too']), deny: new Set(['denied_function', 'app.denied_too']) };
+export const OVERRIDES = {
+  allow: new Set(['allowed_function', 'app.allowed_too']),
+  deny: new Set(['denied_function', 'app.denied_too']),
+};

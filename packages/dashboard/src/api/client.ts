@@ -11,7 +11,7 @@ import type {
   StatusDocument,
   TourDocument,
 } from '../../../server/src/api/types.ts';
-import { type DashboardOperation, toPlanPath, toApiRequest } from './operation.ts';
+import { type DashboardOperation, toApiRequest, toPlanPath } from './operation.ts';
 import { type SseMessage, SseParser } from './sse.ts';
 
 /** A failed request, with the code and message from the API's error catalogue. */
@@ -69,8 +69,13 @@ export async function performOperation(operation: DashboardOperation, token: str
   return (await parseResponse(await send(path, { method, headers, body: JSON.stringify(body) }))) as OperationOutcome;
 }
 
-/** Streams the events after `afterId`, or starts with the latest ones if it is null. Throws when the connection ends. */
-export async function streamEvents(afterId: number | null, onEvents: (events: readonly ClusterEvent[]) => void): Promise<never> {
+/**
+ * Streams the events after `afterId`, or starts with the latest ones if it is null. Throws when the connection ends.
+ */
+export async function streamEvents(
+  afterId: number | null,
+  onEvents: (events: readonly ClusterEvent[]) => void,
+): Promise<never> {
   const abort = new AbortController();
   const headers: Record<string, string> = { accept: 'text/event-stream' };
   if (afterId !== null) headers['last-event-id'] = String(afterId);
@@ -81,7 +86,11 @@ export async function streamEvents(afterId: number | null, onEvents: (events: re
 }
 
 /** Streams samples of routed statements. Throws when the signal aborts or the connection ends. */
-export async function streamStatements(token: string, signal: AbortSignal, onSample: (sample: StatementSample) => void): Promise<never> {
+export async function streamStatements(
+  token: string,
+  signal: AbortSignal,
+  onSample: (sample: StatementSample) => void,
+): Promise<never> {
   const abort = new AbortController();
   signal.addEventListener('abort', () => abort.abort(), { once: true });
   const headers = { accept: 'text/event-stream', authorization: `Bearer ${token}` };
@@ -124,7 +133,8 @@ async function send(path: string, init: RequestInit): Promise<Response> {
   try {
     return await fetch(path, init);
   } catch (error) {
-    const reason = error instanceof DOMException && error.name === 'TimeoutError' ? 'no answer in time' : 'no connection';
+    const reason =
+      error instanceof DOMException && error.name === 'TimeoutError' ? 'no answer in time' : 'no connection';
     throw new ApiError(0, 'no-contact', reason, 'Is the cluster running? See `understudy status`.');
   }
 }

@@ -12,7 +12,10 @@ export function storeToken(token: string | null): void {
   else sessionStorage.setItem(KEY, token);
 }
 
-/** Moves the token from the URL fragment (`#token=…`) into storage, so that it is not visible, kept in the history, or copied with a link. Returns null if the URL has none. */
+/**
+ * Moves the token from the URL fragment (`#token=…`) into storage, so that it is not visible, kept in the history, or
+ * copied with a link. Returns null if the URL has none.
+ */
 export function takeTokenFromUrl(): string | null {
   const token = new URLSearchParams(location.hash.slice(1)).get('token');
   if (token === null || token === '') return null;

@@ -47,12 +47,22 @@ const FAILURE_EVENTS: ReadonlySet<EventKind> = new Set([
 ]);
 const REQUEST_EVENTS: ReadonlySet<EventKind> = new Set(['switchover-requested', 'failover-requested']);
 
-/** Returns all known changes of primary, newest first. The events provide more phases, and the history reaches further back. */
-export function buildElections(events: readonly ClusterEvent[], history: readonly TermRecord[] = []): readonly Election[] {
+/**
+ * Returns all known changes of primary, newest first. The events provide more phases, and the history reaches further
+ * back.
+ */
+export function buildElections(
+  events: readonly ClusterEvent[],
+  history: readonly TermRecord[] = [],
+): readonly Election[] {
   const fromEvents = electionsFromEvents(events, history);
-  const recorded = new Map(history.map((record, i) => [record.term, electionFromRecord(record, history[i - 1]?.primary ?? null)]));
+  const recorded = new Map(
+    history.map((record, i) => [record.term, electionFromRecord(record, history[i - 1]?.primary ?? null)]),
+  );
   const terms = [...new Set([...fromEvents.keys(), ...recorded.keys()])].sort((a, b) => b - a).slice(0, ELECTIONS_MAX);
-  return terms.map(term => pickMoreComplete(fromEvents.get(term), recorded.get(term))).filter(election => election !== undefined);
+  return terms
+    .map(term => pickMoreComplete(fromEvents.get(term), recorded.get(term)))
+    .filter(election => election !== undefined);
 }
 
 /** Returns the time from the first sign of a failure to the last milestone. */
@@ -65,7 +75,10 @@ function pickMoreComplete(fromEvents: Election | undefined, recorded: Election |
   return fromEvents ?? recorded;
 }
 
-function electionsFromEvents(events: readonly ClusterEvent[], history: readonly TermRecord[]): ReadonlyMap<number, Election> {
+function electionsFromEvents(
+  events: readonly ClusterEvent[],
+  history: readonly TermRecord[],
+): ReadonlyMap<number, Election> {
   const elections = new Map<number, Election>();
   let primary: string | null = null;
   const starts = events.filter(event => event.kind === 'term-raised');
@@ -87,13 +100,17 @@ function electionFromEvents(
   from: string | null,
   isSuperseded: boolean,
 ): Election {
-  const first = (kind: EventKind): ClusterEvent | undefined => events.find(event => event.kind === kind && eventTerm(event) === term);
+  const first = (kind: EventKind): ClusterEvent | undefined =>
+    events.find(event => event.kind === kind && eventTerm(event) === term);
   const elected = first('primary-elected');
   const established = first('primary-established');
-  const promised = events.findLast(e => e.kind === 'promised' && eventTerm(e) === term && elected !== undefined && e.id < elected.id);
+  const promised = events.findLast(
+    e => e.kind === 'promised' && eventTerm(e) === term && elected !== undefined && e.id < elected.id,
+  );
   // A router that held statements reports releasing them. One that held none only reports the switch.
   const switched =
-    first('router-switched') ?? events.find(e => e.kind === 'router-released' && established !== undefined && e.id > established.id);
+    first('router-switched') ??
+    events.find(e => e.kind === 'router-released' && established !== undefined && e.id > established.id);
   const origin = findCause(events, start, from);
   const milestones = dropUndefined({
     detect: start.atMs,
@@ -114,7 +131,9 @@ function electionFromEvents(
     reason: start.message,
     choice: elected?.message ?? null,
     lostBytes: typeof lost === 'number' ? lost : 0,
-    interrupted: events.filter(event => event.kind === 'work-interrupted' && event.term === term).map(({ message }) => message),
+    interrupted: events
+      .filter(event => event.kind === 'work-interrupted' && event.term === term)
+      .map(({ message }) => message),
   };
 }
 
@@ -124,15 +143,30 @@ function eventTerm(event: ClusterEvent): number | null {
   return event.kind === 'promised' && typeof askedTerm === 'number' ? askedTerm : event.term;
 }
 
-/** Finds what started the election: an operator's request, or the primary's first failure since the previous election. */
-function findCause(events: readonly ClusterEvent[], start: ClusterEvent, primary: string | null): { cause: Election['cause']; atMs: number } {
-  const lastEstablishedId = events.findLast(e => e.id < start.id && (e.kind === 'primary-established' || e.kind === 'primary-confirmed'))?.id ?? -1;
-  const recent = events.filter(e => e.id > lastEstablishedId && e.id < start.id && start.atMs - e.atMs <= MAX_DETECTION_MS);
+/**
+ * Finds what started the election: an operator's request, or the primary's first failure since the previous election.
+ */
+function findCause(
+  events: readonly ClusterEvent[],
+  start: ClusterEvent,
+  primary: string | null,
+): { cause: Election['cause']; atMs: number } {
+  const lastEstablishedId =
+    events.findLast(e => e.id < start.id && (e.kind === 'primary-established' || e.kind === 'primary-confirmed'))?.id ??
+    -1;
+  const recent = events.filter(
+    e => e.id > lastEstablishedId && e.id < start.id && start.atMs - e.atMs <= MAX_DETECTION_MS,
+  );
   const request = recent.find(event => REQUEST_EVENTS.has(event.kind));
-  const failure = recent.find(event => FAILURE_EVENTS.has(event.kind) && (primary === null || event.member === primary));
+  const failure = recent.find(
+    event => FAILURE_EVENTS.has(event.kind) && (primary === null || event.member === primary),
+  );
   const { trigger, noticedMs } = start.inputs;
   if (trigger === 'bootstrap') return { cause: 'first', atMs: start.atMs };
-  const cause = trigger === 'switchover' || (trigger === undefined && request?.kind === 'switchover-requested') ? 'switchover' : 'failover';
+  const cause =
+    trigger === 'switchover' || (trigger === undefined && request?.kind === 'switchover-requested')
+      ? 'switchover'
+      : 'failover';
   if (request) return { cause, atMs: request.atMs };
   const noticedAtMs = start.atMs - (typeof noticedMs === 'number' ? noticedMs : 0);
   return { cause, atMs: Math.min(noticedAtMs, failure?.atMs ?? noticedAtMs) };
@@ -160,7 +194,10 @@ function electionFromRecord(record: TermRecord, from: string | null): Election {
 }
 
 /** Converts milestones into phase durations. Members' clocks may differ slightly, so durations are clamped at zero. */
-function computePhases(startedAtMs: number, milestones: Milestones): Pick<Election, 'startedAtMs' | 'endedAtMs' | 'phases'> {
+function computePhases(
+  startedAtMs: number,
+  milestones: Milestones,
+): Pick<Election, 'startedAtMs' | 'endedAtMs' | 'phases'> {
   const phases: ElectionPhase[] = [];
   let reachedMs = startedAtMs;
   for (const name of PHASES) {

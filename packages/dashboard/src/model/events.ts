@@ -7,7 +7,10 @@ import type { NoticeTone } from './notices.ts';
 export const EVENTS_MAX = 1000;
 
 /** Appends the incoming events, skipping IDs that were already seen and dropping the oldest beyond the limit. */
-export function appendEvents(events: readonly ClusterEvent[], incoming: readonly ClusterEvent[]): readonly ClusterEvent[] {
+export function appendEvents(
+  events: readonly ClusterEvent[],
+  incoming: readonly ClusterEvent[],
+): readonly ClusterEvent[] {
   const last = events.at(-1)?.id ?? -1;
   const fresh = incoming.filter(event => event.id > last);
   return fresh.length === 0 ? events : [...events, ...fresh].slice(-EVENTS_MAX);
@@ -90,6 +93,7 @@ export function filterEvents(events: readonly ClusterEvent[], filter: EventFilte
 
 function matches(event: ClusterEvent, group: EventGroup, words: readonly string[]): boolean {
   if (group !== 'all' && eventGroup(event.kind) !== group) return false;
-  const text = `${event.kind} ${event.member ?? ''} ${event.term === null ? '' : `term ${event.term}`} ${event.message}`.toLowerCase();
+  const text =
+    `${event.kind} ${event.member ?? ''} ${event.term === null ? '' : `term ${event.term}`} ${event.message}`.toLowerCase();
   return words.every(word => text.includes(word));
 }

@@ -26,16 +26,32 @@ export function parseOptionalLsn(text: string | null): bigint | null {
 }
 
 /** Returns the lag of each stage as the primary reports it. Falls back to the replica's own receive and replay LSNs. */
-export function computeStageLags(primary: MemberStatus | undefined, replica: MemberStatus): readonly ReplicationStage[] {
+export function computeStageLags(
+  primary: MemberStatus | undefined,
+  replica: MemberStatus,
+): readonly ReplicationStage[] {
   const { lagStages } = replica;
-  if (lagStages) return STAGES.map(name => ({ name, bytes: lagStages[name]?.bytes ?? null, ms: lagStages[name]?.ms ?? null }));
-  const [head, received, replayed] = [parseOptionalLsn(primary?.receiveLsn ?? null), parseOptionalLsn(replica.receiveLsn), parseOptionalLsn(replica.replayLsn)];
-  const fromReplica = { sent: null, written: distance(head, received), flushed: null, replayed: distance(head, replayed) };
+  if (lagStages)
+    return STAGES.map(name => ({ name, bytes: lagStages[name]?.bytes ?? null, ms: lagStages[name]?.ms ?? null }));
+  const [head, received, replayed] = [
+    parseOptionalLsn(primary?.receiveLsn ?? null),
+    parseOptionalLsn(replica.receiveLsn),
+    parseOptionalLsn(replica.replayLsn),
+  ];
+  const fromReplica = {
+    sent: null,
+    written: distance(head, received),
+    flushed: null,
+    replayed: distance(head, replayed),
+  };
   return STAGES.map(name => ({ name, bytes: fromReplica[name], ms: null }));
 }
 
 /** Returns the stage at which the most WAL is queued, or null if the replica is not lagging. */
-export function findSlowestStage(stages: readonly ReplicationStage[], member: MemberStatus): ReplicationStageName | null {
+export function findSlowestStage(
+  stages: readonly ReplicationStage[],
+  member: MemberStatus,
+): ReplicationStageName | null {
   if (!isLagging(member)) return null;
   let before = 0;
   let slow: { name: ReplicationStageName; waiting: number } | null = null;

@@ -1,6 +1,6 @@
 // Derives the notices of the health banner from the cluster's status.
 
-import type { StatusDocument, ResourceWarning } from '../../../server/src/api/types.ts';
+import type { ResourceWarning, StatusDocument } from '../../../server/src/api/types.ts';
 import { formatClock, pluralize } from './format.ts';
 
 export type NoticeTone = 'good' | 'note' | 'warning' | 'danger';
@@ -25,7 +25,8 @@ export function buildNotices(
   warnings: readonly ResourceWarning[] = [],
 ): readonly [HealthNotice, ...HealthNotice[]] {
   const lost = lostContactNotice(contact, status !== null);
-  if (status === null) return [lost ?? { tone: 'note', title: 'Connecting', text: 'Asking the supervisor for the state of the cluster.' }];
+  if (status === null)
+    return [lost ?? { tone: 'note', title: 'Connecting', text: 'Asking the supervisor for the state of the cluster.' }];
   const others = [
     lost,
     noPrimaryNotice(status),
@@ -70,7 +71,11 @@ function lostContactNotice(contact: ConnectionState, hasStatus: boolean): Health
 function noPrimaryNotice(status: StatusDocument): HealthNotice | null {
   if (status.verdict !== 'no-primary') return null;
   const held = status.router.held > 0 ? ` ${pluralize(status.router.held, 'statement')} held until there is one.` : '';
-  return { tone: 'danger', title: 'No primary', text: `${capitalize(status.summary.replace(/^No primary: /, ''), status)}${held}` };
+  return {
+    tone: 'danger',
+    title: 'No primary',
+    text: `${capitalize(status.summary.replace(/^No primary: /, ''), status)}${held}`,
+  };
 }
 
 /** Capitalizes the text unless it starts with a member's name. */
@@ -79,7 +84,11 @@ function capitalize(text: string, { members }: StatusDocument): string {
 }
 
 function alarmNotices(status: StatusDocument): readonly HealthNotice[] {
-  return status.alarms.map(alarm => ({ tone: 'danger', title: `${alarm.member} needs a decision`, text: alarm.message }));
+  return status.alarms.map(alarm => ({
+    tone: 'danger',
+    title: `${alarm.member} needs a decision`,
+    text: alarm.message,
+  }));
 }
 
 function unprotectedNotice(status: StatusDocument): HealthNotice | null {
@@ -92,7 +101,11 @@ function unprotectedNotice(status: StatusDocument): HealthNotice | null {
     };
   }
   if (status.members.length === 1) {
-    return { tone: 'warning', title: 'Not protected', text: 'There is one member and nothing to fail over to. Add a replica.' };
+    return {
+      tone: 'warning',
+      title: 'Not protected',
+      text: 'There is one member and nothing to fail over to. Add a replica.',
+    };
   }
   return {
     tone: 'danger',
@@ -112,7 +125,11 @@ function archiveFailureNotice({ archive }: StatusDocument): HealthNotice | null 
 
 function pausedNotice(status: StatusDocument): HealthNotice | null {
   if (!status.paused) return null;
-  return { tone: 'warning', title: 'Paused', text: 'No automatic action is taken: a primary that is lost now is not replaced.' };
+  return {
+    tone: 'warning',
+    title: 'Paused',
+    text: 'No automatic action is taken: a primary that is lost now is not replaced.',
+  };
 }
 
 function degradedNotice(status: StatusDocument): HealthNotice | null {

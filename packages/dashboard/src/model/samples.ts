@@ -12,7 +12,9 @@ export interface StatementRates {
   readonly writes: number;
   readonly reads: Readonly<Record<string, number>>;
   readonly readsTotal: number;
-  /** The fraction of reads that replicas served. Null if there were no reads or the primary changed during the interval. */
+  /**
+   * The fraction of reads that replicas served. Null if there were no reads or the primary changed during the interval.
+   */
   readonly onReplicas: number | null;
 }
 
@@ -26,7 +28,11 @@ const RATE_SPAN_MS = 1900;
 const RATE_GAP_MAX_MS = 10_000;
 
 /** Appends a sample, and drops those that are too old or exceed the limit. */
-export function appendSample(samples: readonly ChartSample[], status: StatusDocument, atMs: number): readonly ChartSample[] {
+export function appendSample(
+  samples: readonly ChartSample[],
+  status: StatusDocument,
+  atMs: number,
+): readonly ChartSample[] {
   const next = toSample(samples, status, atMs);
   const kept = samples.filter(sample => sample.atMs >= atMs - SAMPLE_WINDOW_MS && sample.atMs < atMs);
   return [...kept.slice(-(SAMPLES_MAX - 1)), next];
@@ -34,7 +40,9 @@ export function appendSample(samples: readonly ChartSample[], status: StatusDocu
 
 function toSample(earlier: readonly ChartSample[], status: StatusDocument, atMs: number): ChartSample {
   const { router } = status;
-  const lag = Object.fromEntries(status.members.filter(m => m.role === 'replica').map(m => [m.id, { bytes: m.lagBytes, ms: m.lagMs }]));
+  const lag = Object.fromEntries(
+    status.members.filter(m => m.role === 'replica').map(m => [m.id, { bytes: m.lagBytes, ms: m.lagMs }]),
+  );
   const unrated: ChartSample = {
     atMs,
     primary: status.primary,
@@ -60,13 +68,18 @@ function withRates(earlier: readonly ChartSample[], unrated: ChartSample): Chart
   return base ? { ...unrated, rates: ratesBetween(base, unrated) } : unrated;
 }
 
-/** Computes rates from two samples' counters. Returns null if the samples are too close or too far apart, or if the router was restarted. */
+/**
+ * Computes rates from two samples' counters. Returns null if the samples are too close or too far apart, or if the
+ * router was restarted.
+ */
 function ratesBetween(from: ChartSample, to: ChartSample): StatementRates | null {
   const elapsedMs = to.atMs - from.atMs;
   const restarted = from.routerPid !== to.routerPid || to.writes < from.writes;
   if (elapsedMs < RATE_SPAN_MS || elapsedMs > RATE_GAP_MAX_MS || restarted) return null;
   const perSecond = (after: number, before: number): number => (Math.max(0, after - before) * 1000) / elapsedMs;
-  const reads = Object.fromEntries(Object.entries(to.reads).map(([id, count]) => [id, perSecond(count, from.reads[id] ?? 0)]));
+  const reads = Object.fromEntries(
+    Object.entries(to.reads).map(([id, count]) => [id, perSecond(count, from.reads[id] ?? 0)]),
+  );
   const onReplicas = from.primary === to.primary ? replicaShare(reads, to.primary) : null;
   return { writes: perSecond(to.writes, from.writes), reads, readsTotal: sumValues(reads), onReplicas };
 }
@@ -86,5 +99,8 @@ export function toChartColumns(
   names: readonly string[],
   valueOf: (sample: ChartSample, name: string) => number | null,
 ): (number | null)[][] {
-  return [samples.map(sample => sample.atMs / 1000), ...names.map(name => samples.map(sample => valueOf(sample, name)))];
+  return [
+    samples.map(sample => sample.atMs / 1000),
+    ...names.map(name => samples.map(sample => valueOf(sample, name))),
+  ];
 }

@@ -18,18 +18,30 @@ export interface StatementFilter {
 const MAX_STATEMENTS = 400;
 
 /** Adds a sample's statements to the list, which is ordered newest first. */
-export function prependStatements(kept: readonly StatementListItem[], { atMs, statements }: StatementSample): readonly StatementListItem[] {
+export function prependStatements(
+  kept: readonly StatementListItem[],
+  { atMs, statements }: StatementSample,
+): readonly StatementListItem[] {
   const next = (kept[0]?.key ?? 0) + 1;
   const incoming = statements.map((statement, i) => ({ ...statement, key: next + i, atMs }));
   return [...incoming.reverse(), ...kept].slice(0, MAX_STATEMENTS);
 }
 
 /** Every word of the filter must occur in the statement's text, member or reason. */
-export function filterStatements(statements: readonly StatementListItem[], filter: StatementFilter): readonly StatementListItem[] {
-  return statements.filter(({ kind, text, member, reason }) => matchesStatementFilter(filter, kind, `${text} ${member} ${reason}`));
+export function filterStatements(
+  statements: readonly StatementListItem[],
+  filter: StatementFilter,
+): readonly StatementListItem[] {
+  return statements.filter(({ kind, text, member, reason }) =>
+    matchesStatementFilter(filter, kind, `${text} ${member} ${reason}`),
+  );
 }
 
-export function matchesStatementFilter({ kind, text }: StatementFilter, statementKind: RoutedStatement['kind'], searchText: string): boolean {
+export function matchesStatementFilter(
+  { kind, text }: StatementFilter,
+  statementKind: RoutedStatement['kind'],
+  searchText: string,
+): boolean {
   if (kind !== 'all' && kind !== statementKind) return false;
   const haystack = searchText.toLowerCase();
   return text

@@ -1,4 +1,5 @@
-// Computes the geometry of the topology diagram. Cards are HTML elements and arrows are SVG paths, in the same coordinates.
+// Computes the geometry of the topology diagram. Cards are HTML elements and arrows are SVG paths, in the same
+// coordinates.
 
 /** A rectangle in the diagram, in CSS pixels. */
 export interface Rect {
@@ -72,7 +73,12 @@ function stackLayout(width: number, count: number): DiagramLayout {
   const left = (width - used) / 2;
   const top = ROUTER.stackHeight + STACK.fan;
   const [x, cardWidth] = [left + STACK.left, used - STACK.left - STACK.right];
-  const cards = range(count).map(i => ({ x, y: top + i * (CARD_HEIGHT + STACK.gap), width: cardWidth, height: CARD_HEIGHT }));
+  const cards = range(count).map(i => ({
+    x,
+    y: top + i * (CARD_HEIGHT + STACK.gap),
+    width: cardWidth,
+    height: CARD_HEIGHT,
+  }));
   const router = { x: left, y: 0, width: used, height: ROUTER.stackHeight };
   return { kind: 'stack', width, height: top + count * (CARD_HEIGHT + STACK.gap) - STACK.gap + 4, router, cards };
 }
@@ -85,7 +91,10 @@ export function statementArrow(layout: DiagramLayout, index: number, carries: 'w
     const x = card.x - (carries === 'writes' ? 10 : 20);
     const y = card.y + (carries === 'writes' ? 26 : 40);
     const bottom = router.y + router.height;
-    return { path: `M${x} ${bottom}V${y - 8}q0 8 8 8H${card.x - 2}`, label: { x: card.x + card.width / 2, y: card.y - 15 } };
+    return {
+      path: `M${x} ${bottom}V${y - 8}q0 8 8 8H${card.x - 2}`,
+      label: { x: card.x + card.width / 2, y: card.y - 15 },
+    };
   }
   const count = layout.cards.length;
   const from = { x: router.x + (router.width * (index + 0.5)) / count, y: router.y + router.height };
@@ -95,7 +104,10 @@ export function statementArrow(layout: DiagramLayout, index: number, carries: 'w
   return { path, label: { x: round(to.x), y: to.y - 28 } };
 }
 
-/** Returns the arrow from a replica's upstream to the replica. Healthy streams from the primary share one path (`common`). Cascading, cloning and unhealthy ones are drawn beside it (`apart`). */
+/**
+ * Returns the arrow from a replica's upstream to the replica. Healthy streams from the primary share one path
+ * (`common`). Cascading, cloning and unhealthy ones are drawn beside it (`apart`).
+ */
 export function walArrow(layout: DiagramLayout, source: number, replica: number, route: 'common' | 'apart'): Arrow {
   const from = layout.cards[source]!;
   const to = layout.cards[replica]!;
@@ -105,7 +117,11 @@ export function walArrow(layout: DiagramLayout, source: number, replica: number,
 
 function walBelow(from: Rect, to: Rect, offset: number): Arrow {
   const side = to.x > from.x ? 1 : -1;
-  const [start, end, bottom] = [round(from.x + from.width / 2) - offset * side, round(to.x + to.width / 2), from.y + from.height];
+  const [start, end, bottom] = [
+    round(from.x + from.width / 2) - offset * side,
+    round(to.x + to.width / 2),
+    from.y + from.height,
+  ];
   const depth = bottom + WAL_DEPTH + offset;
   const path = `M${start} ${bottom}V${depth - 12}q0 12 ${12 * side} 12H${end - 12 * side}q${12 * side} 0 ${12 * side} -12V${bottom + 3}`;
   return { path, label: { x: end, y: bottom + WAL_DEPTH + 4 } };

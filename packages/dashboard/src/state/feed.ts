@@ -1,10 +1,10 @@
 // Keeps the dashboard's state up to date by polling the status and following the event stream.
 
-import type { ClusterEvent, EventKind } from '@understudy/core/cluster';
 import { batch } from '@preact/signals';
+import type { ClusterEvent, EventKind } from '@understudy/core/cluster';
 import { ApiError, fetchHistory, fetchLoad, fetchSamples, fetchStatus, streamEvents } from '../api/client.ts';
 import { appendEvents } from '../model/events.ts';
-import { prependHistory, appendSample } from '../model/samples.ts';
+import { appendSample, prependHistory } from '../model/samples.ts';
 import * as store from './store.ts';
 
 const POLL_MS = 1000;
@@ -19,7 +19,12 @@ const LOAD_INTERVAL_MS = 15_000;
 const LOAD_RETRY_MS = 2000;
 
 /** Events after which the term history has changed. */
-const HISTORY_EVENTS: ReadonlySet<EventKind> = new Set(['primary-elected', 'primary-promoted', 'primary-established', 'cluster-created']);
+const HISTORY_EVENTS: ReadonlySet<EventKind> = new Set([
+  'primary-elected',
+  'primary-promoted',
+  'primary-established',
+  'cluster-created',
+]);
 
 /** Keeps the state up to date for as long as the page is open. */
 export function startLiveUpdates(): void {
@@ -83,7 +88,11 @@ async function refreshStatus(): Promise<void> {
 function markDisconnected(error: unknown): void {
   const previous = store.connectionState.value;
   const why = error instanceof ApiError ? error.message : String(error);
-  store.connectionState.value = { kind: 'lost', sinceMs: previous.kind === 'lost' ? previous.sinceMs : Date.now(), why };
+  store.connectionState.value = {
+    kind: 'lost',
+    sinceMs: previous.kind === 'lost' ? previous.sinceMs : Date.now(),
+    why,
+  };
 }
 
 /** Failures are ignored, because the history only adds elections that are no longer in the event log. */

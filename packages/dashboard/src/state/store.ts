@@ -1,15 +1,18 @@
-// The dashboard's global state, as signals. The live updates and the user's actions write them, and the views read them.
+// The dashboard's global state, as signals. The live updates and the user's actions write them, and the views read
+// them.
 
 import { computed, type ReadonlySignal, type Signal, signal } from '@preact/signals';
 import type { ClusterEvent, TermRecord } from '@understudy/core/cluster';
 import type { LoadResponse, StatusDocument } from '../../../server/src/api/types.ts';
 import type { DashboardOperation } from '../api/operation.ts';
-import { type Election, buildElections } from '../model/elections.ts';
+import { buildElections, type Election } from '../model/elections.ts';
 import type { EventFilter } from '../model/events.ts';
 import type { ConnectionState } from '../model/notices.ts';
 import type { ChartSample } from '../model/samples.ts';
 
-/** The open dialog; there is at most one. `next` is the operation to continue with once the user has entered the token. */
+/**
+ * The open dialog; there is at most one. `next` is the operation to continue with once the user has entered the token.
+ */
 export type OpenDialog =
   | { readonly kind: 'none' }
   | { readonly kind: 'unlock'; readonly next: DashboardOperation | null; readonly why: string | null }
@@ -28,7 +31,9 @@ export const token: Signal<string | null> = signal(null);
 export const dialog: Signal<OpenDialog> = signal<OpenDialog>({ kind: 'none' });
 export const eventFilter: Signal<EventFilter> = signal<EventFilter>({ group: 'all', text: '' });
 
-export const elections: ReadonlySignal<readonly Election[]> = computed(() => buildElections(events.value, history.value));
+export const elections: ReadonlySignal<readonly Election[]> = computed(() =>
+  buildElections(events.value, history.value),
+);
 export const latestSample: ReadonlySignal<ChartSample | null> = computed(() => samples.value.at(-1) ?? null);
 
 /** Opens the confirmation dialog for an operation, after asking for the token if there is none. */

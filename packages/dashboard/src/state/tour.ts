@@ -2,7 +2,7 @@
 
 import { computed, type ReadonlySignal, type Signal, signal } from '@preact/signals';
 import type { TourChapter, TourDocument } from '../../../server/src/api/types.ts';
-import { ApiError, sendTourRequest, fetchTour } from '../api/client.ts';
+import { ApiError, fetchTour, sendTourRequest } from '../api/client.ts';
 
 /** Null while the tour is closed. */
 export const tour: Signal<TourDocument | null> = signal(null);
@@ -50,7 +50,10 @@ export async function playChapter(id: string, token: string): Promise<void> {
   await runTourRequest('POST', `tour/chapters/${id}`, token);
 }
 
-/** Stops the blog's workload if it is running, and closes the tour. If stopping fails, the tour stays open once to show the error. */
+/**
+ * Stops the blog's workload if it is running, and closes the tour. If stopping fails, the tour stays open once to show
+ * the error.
+ */
 export async function closeTour(token: string | null): Promise<void> {
   tourFailure.value = null;
   if (tour.value?.state === 'on' && token !== null) await runTourRequest('DELETE', 'tour', token);

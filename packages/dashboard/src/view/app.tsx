@@ -1,17 +1,39 @@
 // The root component, which lays out the panels and shows the open dialog.
 
 import type { JSX } from 'preact';
-import { status } from '../state/store.ts';
+import { dialog, status } from '../state/store.ts';
+import { CapacityPanel } from './capacity.tsx';
 import { LagChart, TrafficChart } from './charts.tsx';
-import { Dialogs } from './dialogs.tsx';
+import { ConfirmDialog } from './confirm-dialog.tsx';
 import { ElectionsPanel } from './elections.tsx';
 import { EventsPanel } from './events.tsx';
 import { PageHeader } from './header.tsx';
-import { CapacityPanel } from './room.tsx';
+import { MemberDialog } from './member-dialog.tsx';
 import { StatementsPanel } from './statements.tsx';
 import { TopologyPanel } from './topology.tsx';
 import { TourPanel } from './tour.tsx';
+import { UnlockDialog } from './unlock-dialog.tsx';
 import { HealthBanner } from './verdict.tsx';
+
+/** Renders the open dialog, if any. */
+export function Dialogs(): JSX.Element | null {
+  const open = dialog.value;
+  const cluster = status.value;
+  switch (open.kind) {
+    case 'none':
+      return null;
+    case 'unlock':
+      return <UnlockDialog next={open.next} why={open.why} />;
+    case 'confirm':
+      return (
+        cluster && <ConfirmDialog key={JSON.stringify(open.operation)} operation={open.operation} status={cluster} />
+      );
+    case 'member':
+      return cluster && <MemberDialog id={open.id} status={cluster} />;
+    default:
+      return open satisfies never;
+  }
+}
 
 /** With up to this many members, the diagram fits beside the event column. */
 const MAX_MEMBERS_SIDE_BY_SIDE = 4;

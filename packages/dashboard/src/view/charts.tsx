@@ -3,7 +3,7 @@
 import type { JSX } from 'preact';
 import { useMemo, useState } from 'preact/hooks';
 import { formatBytes, formatDuration, formatRate } from '../model/format.ts';
-import { toChartColumns, type ChartSample } from '../model/samples.ts';
+import { type ChartSample, toChartColumns } from '../model/samples.ts';
 import { samples, status } from '../state/store.ts';
 import { type ChartSeries, LineChart } from './line-chart.tsx';
 
@@ -14,8 +14,18 @@ const HEIGHTS = { lag: 176, reads: 88, writes: 66 } as const;
 const MEMBER_COLORS = 8;
 
 const LAG_UNITS = {
-  time: { label: 'Time', atLeast: 20, format: formatDuration, of: (sample: ChartSample, id: string) => sample.lag[id]?.ms ?? null },
-  bytes: { label: 'Bytes', atLeast: 64 * 1024, format: formatBytes, of: (sample: ChartSample, id: string) => sample.lag[id]?.bytes ?? null },
+  time: {
+    label: 'Time',
+    atLeast: 20,
+    format: formatDuration,
+    of: (sample: ChartSample, id: string) => sample.lag[id]?.ms ?? null,
+  },
+  bytes: {
+    label: 'Bytes',
+    atLeast: 64 * 1024,
+    format: formatBytes,
+    of: (sample: ChartSample, id: string) => sample.lag[id]?.bytes ?? null,
+  },
 } as const;
 type LagUnit = keyof typeof LAG_UNITS;
 
@@ -24,7 +34,9 @@ export function LagChart(): JSX.Element {
   const [unit, setUnit] = useState<LagUnit>('time');
   const { atLeast, format, of } = LAG_UNITS[unit];
   const ids = memberIds();
-  const lines = ids.map((id, i) => ({ name: id, color: `--member-${i % MEMBER_COLORS}` })).filter(line => hasLag(line.name));
+  const lines = ids
+    .map((id, i) => ({ name: id, color: `--member-${i % MEMBER_COLORS}` }))
+    .filter(line => hasLag(line.name));
   const names = lines.map(line => line.name);
   const columns = useMemo(() => toChartColumns(samples.value, names, of), [samples.value, names.join(), unit]);
   return (
@@ -47,14 +59,22 @@ export function LagChart(): JSX.Element {
 }
 
 function memberIds(): readonly string[] {
-  return (status.value?.members ?? []).map(member => member.id).sort((a, b) => a.localeCompare(b, 'en', { numeric: true }));
+  return (status.value?.members ?? [])
+    .map(member => member.id)
+    .sort((a, b) => a.localeCompare(b, 'en', { numeric: true }));
 }
 
 function hasLag(id: string): boolean {
   return samples.value.some(sample => id in sample.lag);
 }
 
-function UnitSwitch({ unit, onChange }: { readonly unit: LagUnit; readonly onChange: (unit: LagUnit) => void }): JSX.Element {
+function UnitSwitch({
+  unit,
+  onChange,
+}: {
+  readonly unit: LagUnit;
+  readonly onChange: (unit: LagUnit) => void;
+}): JSX.Element {
   return (
     <div class="segments" role="group" aria-label="Lag in">
       {(Object.keys(LAG_UNITS) as LagUnit[]).map(each => (
@@ -71,15 +91,28 @@ const WRITES: readonly ChartSeries[] = [{ name: 'writes/s', color: '--writes' }]
 
 /** Plots the statements per second that pass through the router. */
 export function TrafficChart(): JSX.Element {
-  const reads = useMemo(() => toChartColumns(samples.value, ['reads'], ({ rates }) => rates?.readsTotal ?? null), [samples.value]);
-  const writes = useMemo(() => toChartColumns(samples.value, ['writes'], ({ rates }) => rates?.writes ?? null), [samples.value]);
+  const reads = useMemo(
+    () => toChartColumns(samples.value, ['reads'], ({ rates }) => rates?.readsTotal ?? null),
+    [samples.value],
+  );
+  const writes = useMemo(
+    () => toChartColumns(samples.value, ['writes'], ({ rates }) => rates?.writes ?? null),
+    [samples.value],
+  );
   return (
     <section class="panel" aria-labelledby="traffic-title">
       <header class="panel-head">
         <h2 id="traffic-title">Reads and writes</h2>
       </header>
       <LineChart title="Reads" lines={READS} columns={reads} atLeast={10} format={formatRate} height={HEIGHTS.reads} />
-      <LineChart title="Writes" lines={WRITES} columns={writes} atLeast={10} format={formatRate} height={HEIGHTS.writes} />
+      <LineChart
+        title="Writes"
+        lines={WRITES}
+        columns={writes}
+        atLeast={10}
+        format={formatRate}
+        height={HEIGHTS.writes}
+      />
     </section>
   );
 }

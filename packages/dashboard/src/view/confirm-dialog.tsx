@@ -7,7 +7,7 @@ import { ApiError, fetchPlan, performOperation } from '../api/client.ts';
 import type { DashboardOperation } from '../api/operation.ts';
 import { storeToken } from '../api/token.ts';
 import { formatDuration } from '../model/format.ts';
-import { type OperationPreview, buildPreview } from '../model/preview.ts';
+import { buildPreview, type OperationPreview } from '../model/preview.ts';
 import { closeDialog, dialog, token } from '../state/store.ts';
 import { Icon } from './icons.tsx';
 import { Modal } from './modal.tsx';
@@ -21,7 +21,13 @@ type Progress =
   | { readonly kind: 'failed'; readonly message: string; readonly action: string };
 
 /** Shows the operation's plan, runs the operation on confirmation, and shows its result. */
-export function ConfirmDialog({ operation, status }: { readonly operation: DashboardOperation; readonly status: StatusDocument }): JSX.Element {
+export function ConfirmDialog({
+  operation,
+  status,
+}: {
+  readonly operation: DashboardOperation;
+  readonly status: StatusDocument;
+}): JSX.Element {
   const plan = usePlan(operation, status);
   const [progress, setProgress] = useState<Progress>({ kind: 'asked' });
   const preview = buildPreview(operation, plan === 'unknown' ? null : plan);
@@ -37,7 +43,10 @@ export function ConfirmDialog({ operation, status }: { readonly operation: Dashb
       ) : (
         <OperationResultMessage progress={progress} />
       )}
-      {preview.refusal && plan !== 'unknown' && plan.refusal?.code === 'would-lose-data' && progress.kind === 'asked' && <AcceptDataLossButton />}
+      {preview.refusal &&
+        plan !== 'unknown' &&
+        plan.refusal?.code === 'would-lose-data' &&
+        progress.kind === 'asked' && <AcceptDataLossButton />}
       <div class="dialog-actions">
         <button type="button" class="button" onClick={closeDialog} autofocus>
           {progress.kind === 'asked' ? 'Cancel' : 'Close'}
@@ -58,7 +67,9 @@ export function ConfirmDialog({ operation, status }: { readonly operation: Dashb
   );
 }
 
-/** Fetches the dry run, and again whenever the cluster changes. Returns `unknown` while it is loading or unavailable. */
+/**
+ * Fetches the dry run, and again whenever the cluster changes. Returns `unknown` while it is loading or unavailable.
+ */
 function usePlan(operation: DashboardOperation, status: StatusDocument): PlanResponse | 'unknown' {
   const [plan, setPlan] = useState<PlanResponse | 'unknown'>('unknown');
   const { primary, term, verdict, paused, members } = status;
@@ -120,7 +131,11 @@ function PlanSteps({ preview }: { readonly preview: OperationPreview }): JSX.Ele
   );
 }
 
-function OperationResultMessage({ progress }: { readonly progress: Extract<Progress, { kind: 'done' | 'failed' }> }): JSX.Element {
+function OperationResultMessage({
+  progress,
+}: {
+  readonly progress: Extract<Progress, { kind: 'done' | 'failed' }>;
+}): JSX.Element {
   if (progress.kind === 'done') {
     return (
       <p class="callout tone-good" role="status">

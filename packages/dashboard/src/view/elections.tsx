@@ -54,9 +54,15 @@ function ElectionEntry({ election, longestMs, isNewest }: ElectionEntryProps): J
           {electionTitle(election)} <span class="term">term {election.term}</span>
         </h3>
         <strong class="total">
-          {election.cause === 'first' ? '' : election.outcome === 'complete' ? formatDuration(totalMs) : election.outcome.replace('-', ' ')}
+          {election.cause === 'first'
+            ? ''
+            : election.outcome === 'complete'
+              ? formatDuration(totalMs)
+              : election.outcome.replace('-', ' ')}
         </strong>
-        <time dateTime={new Date(election.startedAtMs).toISOString()}>{formatClock(election.startedAtMs, 'milliseconds')}</time>
+        <time dateTime={new Date(election.startedAtMs).toISOString()}>
+          {formatClock(election.startedAtMs, 'milliseconds')}
+        </time>
       </div>
       {election.cause !== 'first' && <Phases election={election} longestMs={longestMs} isNewest={isNewest} />}
       <p class="reason">{election.reason}</p>

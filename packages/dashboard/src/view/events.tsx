@@ -2,7 +2,7 @@
 
 import type { ClusterEvent } from '@understudy/core/cluster';
 import type { JSX } from 'preact';
-import { EVENT_GROUPS, type EventGroup, filterEvents, eventTone } from '../model/events.ts';
+import { EVENT_GROUPS, type EventGroup, eventTone, filterEvents } from '../model/events.ts';
 import { formatClock, pluralize } from '../model/format.ts';
 import { eventFilter, events } from '../state/store.ts';
 
@@ -57,7 +57,9 @@ export function EventsPanel(): JSX.Element {
           <EventEntry key={event.id} event={event} />
         ))}
         {matching.length === 0 && (
-          <li class="empty">{events.value.length === 0 ? 'Nothing has happened yet.' : 'No events match the filter.'}</li>
+          <li class="empty">
+            {events.value.length === 0 ? 'Nothing has happened yet.' : 'No events match the filter.'}
+          </li>
         )}
       </ol>
     </section>

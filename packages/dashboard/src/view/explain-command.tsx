@@ -11,8 +11,8 @@ export function ExplainCommand({ text }: { readonly text: string }): JSX.Element
     <p class="explain-command">
       For the query plan, run this in psql as the application’s role, not as a superuser:
       <code>{command}</code>
-      Values were removed and lists shortened, so check it against your query. GENERIC_PLAN needs PostgreSQL 16; on older versions, leave it
-      out and fill in values.
+      Values were removed and lists shortened, so check it against your query. GENERIC_PLAN needs PostgreSQL 16; on
+      older versions, leave it out and fill in values.
     </p>
   );
 }

@@ -1,6 +1,6 @@
 // Tooltips that explain glossary terms.
 
-import { splitAtGlossaryTerms, type GlossaryKey, GLOSSARY } from '@understudy/core/cluster';
+import { GLOSSARY, type GlossaryKey, splitAtGlossaryTerms } from '@understudy/core/cluster';
 import type { JSX, TargetedEvent } from 'preact';
 import { useId, useRef } from 'preact/hooks';
 
@@ -9,7 +9,13 @@ const MARGIN = 8;
 const WIDTH = 260;
 
 /** A term that shows its definition on hover, touch or keyboard focus. */
-export function GlossaryTerm({ word, children }: { readonly word: GlossaryKey; readonly children: string }): JSX.Element {
+export function GlossaryTerm({
+  word,
+  children,
+}: {
+  readonly word: GlossaryKey;
+  readonly children: string;
+}): JSX.Element {
   const id = useId();
   const tip = useRef<HTMLSpanElement>(null);
   // Position the tooltip relative to the window, because cards clip their overflow.
@@ -20,7 +26,13 @@ export function GlossaryTerm({ word, children }: { readonly word: GlossaryKey; r
   };
   return (
     <span class="word">
-      <button type="button" class="word-name" aria-describedby={id} onPointerEnter={positionTooltip} onFocus={positionTooltip}>
+      <button
+        type="button"
+        class="word-name"
+        aria-describedby={id}
+        onPointerEnter={positionTooltip}
+        onFocus={positionTooltip}
+      >
         {children}
       </button>
       <span role="tooltip" id={id} ref={tip} style={{ width: `${WIDTH}px` }}>

@@ -41,13 +41,28 @@ function ClusterActions(): JSX.Element {
   return (
     <div class="toolbar" role="toolbar" aria-label="Cluster">
       <TourButton />
-      <button type="button" class="button" disabled={hasNoStatus} onClick={() => requestOperation({ kind: 'add-replica' })}>
+      <button
+        type="button"
+        class="button"
+        disabled={hasNoStatus}
+        onClick={() => requestOperation({ kind: 'add-replica' })}
+      >
         <Icon name="plus" /> Add replica
       </button>
-      <button type="button" class="button" disabled={hasNoStatus} onClick={() => requestOperation({ kind: paused ? 'resume' : 'pause' })}>
+      <button
+        type="button"
+        class="button"
+        disabled={hasNoStatus}
+        onClick={() => requestOperation({ kind: paused ? 'resume' : 'pause' })}
+      >
         <Icon name={paused ? 'play' : 'pause'} /> {paused ? 'Resume' : 'Pause'}
       </button>
-      <button type="button" class="button" disabled={hasNoStatus} onClick={() => requestOperation({ kind: 'failover', acceptDataLoss: false })}>
+      <button
+        type="button"
+        class="button"
+        disabled={hasNoStatus}
+        onClick={() => requestOperation({ kind: 'failover', acceptDataLoss: false })}
+      >
         <Icon name="bolt" /> Failover
       </button>
       <LockButton />
@@ -58,7 +73,11 @@ function ClusterActions(): JSX.Element {
 function LockButton(): JSX.Element {
   if (token.value === null) {
     return (
-      <button type="button" class="button button-lock" onClick={() => (dialog.value = { kind: 'unlock', next: null, why: null })}>
+      <button
+        type="button"
+        class="button button-lock"
+        onClick={() => (dialog.value = { kind: 'unlock', next: null, why: null })}
+      >
         <Icon name="lock" /> Read-only
       </button>
     );

@@ -6,8 +6,7 @@ import UPlot from 'uplot';
 import 'uplot/dist/uPlot.min.css';
 import { formatClock } from '../model/format.ts';
 import { SAMPLE_WINDOW_MS } from '../model/samples.ts';
-import { useColorScheme } from './use-color-scheme.ts';
-import { useWidth } from './use-width.ts';
+import { useColorScheme, useWidth } from './hooks.ts';
 
 /** One series of a chart. `color` names a CSS custom property, so that each colour scheme can define its own value. */
 export interface ChartSeries {
@@ -42,7 +41,11 @@ export function LineChart(props: LineChartProps): JSX.Element {
   const configKey = `${scheme} ${props.binary ?? false} ${props.atLeast} ${lines.map(line => `${line.name}:${line.color}`).join()}`;
   useEffect(() => {
     if (width === 0) return undefined;
-    const instance = new UPlot(buildPlotOptions(props, width, element.current!, setHoveredIndex), columns as UPlot.AlignedData, element.current!);
+    const instance = new UPlot(
+      buildPlotOptions(props, width, element.current!, setHoveredIndex),
+      columns as UPlot.AlignedData,
+      element.current!,
+    );
     chart.current = instance;
     return () => instance.destroy();
   }, [configKey, width > 0]);
@@ -63,12 +66,23 @@ export function LineChart(props: LineChartProps): JSX.Element {
         ))}
         <time>{hoveredIndex === null ? 'now' : formatClock((columns[0]?.[shown] ?? 0) * 1000)}</time>
       </figcaption>
-      <div ref={element} class="plot" style={{ height: `${height}px` }} role="img" aria-label={`${title}: ${summary}`} />
+      <div
+        ref={element}
+        class="plot"
+        style={{ height: `${height}px` }}
+        role="img"
+        aria-label={`${title}: ${summary}`}
+      />
     </figure>
   );
 }
 
-function buildPlotOptions(props: LineChartProps, width: number, element: HTMLElement, onHover: (index: number | null) => void): UPlot.Options {
+function buildPlotOptions(
+  props: LineChartProps,
+  width: number,
+  element: HTMLElement,
+  onHover: (index: number | null) => void,
+): UPlot.Options {
   const css = getComputedStyle(element);
   const color = (name: string): string => css.getPropertyValue(name).trim();
   const axis = {
@@ -93,7 +107,13 @@ function buildPlotOptions(props: LineChartProps, width: number, element: HTMLEle
       y: { range: (_, __, max) => [0, Math.max(props.atLeast, (max ?? 0) * 1.1)] },
     },
     axes: [
-      { ...axis, size: 26, space: 48, incrs: [...MINUTES], values: (_, ticks) => ticks.map(tick => formatClock(tick * 1000).slice(0, 5)) },
+      {
+        ...axis,
+        size: 26,
+        space: 48,
+        incrs: [...MINUTES],
+        values: (_, ticks) => ticks.map(tick => formatClock(tick * 1000).slice(0, 5)),
+      },
       {
         ...axis,
         size: 62,
@@ -104,8 +124,18 @@ function buildPlotOptions(props: LineChartProps, width: number, element: HTMLEle
     ],
     series: [
       {},
-      ...props.lines.map(line => ({ label: line.name, stroke: color(line.color), width: 1.75, points: { show: false }, spanGaps: false })),
+      ...props.lines.map(line => ({
+        label: line.name,
+        stroke: color(line.color),
+        width: 1.75,
+        points: { show: false },
+        spanGaps: false,
+      })),
     ],
-    hooks: { setCursor: [plot => onHover(plot.cursor.left !== undefined && plot.cursor.left >= 0 ? (plot.cursor.idx ?? null) : null)] },
+    hooks: {
+      setCursor: [
+        plot => onHover(plot.cursor.left !== undefined && plot.cursor.left >= 0 ? (plot.cursor.idx ?? null) : null),
+      ],
+    },
   };
 }

@@ -4,13 +4,13 @@ import type { GlossaryKey } from '@understudy/core/cluster';
 import type { JSX } from 'preact';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
 import { formatBytes, formatDuration, formatList } from '../model/format.ts';
-import { isLagging, findSlowestStage, type ReplicationStage, computeStageLags } from '../model/lag.ts';
-import { findUpstream, describeReplicaConfig } from '../model/standing.ts';
+import { computeStageLags, findSlowestStage, isLagging, type ReplicationStage } from '../model/lag.ts';
+import { describeReplicaConfig, findUpstream } from '../model/replica-config.ts';
 import { isCompactCard, type Rect } from '../model/topology.ts';
 import { dialog, requestOperation } from '../state/store.ts';
 import { GlossaryTerm } from './explained.tsx';
 import { Icon } from './icons.tsx';
-import { positionStyle } from './place.ts';
+import { positionStyle } from './position.ts';
 
 interface MemberCardProps {
   readonly rect: Rect;
@@ -29,16 +29,29 @@ export function MemberCard({ rect, member, status }: MemberCardProps): JSX.Eleme
     >
       <header>
         <h3>
-          <button type="button" class="member-name" onClick={() => (dialog.value = { kind: 'member', id: member.id })} title="Show details">
+          <button
+            type="button"
+            class="member-name"
+            onClick={() => (dialog.value = { kind: 'member', id: member.id })}
+            title="Show details"
+          >
             {member.id}
           </button>
         </h3>
         <span class="role">
-          {isPrimary ? 'primary' : member.standbyLeader ? 'standby leader' : member.role === 'none' ? 'no role' : member.role}
+          {isPrimary
+            ? 'primary'
+            : member.standbyLeader
+              ? 'standby leader'
+              : member.role === 'none'
+                ? 'no role'
+                : member.role}
         </span>
         <span class="state">{member.state}</span>
       </header>
-      <dl class="rows">{isPrimary ? <PrimaryRows member={member} status={status} /> : <ReplicaRows member={member} />}</dl>
+      <dl class="rows">
+        {isPrimary ? <PrimaryRows member={member} status={status} /> : <ReplicaRows member={member} />}
+      </dl>
       {!isPrimary && <Stages member={member} status={status} />}
       <CohortBadge member={member} status={status} isPrimary={isPrimary} />
       <footer>{!isPrimary && <Actions id={member.id} isCompact={isCompactCard(rect)} />}</footer>
@@ -65,9 +78,17 @@ function Actions({ id, isCompact }: { readonly id: string; readonly isCompact: b
   );
 }
 
-function PrimaryRows({ member, status }: { readonly member: MemberStatus; readonly status: StatusDocument }): JSX.Element {
+function PrimaryRows({
+  member,
+  status,
+}: {
+  readonly member: MemberStatus;
+  readonly status: StatusDocument;
+}): JSX.Element {
   const others = status.members.filter(other => other.id !== member.id && findUpstream(other, status) === member.id);
-  const streaming = others.filter(other => other.role === 'replica' && other.state === 'running' && other.detail === null);
+  const streaming = others.filter(
+    other => other.role === 'replica' && other.state === 'running' && other.detail === null,
+  );
   return (
     <>
       <Row name="LSN" word="LSN">
@@ -124,7 +145,13 @@ function describeStage({ name, bytes, ms }: ReplicationStage): string {
 }
 
 /** An LSN with its timeline. */
-function Position({ member, isExplained = false }: { readonly member: MemberStatus; readonly isExplained?: boolean }): JSX.Element {
+function Position({
+  member,
+  isExplained = false,
+}: {
+  readonly member: MemberStatus;
+  readonly isExplained?: boolean;
+}): JSX.Element {
   return (
     <>
       <code>{member.replayLsn ?? '–'}</code>

@@ -4,7 +4,7 @@ import type { JSX } from 'preact';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
 import { formatBytes, formatCount, formatDuration } from '../model/format.ts';
 import { computeStageLags } from '../model/lag.ts';
-import { describeReplicaConfig } from '../model/standing.ts';
+import { describeReplicaConfig } from '../model/replica-config.ts';
 import { closeDialog, events } from '../state/store.ts';
 import { EventEntry } from './events.tsx';
 import { Modal } from './modal.tsx';
@@ -55,7 +55,10 @@ function Details({ member, status }: { readonly member: MemberStatus; readonly s
       `Not ${name}`,
       bytes === null ? null : `${formatBytes(bytes)}${ms === null ? '' : `, ${formatDuration(ms)}`}`,
     ]),
-    ['Acknowledges commits', member.id === status.primary ? null : member.inCohort && status.durability.acks > 0 ? 'yes' : 'no'],
+    [
+      'Acknowledges commits',
+      member.id === status.primary ? null : member.inCohort && status.durability.acks > 0 ? 'yes' : 'no',
+    ],
     ['Reads answered', formatCount(status.router.reads[member.id] ?? 0)],
     ['Postmaster', member.postmasterPid],
     ['Agent', member.agentPid],

@@ -3,11 +3,11 @@
 import type { ComponentChildren, JSX } from 'preact';
 import { useState } from 'preact/hooks';
 import type { StatusDocument } from '../../../server/src/api/types.ts';
-import { formatCount, formatRate, formatPercent } from '../model/format.ts';
+import { formatCount, formatPercent, formatRate } from '../model/format.ts';
 import type { StatementRates } from '../model/samples.ts';
 import type { Rect } from '../model/topology.ts';
 import { Icon } from './icons.tsx';
-import { positionStyle } from './place.ts';
+import { positionStyle } from './position.ts';
 
 /** Shows the router's address, its clients, its statement rates and the number of held statements. */
 export function RouterCard({

@@ -2,16 +2,34 @@
 
 import type { JSX } from 'preact';
 import { formatCount, formatDuration } from '../model/format.ts';
-import { type StatementStatsOrder, sortStatementStats } from '../model/shapes.ts';
-import { filterStatements, matchesStatementFilter, type StatementListItem, type StatementFilter } from '../model/statements.ts';
+import { type StatementStatsOrder, sortStatementStats } from '../model/statement-stats.ts';
+import {
+  filterStatements,
+  matchesStatementFilter,
+  type StatementFilter,
+  type StatementListItem,
+} from '../model/statements.ts';
+import {
+  recentStatements,
+  statementFilter,
+  statementStats,
+  statementView,
+  statementWatch,
+  unwatchStatements,
+  watchStatements,
+} from '../state/statements.ts';
 import { dialog, token } from '../state/store.ts';
-import { statementStats, statementFilter, recentStatements, statementView, unwatchStatements, statementWatch, watchStatements } from '../state/watch.ts';
 import { ExplainCommand } from './explain-command.tsx';
 import { Icon } from './icons.tsx';
 
 /** Maximum number of rows. */
 const SHOWN_MAX = 60;
-const KINDS: Readonly<Record<StatementFilter['kind'], string>> = { all: 'All', read: 'Reads', write: 'Writes', other: 'Other' };
+const KINDS: Readonly<Record<StatementFilter['kind'], string>> = {
+  all: 'All',
+  read: 'Reads',
+  write: 'Writes',
+  other: 'Other',
+};
 
 const VIEWS = { each: 'One by one', slowest: 'Slowest', busiest: 'Most frequent' } as const;
 
@@ -47,7 +65,12 @@ function LiveStatements(): JSX.Element {
       <div class="filter">
         <div class="segments" role="group" aria-label="Shown">
           {(Object.keys(VIEWS) as (keyof typeof VIEWS)[]).map(view => (
-            <button key={view} type="button" aria-pressed={view === statementView.value} onClick={() => (statementView.value = view)}>
+            <button
+              key={view}
+              type="button"
+              aria-pressed={view === statementView.value}
+              onClick={() => (statementView.value = view)}
+            >
               {VIEWS[view]}
             </button>
           ))}
@@ -80,7 +103,11 @@ function LiveStatements(): JSX.Element {
 function RecentStatements(): JSX.Element {
   const matching = filterStatements(recentStatements.value, statementFilter.value).slice(0, SHOWN_MAX);
   return (
-    <StatementTable label="Statements, newest first" columns={['Server', 'Statement', 'Why there', 'Waited', 'Took']} isEmpty={matching.length === 0}>
+    <StatementTable
+      label="Statements, newest first"
+      columns={['Server', 'Statement', 'Why there', 'Waited', 'Took']}
+      isEmpty={matching.length === 0}
+    >
       {matching.map(statement => (
         <StatementRow key={statement.key} statement={statement} />
       ))}
@@ -95,7 +122,11 @@ function StatementStatsTable({ order }: { readonly order: StatementStatsOrder })
     .filter(({ kind, text, members }) => matchesStatementFilter(filter, kind, `${text} ${members.join(' ')}`))
     .slice(0, SHOWN_MAX);
   return (
-    <StatementTable label={VIEWS[order]} columns={['Servers', 'Statement', 'Seen', 'Slowest', 'Mean']} isEmpty={matching.length === 0}>
+    <StatementTable
+      label={VIEWS[order]}
+      columns={['Servers', 'Statement', 'Seen', 'Slowest', 'Mean']}
+      isEmpty={matching.length === 0}
+    >
       {matching.map(({ text, kind, count, sumMs, maxMs, members, reasons }) => (
         <tr key={text} class={`statement-${kind}`}>
           <td>{members.join(' ')}</td>

@@ -4,14 +4,14 @@ import type { JSX } from 'preact';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
 import { formatBytes, formatDuration, formatRate, pluralize } from '../model/format.ts';
 import { isLagging } from '../model/lag.ts';
+import { findUpstream } from '../model/replica-config.ts';
 import type { StatementRates } from '../model/samples.ts';
-import { findUpstream } from '../model/standing.ts';
-import { type Arrow, type DiagramLayout, computeLayout, statementArrow, walArrow } from '../model/topology.ts';
+import { type Arrow, computeLayout, type DiagramLayout, statementArrow, walArrow } from '../model/topology.ts';
 import { connectionState, elections, latestSample, status } from '../state/store.ts';
+import { useWidth } from './hooks.ts';
 import { MemberCard } from './member-card.tsx';
-import { positionStyle } from './place.ts';
+import { positionStyle } from './position.ts';
 import { RouterCard } from './router-card.tsx';
-import { useWidth } from './use-width.ts';
 
 /** One arrow of the diagram, with its label. */
 interface Flow {
@@ -47,7 +47,9 @@ export function TopologyPanel(): JSX.Element {
             {members.map((member, i) => (
               <MemberCard key={member.id} rect={layout.cards[i]!} member={member} status={cluster} />
             ))}
-            {flows.map(flow => flow.label && <FlowLabel key={flow.key} flow={flow} maxWidth={layout.cards[0]!.width} />)}
+            {flows.map(
+              flow => flow.label && <FlowLabel key={flow.key} flow={flow} maxWidth={layout.cards[0]!.width} />,
+            )}
           </>
         )}
       </div>
@@ -56,10 +58,16 @@ export function TopologyPanel(): JSX.Element {
   );
 }
 
-function buildFlows(cluster: StatusDocument, members: readonly MemberStatus[], layout: DiagramLayout, rates: StatementRates | null): readonly Flow[] {
+function buildFlows(
+  cluster: StatusDocument,
+  members: readonly MemberStatus[],
+  layout: DiagramLayout,
+  rates: StatementRates | null,
+): readonly Flow[] {
   const primary = members.findIndex(member => member.id === cluster.primary);
   const open = cluster.verdict !== 'no-primary';
-  const lostPrimaryIndex = cluster.primary === null ? members.findIndex(member => member.id === elections.value[0]?.from) : -1;
+  const lostPrimaryIndex =
+    cluster.primary === null ? members.findIndex(member => member.id === elections.value[0]?.from) : -1;
   return members.flatMap((member, i) => {
     if (i === lostPrimaryIndex) return [lostWritesFlow(layout, i, cluster.router.held)];
     const isPrimary = i === primary;
@@ -73,7 +81,13 @@ function buildFlows(cluster: StatusDocument, members: readonly MemberStatus[], l
   });
 }
 
-function writesFlow(layout: DiagramLayout, index: number, open: boolean, rates: StatementRates | null, reads: number | null): Flow {
+function writesFlow(
+  layout: DiagramLayout,
+  index: number,
+  open: boolean,
+  rates: StatementRates | null,
+  reads: number | null,
+): Flow {
   const readsSuffix = reads !== null && reads > 0 ? ` · ${formatRate(reads)} reads/s` : '';
   return {
     key: 'writes',
@@ -113,13 +127,21 @@ function walFlow(layout: DiagramLayout, source: number, index: number, member: M
 
 function walState(member: MemberStatus): Flow['state'] {
   if (member.state === 'cloning' || member.state === 'rewinding') return 'flowing';
-  if (member.role !== 'replica' || member.state !== 'running' || member.detail !== null || member.cascade?.from === null) return 'broken';
+  if (
+    member.role !== 'replica' ||
+    member.state !== 'running' ||
+    member.detail !== null ||
+    member.cascade?.from === null
+  )
+    return 'broken';
   return isLagging(member) ? 'lagging' : 'flowing';
 }
 
 function walLabel(member: MemberStatus): string {
   if (member.detail !== null || member.state !== 'running') return member.detail ?? member.state;
-  return member.lagBytes === null ? 'lag not known' : `lag ${formatBytes(member.lagBytes)} · ${formatDuration(member.lagMs ?? 0)}`;
+  return member.lagBytes === null
+    ? 'lag not known'
+    : `lag ${formatBytes(member.lagBytes)} · ${formatDuration(member.lagMs ?? 0)}`;
 }
 
 function Arrows({ layout, flows }: { readonly layout: DiagramLayout; readonly flows: readonly Flow[] }): JSX.Element {
@@ -159,7 +181,10 @@ function arrowheadKind(flow: Flow): string {
 
 function FlowLabel({ flow, maxWidth }: { readonly flow: Flow; readonly maxWidth: number }): JSX.Element {
   return (
-    <span class={`flow-label label-${flow.kind} label-${flow.state}`} style={{ ...positionStyle(flow.arrow.label), maxWidth: `${maxWidth}px` }}>
+    <span
+      class={`flow-label label-${flow.kind} label-${flow.state}`}
+      style={{ ...positionStyle(flow.arrow.label), maxWidth: `${maxWidth}px` }}
+    >
       {flow.label}
     </span>
   );

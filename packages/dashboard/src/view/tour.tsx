@@ -5,7 +5,18 @@ import { useEffect, useRef } from 'preact/hooks';
 import type { TourChapter } from '../../../server/src/api/types.ts';
 import { formatCount, formatRate } from '../model/format.ts';
 import { dialog, token } from '../state/store.ts';
-import { answerQuiz, quizAnswers, currentChapter, selectedChapterId, closeTour, openTour, playChapter, tour, tourBusy, tourFailure } from '../state/tour.ts';
+import {
+  answerQuiz,
+  closeTour,
+  currentChapter,
+  openTour,
+  playChapter,
+  quizAnswers,
+  selectedChapterId,
+  tour,
+  tourBusy,
+  tourFailure,
+} from '../state/tour.ts';
 import { TextWithGlossary } from './explained.tsx';
 import { Icon } from './icons.tsx';
 import { MessageText } from './prose.tsx';
@@ -86,7 +97,8 @@ function ChapterIntro({ current }: { readonly current: TourChapter }): JSX.Eleme
           disabled={tourBusy.value}
           onClick={play}
         >
-          <Icon name="play" /> {current.state === 'running' ? 'Playing…' : current.state === 'ready' ? 'Play' : 'Play again'}
+          <Icon name="play" />{' '}
+          {current.state === 'running' ? 'Playing…' : current.state === 'ready' ? 'Play' : 'Play again'}
         </button>
       </div>
       {tourFailure.value && (
@@ -125,7 +137,10 @@ function Question({ current }: { readonly current: TourChapter }): JSX.Element {
   const selected = quizAnswers.value[current.id];
   const first = useRef<HTMLButtonElement>(null);
   const next = useRef<HTMLButtonElement>(null);
-  useEffect(() => (selected === undefined ? first : next).current?.focus({ preventScroll: true }), [selected, tourBusy.value]);
+  useEffect(
+    () => (selected === undefined ? first : next).current?.focus({ preventScroll: true }),
+    [selected, tourBusy.value],
+  );
   const chapters = tour.value?.chapters ?? [];
   const nextChapter = chapters[chapters.findIndex(each => each.id === current.id) + 1];
   return (
@@ -137,7 +152,9 @@ function Question({ current }: { readonly current: TourChapter }): JSX.Element {
           type="button"
           ref={i === 0 ? first : null}
           class={
-            selected === undefined ? 'choice' : `choice ${i === current.right ? 'choice-right' : i === selected ? 'choice-wrong' : 'choice-other'}`
+            selected === undefined
+              ? 'choice'
+              : `choice ${i === current.right ? 'choice-right' : i === selected ? 'choice-wrong' : 'choice-other'}`
           }
           aria-pressed={selected === i}
           onClick={() => answerQuiz(current.id, i)}

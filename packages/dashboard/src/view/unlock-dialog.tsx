@@ -9,7 +9,13 @@ import { Icon } from './icons.tsx';
 import { Modal } from './modal.tsx';
 
 /** Asks for the operator's token. The token is not validated until the first operation uses it. */
-export function UnlockDialog({ next, why }: { readonly next: DashboardOperation | null; readonly why: string | null }): JSX.Element {
+export function UnlockDialog({
+  next,
+  why,
+}: {
+  readonly next: DashboardOperation | null;
+  readonly why: string | null;
+}): JSX.Element {
   const [text, setText] = useState('');
   const unlock = (event: Event): void => {
     event.preventDefault();
@@ -27,8 +33,9 @@ export function UnlockDialog({ next, why }: { readonly next: DashboardOperation 
         </p>
       )}
       <p>
-        Looking needs nothing; changing the cluster needs its token. <code>understudy up</code> prints this page's address with it in a
-        terminal; it also lies in <code>secrets.json</code> of the data directory, readable by its owner only.
+        Looking needs nothing; changing the cluster needs its token. <code>understudy up</code> prints this page's
+        address with it in a terminal; it also lies in <code>secrets.json</code> of the data directory, readable by its
+        owner only.
       </p>
       <form onSubmit={unlock}>
         <label class="field">

@@ -1,11 +1,11 @@
 // The banner at the top of the page that summarizes the cluster's health.
 
-import type { ArchiveStatus } from '../../../server/src/api/types.ts';
 import type { JSX } from 'preact';
+import type { ArchiveStatus } from '../../../server/src/api/types.ts';
 import { summarizeArchive } from '../model/archive.ts';
-import { formatClock, formatDuration, formatList } from '../model/format.ts';
-import { type HealthNotice, buildNotices } from '../model/notices.ts';
 import { electionDurationMs } from '../model/elections.ts';
+import { formatClock, formatDuration, formatList } from '../model/format.ts';
+import { buildNotices, type HealthNotice } from '../model/notices.ts';
 import { connectionState, elections, resourceLoad, status } from '../state/store.ts';
 import { GlossaryTerm } from './explained.tsx';
 import { Icon } from './icons.tsx';
@@ -65,7 +65,11 @@ function KeyFigures(): JSX.Element {
           <GlossaryTerm word="term">Term</GlossaryTerm>
         </dt>
         <dd>{cluster?.term ?? '–'}</dd>
-        <dd class="aside">{currentElection && currentElection.cause !== 'first' ? `${currentElection.cause} in ${formatDuration(electionDurationMs(currentElection))}` : '\u00a0'}</dd>
+        <dd class="aside">
+          {currentElection && currentElection.cause !== 'first'
+            ? `${currentElection.cause} in ${formatDuration(electionDurationMs(currentElection))}`
+            : '\u00a0'}
+        </dd>
       </div>
       <div>
         <dt>Acknowledged writes</dt>

@@ -2,12 +2,17 @@
 
 import type { Lsn } from '@understudy/core/cluster';
 import { Backend, HEADER_BYTES } from '@understudy/wire';
-import type { BackendConnection } from '../servers/server-connection.ts';
+import type { BackendConnection } from '../backend/connection.ts';
 
-/** FunctionCall message for OID 2852, pg_current_wal_insert_lsn (pg_proc.dat), with no arguments and a binary result. */
+/**
+ * FunctionCall message for OID 2852, pg_current_wal_insert_lsn (pg_proc.dat), with no arguments and a binary result.
+ */
 const FUNCTION_CALL_MESSAGE = Buffer.from(['46', '0000000e', '00000b24', '0000', '0000', '0001'].join(''), 'hex');
 
-/** Returns the position of the primary's next WAL record. Every strong read waits for this, so it uses the fast path, which needs neither a portal nor the executor. Rejects if the server returns an error or the connection is lost. */
+/**
+ * Returns the position of the primary's next WAL record. Every strong read waits for this, so it uses the fast path,
+ * which needs neither a portal nor the executor. Rejects if the server returns an error or the connection is lost.
+ */
 export function fetchInsertLsn(connection: BackendConnection): Promise<Lsn> {
   const { closeReason } = connection;
   if (closeReason.error !== null) return Promise.reject(closeReason.error);
@@ -16,7 +21,8 @@ export function fetchInsertLsn(connection: BackendConnection): Promise<Lsn> {
     const read = (type: number, chunk: Buffer, start: number): void => {
       if (type === Backend.functionCallResponse) lsn = chunk.readBigUInt64BE(start + HEADER_BYTES + 4);
     };
-    const settle = (): void => (lsn === null ? reject(closeReason.error ?? new Error('the server does not tell its position')) : resolve(lsn));
+    const settle = (): void =>
+      lsn === null ? reject(closeReason.error ?? new Error('the server does not tell its position')) : resolve(lsn);
     connection.expect({ kind: 'function', hidden: true, settle, rows: null, read });
     connection.out.add(FUNCTION_CALL_MESSAGE);
     connection.out.flush();

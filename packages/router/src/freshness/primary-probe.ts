@@ -2,14 +2,24 @@
 
 import { performance } from 'node:perf_hooks';
 import type { Lsn } from '@understudy/core/cluster';
-import { type LagTracker, type TimelinePosition, recordProbeSent, type ProbeCounters, type RoutableServer, type ServerClock } from '@understudy/core/routing';
-import { WalFlushTrigger } from './flush-nudge.ts';
-import { PositionMonitor } from './monitor.ts';
+import {
+  type LagTracker,
+  type ProbeCounters,
+  type RoutableServer,
+  recordProbeSent,
+  type ServerClock,
+  type TimelinePosition,
+} from '@understudy/core/routing';
+import type { BackendConnection } from '../backend/connection.ts';
 import type { RouterOptions } from '../options.ts';
-import type { BackendConnection } from '../servers/server-connection.ts';
-import { IdlePrimaryDetector } from './still-primary.ts';
+import { IdlePrimaryDetector } from './idle-primary.ts';
+import { PositionMonitor } from './position-monitor.ts';
+import { WalFlushTrigger } from './wal-flush-trigger.ts';
 
-/** `floor`: a read or a commit needs the primary's current position. `sample`: the position is used only to measure replica lag. */
+/**
+ * `floor`: a read or a commit needs the primary's current position. `sample`: the position is used only to measure
+ * replica lag.
+ */
 export type ProbePurpose = 'floor' | 'sample';
 
 export interface PrimaryProberHost {
@@ -26,7 +36,10 @@ export interface PrimaryProberHost {
   onIdentity(systemIdentifier: string): void;
 }
 
-/** Probes one primary during one term. Only one probe is in flight at a time, and its result serves all reads that started before it was sent. */
+/**
+ * Probes one primary during one term. Only one probe is in flight at a time, and its result serves all reads that
+ * started before it was sent.
+ */
 export class PrimaryProber {
   readonly server: RoutableServer;
   readonly term: number;
@@ -56,7 +69,10 @@ export class PrimaryProber {
     return this.#monitor.clock;
   }
 
-  /** Sends a probe and resolves when it has completed or failed. If a probe is already in flight, returns immediately, and a `floor` probe is sent after that one. */
+  /**
+   * Sends a probe and resolves when it has completed or failed. If a probe is already in flight, returns immediately,
+   * and a `floor` probe is sent after that one.
+   */
   async probe(purpose: ProbePurpose): Promise<void> {
     if (this.#ended) return;
     if (this.#inFlight !== null) {
@@ -72,9 +88,13 @@ export class PrimaryProber {
     if (needsAnotherProbe && succeeded) this.requestProbe(this.#host.probes.sent + 1);
   }
 
-  /** Ensures that probe `probeId`, or a later one, is sent. Sending is deferred to the end of this event loop iteration, so that one probe serves all reads that start in it. */
+  /**
+   * Ensures that probe `probeId`, or a later one, is sent. Sending is deferred to the end of this event loop iteration,
+   * so that one probe serves all reads that start in it.
+   */
   requestProbe(probeId: number): void {
-    if (this.#inFlight !== null) this.#needsAnotherProbe ||= this.#inFlight === 'sample' || probeId > this.#host.probes.sent;
+    if (this.#inFlight !== null)
+      this.#needsAnotherProbe ||= this.#inFlight === 'sample' || probeId > this.#host.probes.sent;
     else if (!this.#isScheduled) {
       this.#isScheduled = true;
       setImmediate(this.#runScheduledProbe);
@@ -91,7 +111,10 @@ export class PrimaryProber {
     return this.#isPrimaryIdle;
   }
 
-  /** Completes a probe without querying the primary, if the primary is provably idle. Returns false if that is not possible. */
+  /**
+   * Completes a probe without querying the primary, if the primary is provably idle. Returns false if that is not
+   * possible.
+   */
   tryResolveLocally(): boolean {
     // Probes must complete in ID order, so none may be in flight.
     const position = this.#inFlight === null ? this.#idleDetector.position() : null;
@@ -108,7 +131,10 @@ export class PrimaryProber {
     this.#monitor.end();
   }
 
-  /** Only `floor` probes raise the floor. On an idle primary, the newest WAL records may not have been sent to any replica yet. */
+  /**
+   * Only `floor` probes raise the floor. On an idle primary, the newest WAL records may not have been sent to any
+   * replica yet.
+   */
   async #sendProbe(purpose: ProbePurpose): Promise<boolean> {
     const probeId = purpose === 'floor' ? recordProbeSent(this.#host.probes) : null;
     if (probeId !== null) this.#host.floors.asked += 1;

@@ -1,9 +1,9 @@
 // Polls one replica for its replay position on behalf of `FreshnessTracker`.
 
 import type { Lsn } from '@understudy/core/cluster';
-import { recordProbeSent, type ReplicaState, type RoutableServer, type ServerClock } from '@understudy/core/routing';
-import { PositionMonitor, type ReplayStatus } from './monitor.ts';
+import { type ReplicaState, type RoutableServer, recordProbeSent, type ServerClock } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
+import { PositionMonitor, type ReplayStatus } from './position-monitor.ts';
 
 /** Polling interval while a read is waiting. It does not apply to a replica that is paused or unresponsive. */
 const FAST_POLL_MS = 1;
@@ -17,7 +17,9 @@ export interface ReplicaPollerHost {
   onReplay(state: ReplicaState, probeId: number, timeline: number, replay: ReplayStatus): void;
 }
 
-/** Polls one replica, one query at a time: continuously while reads are waiting, otherwise only when `poll` is called. */
+/**
+ * Polls one replica, one query at a time: continuously while reads are waiting, otherwise only when `poll` is called.
+ */
 export class ReplicaPoller {
   readonly state: ReplicaState;
   readonly #monitor: PositionMonitor;
@@ -47,7 +49,8 @@ export class ReplicaPoller {
     if (this.#ended) return;
     // A restarted replica may have replayed less than before, so its last known position is no longer valid.
     if (replay === null) this.state.observedAtMs = Number.NEGATIVE_INFINITY;
-    else if (!replay.paused && this.#host.wantedLsn !== null) setTimeout(() => this.#pollIfWanted(this.#host.wantedLsn), FAST_POLL_MS);
+    else if (!replay.paused && this.#host.wantedLsn !== null)
+      setTimeout(() => this.#pollIfWanted(this.#host.wantedLsn), FAST_POLL_MS);
   }
 
   end(): void {

@@ -1,19 +1,27 @@
-// A lane is a multiplexed connection: one backend connection on which the quick autocommit reads of many clients are pipelined, each with its own Sync. Batching reads this way saves system calls and backend wake-ups, and needs far fewer connections than one per client.
+// A lane is a multiplexed connection: one backend connection on which the quick autocommit reads of many clients are
+// pipelined, each with its own Sync. Batching reads this way saves system calls and backend wake-ups, and needs far
+// fewer connections than one per client.
 //
-// PostgreSQL responds in order, so a FIFO queue matches responses to reads. Each response is buffered until its ReadyForQuery. The client has therefore seen nothing if the read must be retried on a dedicated connection, which happens when the connection is lost, the response is too large, the text must be parsed again, or a slow read blocks the head of the line.
+// PostgreSQL responds in order, so a FIFO queue matches responses to reads. Each response is buffered until its
+// ReadyForQuery. The client has therefore seen nothing if the read must be retried on a dedicated connection, which
+// happens when the connection is lost, the response is too large, the text must be parsed again, or a slow read blocks
+// the head of the line.
 
 import { performance } from 'node:perf_hooks';
 import { Backend, type ErrorFields, ProtocolError, readErrorFields } from '@understudy/wire';
-import type { ClientRequest } from '../units/client-unit.ts';
-import { Deque } from '../servers/deque.ts';
-import type { ResponseProgress } from '../servers/expectations.ts';
-import { markForReparse, RESULT_CHANGED_ERROR } from '../units/prepare.ts';
-import { isReplicaSpecificError } from '../units/refusals.ts';
-import { restoreNamesInError } from '../servers/prepared.ts';
-import { type SendContext, sendRequest } from '../units/send-unit.ts';
-import type { BackendConnection, BackendConnectionOwner } from '../servers/server-connection.ts';
+import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
+import { Deque } from '../backend/deque.ts';
+import type { ResponseProgress } from '../backend/pending-responses.ts';
+import { restoreNamesInError } from '../backend/prepared-statements.ts';
+import type { ClientRequest } from '../requests/client-request.ts';
+import { markForReparse, RESULT_CHANGED_ERROR } from '../requests/prepare.ts';
+import { isReplicaSpecificError } from '../requests/replica-errors.ts';
+import { type SendContext, sendRequest } from '../requests/send-request.ts';
 
-/** Receives the outcome of a multiplexed read. Exactly one method is called per read, and none after {@link LaneRead.listener} was set to null. */
+/**
+ * Receives the outcome of a multiplexed read. Exactly one method is called per read, and none after {@link
+ * LaneRead.listener} was set to null.
+ */
 export interface LaneReadListener {
   /** The response is complete, including ReadyForQuery. `serviceMs` is the time the backend spent on the read. */
   onLaneResponse(read: LaneRead, from: BackendConnection, serviceMs: number): void;
@@ -23,13 +31,21 @@ export interface LaneReadListener {
   onLaneEviction(read: LaneRead, from: BackendConnection, reason: LaneEvictionReason): void;
 }
 
-/** Why a read was removed from its lane. `shed`: it was queued behind a slow read. `anew`: a backend must parse its text again. */
+/**
+ * Why a read was removed from its lane. `shed`: it was queued behind a slow read. `anew`: a backend must parse its text
+ * again.
+ */
 export type LaneEvictionReason = 'lost' | 'shed' | 'too-large' | 'anew';
 
-/** One read on a lane. The response is buffered here until it is complete, so that the read can be retried elsewhere without the client noticing. */
+/**
+ * One read on a lane. The response is buffered here until it is complete, so that the read can be retried elsewhere
+ * without the client noticing.
+ */
 export interface LaneRead {
   readonly request: ClientRequest;
-  /** Null once the client has received another response or has disconnected. The rest of the response is then discarded. */
+  /**
+   * Null once the client has received another response or has disconnected. The rest of the response is then discarded.
+   */
   listener: LaneReadListener | null;
   readonly sentAtMs: number;
   /** The buffered response. Adjacent ranges of one chunk are merged into one part. */
@@ -41,23 +57,36 @@ export interface LaneRead {
   refusal: ErrorFields | null;
 }
 
-/** A larger response is not buffered. The read is retried on a dedicated connection, where the client's backpressure applies. */
+/**
+ * A larger response is not buffered. The read is retried on a dedicated connection, where the client's backpressure
+ * applies.
+ */
 const MAX_RESPONSE_BYTES = 256 * 1024;
 /** Bounds of the depth limit, which is the number of reads a lane may have in flight. */
 const MIN_DEPTH = 4;
 const MAX_DEPTH = 256;
-/** A read should complete within this time. The depth limit is derived from the backend's service time per read, not from queueing time: when reads queue because the machine is saturated, a connection for each would only lower throughput. */
+/**
+ * A read should complete within this time. The depth limit is derived from the backend's service time per read, not
+ * from queueing time: when reads queue because the machine is saturated, a connection for each would only lower
+ * throughput.
+ */
 const TARGET_LATENCY_MS = 50;
 /** Service time assumed before the lane has measured any read. */
 const INITIAL_SERVICE_MS = 1;
 /** Weight of the newest read in the moving average. */
 const SERVICE_WEIGHT = 1 / 16;
-/** Reads from one turn of the event loop share a lane as long as the backend can finish them within this time. More reads are better spread over several backends. */
+/**
+ * Reads from one turn of the event loop share a lane as long as the backend can finish them within this time. More
+ * reads are better spread over several backends.
+ */
 const BATCH_MS = 4;
 /** When the first read has blocked the lane for this long, the reads behind it are retried elsewhere. */
 const STALL_MS = 100;
 
-/** A backend connection shared by the autocommit reads of many clients. Any response that does not match the order of the reads exactly destroys the connection, because the next row could belong to another client. */
+/**
+ * A backend connection shared by the autocommit reads of many clients. Any response that does not match the order of
+ * the reads exactly destroys the connection, because the next row could belong to another client.
+ */
 export class Lane implements BackendConnectionOwner {
   readonly connection: BackendConnection;
   readonly #sendContext: SendContext;
@@ -71,7 +100,12 @@ export class Lane implements BackendConnectionOwner {
   closing = false;
   emptySinceMs: number = performance.now();
 
-  constructor(connection: BackendConnection, sendContext: SendContext, onEmpty: (lane: Lane) => void, onClosed: (lane: Lane) => void) {
+  constructor(
+    connection: BackendConnection,
+    sendContext: SendContext,
+    onEmpty: (lane: Lane) => void,
+    onClosed: (lane: Lane) => void,
+  ) {
     this.connection = connection;
     this.#sendContext = sendContext;
     this.#onEmpty = onEmpty;
@@ -97,7 +131,17 @@ export class Lane implements BackendConnectionOwner {
 
   /** Appends a read to the pipeline. The caller must flush the connection. */
   send(request: ClientRequest, listener: LaneReadListener, nowMs: number): LaneRead {
-    const read: LaneRead = { request, listener, sentAtMs: nowMs, parts: [], chunk: null, start: 0, end: 0, bytes: 0, refusal: null };
+    const read: LaneRead = {
+      request,
+      listener,
+      sentAtMs: nowMs,
+      parts: [],
+      chunk: null,
+      start: 0,
+      end: 0,
+      bytes: 0,
+      refusal: null,
+    };
     if (this.#reads.size === 0) this.#headSinceMs = nowMs;
     this.#reads.push(read);
     sendRequest(request, this.connection, this.#sendContext);
@@ -119,7 +163,14 @@ export class Lane implements BackendConnectionOwner {
     this.connection.destroy(reason);
   }
 
-  onResponse(_from: BackendConnection, answer: ResponseProgress, type: number, chunk: Buffer, start: number, end: number): void {
+  onResponse(
+    _from: BackendConnection,
+    answer: ResponseProgress,
+    type: number,
+    chunk: Buffer,
+    start: number,
+    end: number,
+  ): void {
     const read = this.#reads.peek();
     if (read === undefined) return this.destroy(new ProtocolError('an answer that no read waits for'));
     switch (answer) {

@@ -1,46 +1,63 @@
-// Delivers the request at the head of a session's queue. It runs any pending recovery step, gets the route from `decideRoute`, checks out a connection or a lane, and makes that connection match the session before `RequestSender` writes to it.
+// Delivers the request at the head of a session's queue. It runs any pending recovery step, gets the route from
+// `decideRoute`, checks out a connection or a lane, and makes that connection match the session before `RequestSender`
+// writes to it.
 //
-// A step that must wait returns `blocked`. The session then calls `dispatch` again, which decides from the current state, so no decision is carried across a wait.
+// A step that must wait returns `blocked`. The session then calls `dispatch` again, which decides from the current
+// state, so no decision is carried across a wait.
 
 import { performance } from 'node:perf_hooks';
 import {
-  type RouteDecision,
   type ConsistencyLevel,
   describeRoute,
-  type RoutableServer,
-  type RouteReason,
   getStandbySource,
+  type RoutableServer,
+  type RouteDecision,
+  type RouteReason,
 } from '@understudy/core/routing';
 import { needsDiskSpace, type Statement } from '@understudy/core/sql';
-import { diskFullError, noServerError, RouterFailure, standbyWriteError, standbyConsistencyError } from '../errors.ts';
-import { DatabaseReplaced } from '../servers/login-defaults.ts';
-import { ReplicaBehindLogin, type ServerRole, CheckoutSuperseded } from '../servers/open-pooled.ts';
-import { StatementRefused } from '../servers/refusals.ts';
-import type { BackendConnection } from '../servers/server-connection.ts';
-import { LoginRefused } from '../servers/server-login.ts';
-import { applySettings, discardPlans, resetSettings, restoreSettings } from '../servers/server-settings.ts';
-import { searchPathKey, SettingsSet } from '../servers/settings-set.ts';
-import { type ClientRequest, reclassify, looksLikeRead, mayCommit, mayCommitMidway, unresolvedNames } from '../units/client-unit.ts';
-import { MAX_ATTEMPTS } from './flights.ts';
-import type { RequestWaiter } from './head-wait.ts';
-import type { MultiplexedRead } from './lane-ride.ts';
-import { restoreListenChannels } from './listening.ts';
-import { modesToSetBeforeSnapshot } from './modes-ahead.ts';
-import type { OutcomeHandler } from './outcomes.ts';
+import { applySettings, discardPlans, resetSettings, restoreSettings } from '../backend/apply-settings.ts';
+import type { BackendConnection } from '../backend/connection.ts';
+import { StatementRefused } from '../backend/errors.ts';
+import { LoginRefused } from '../backend/login.ts';
+import { SettingsSet, searchPathKey } from '../backend/settings-set.ts';
+import { diskFullError, noServerError, RouterFailure, standbyConsistencyError, standbyWriteError } from '../errors.ts';
+import { MAX_ATTEMPTS } from '../frontend/in-flight-queue.ts';
+import { restoreListenChannels } from '../frontend/listen.ts';
+import type { RequestWaiter } from '../frontend/request-waiter.ts';
+import type { SessionLoop, SessionParts } from '../frontend/session-parts.ts';
+import { isPermanentError, RECONNECT_DELAY_MS } from '../frontend/session-startup.ts';
+import { DatabaseReplaced } from '../pool/login-defaults.ts';
+import { CheckoutSuperseded, ReplicaBehindLogin, type ServerRole } from '../pool/open-connection.ts';
+import { SessionRecovery } from '../recovery/session-recovery.ts';
+import {
+  type ClientRequest,
+  looksLikeRead,
+  mayCommit,
+  mayCommitMidway,
+  reclassify,
+  unresolvedNames,
+} from '../requests/client-request.ts';
+import {
+  defineMissingSettingNames,
+  hasForeignSettingNames,
+  mayReadCustomSettings,
+} from '../state/custom-setting-names.ts';
+import { codeMayReset, mayLackRestorePrivilege } from '../state/resets.ts';
+import type { MultiplexedRead } from './multiplexed-read.ts';
+import type { OutcomeHandler } from './outcome-handler.ts';
 import { PipelineGate } from './pipelining.ts';
-import { SessionRecovery } from './recovery.ts';
-import { type DispatchResult, RequestSender } from './sender.ts';
-import { codeMayReset, mayLackRestorePrivilege } from './resets.ts';
+import { ReplicaTransaction } from './replica-transaction.ts';
+import { type DispatchResult, RequestSender } from './request-sender.ts';
 import { decideRoute } from './route.ts';
-import type { SessionLoop, SessionParts } from './session-parts.ts';
-import { mayReadCustomSettings, hasForeignSettingNames, defineMissingSettingNames } from './setting-names.ts';
-import { isPermanentError, RECONNECT_DELAY_MS } from './session-start.ts';
-import { ReplicaTransaction } from './staying.ts';
+import { modesToSetBeforeSnapshot } from './transaction-modes.ts';
 
 const changesTables = ({ reason }: Statement): boolean =>
   reason.code === 'ddl' || reason.code === 'maintenance' || reason.code === 'lock-table';
 
-/** Takes the head of a session's queue to the server that should run it: checks out a connection, applies the session's state, and sends the request. */
+/**
+ * Takes the head of a session's queue to the server that should run it: checks out a connection, applies the session's
+ * state, and sends the request.
+ */
 export class Dispatcher {
   readonly #parts: SessionParts;
   readonly #wait: RequestWaiter;
@@ -51,7 +68,13 @@ export class Dispatcher {
   readonly #replicaTransaction: ReplicaTransaction;
   readonly #pipelining = new PipelineGate();
 
-  constructor(parts: SessionParts, wait: RequestWaiter, multiplexed: MultiplexedRead, outcomes: OutcomeHandler, loop: SessionLoop) {
+  constructor(
+    parts: SessionParts,
+    wait: RequestWaiter,
+    multiplexed: MultiplexedRead,
+    outcomes: OutcomeHandler,
+    loop: SessionLoop,
+  ) {
     this.#parts = parts;
     this.#wait = wait;
     this.#multiplexed = multiplexed;
@@ -76,22 +99,37 @@ export class Dispatcher {
       reclassify(request, classifier);
       request.mustReparse ||= state.mustReparse(performance.now());
     }
-    if (state.unauditedRequests.length > 0 && inFlight.size === 0) return this.#wait.blockOn(this.#recovery.checkUnauditedRequests());
+    if (state.unauditedRequests.length > 0 && inFlight.size === 0)
+      return this.#wait.blockOn(this.#recovery.checkUnauditedRequests());
     if (request.crashSuspicion !== null)
-      return inFlight.size > 0 ? 'blocked' : this.#wait.blockOn(this.#recovery.failIfCausedCrash(request, request.crashSuspicion));
-    if (request.lostCommit !== null) return inFlight.size > 0 ? 'blocked' : this.#wait.blockOn(this.#recovery.resolveLostCommit(request, request.lostCommit));
-    if (request.isUnverifiedRead) return inFlight.size > 0 ? 'blocked' : this.#wait.blockOn(this.#recovery.verifyLostRead(request));
-    if (request.isLostBegin) return inFlight.size > 0 ? 'blocked' : this.#wait.blockOn(this.#recovery.verifyLostBegin(request));
+      return inFlight.size > 0
+        ? 'blocked'
+        : this.#wait.blockOn(this.#recovery.failIfCausedCrash(request, request.crashSuspicion));
+    if (request.lostCommit !== null)
+      return inFlight.size > 0
+        ? 'blocked'
+        : this.#wait.blockOn(this.#recovery.resolveLostCommit(request, request.lostCommit));
+    if (request.isUnverifiedRead)
+      return inFlight.size > 0 ? 'blocked' : this.#wait.blockOn(this.#recovery.verifyLostRead(request));
+    if (request.isLostBegin)
+      return inFlight.size > 0 ? 'blocked' : this.#wait.blockOn(this.#recovery.verifyLostBegin(request));
     const previous = inFlight.last;
-    if (request.sent === 0 && previous?.connection.pendingResponses.isMidCopy === true) return this.#sender.send(request, previous.connection, 'behind a COPY');
+    if (request.sent === 0 && previous?.connection.pendingResponses.isMidCopy === true)
+      return this.#sender.send(request, previous.connection, 'behind a COPY');
     if (request.sent === 0 && this.#pipelining.mustWait(request, previous, state.settings)) return 'blocked';
     if (request.sent === 0 && previous === undefined) this.#prepareForResets(request);
-    if (request.sent === 0 && previous !== undefined && this.#maySeeForeignState(request, previous.connection)) return 'blocked';
+    if (request.sent === 0 && previous !== undefined && this.#maySeeForeignState(request, previous.connection))
+      return 'blocked';
     const isStandby = getStandbySource(context.watch.topology) !== null;
     const status = this.#sender.predictedStatus;
     const connection = status === 'I' ? null : (inFlight.last?.connection ?? state.transaction?.connection ?? null);
     const cluster = isStandby ? 'standby' : 'takes-writes';
-    const route = decideRoute(request, state, { hasInFlight: inFlight.size > 0, status, transactionOn: connection?.role ?? null, cluster });
+    const route = decideRoute(request, state, {
+      hasInFlight: inFlight.size > 0,
+      status,
+      transactionOn: connection?.role ?? null,
+      cluster,
+    });
     switch (route.kind) {
       case 'await':
         return 'blocked';
@@ -107,49 +145,93 @@ export class Dispatcher {
       case 'transaction-replica':
         return this.#replicaTransaction.dispatchInTransaction(request, connection as BackendConnection);
       case 'move':
-        return inFlight.size > 0 ? 'blocked' : this.#replicaTransaction.moveToPrimary(request, connection as BackendConnection, route.reason);
+        return inFlight.size > 0
+          ? 'blocked'
+          : this.#replicaTransaction.moveToPrimary(request, connection as BackendConnection, route.reason);
       case 'primary': {
         const readersWait = this.#awaitReplicaReaders(request);
-        return readersWait === null ? this.#sendToPrimary(request, route.reason) : this.#wait.blockOnCancellable(request, readersWait);
+        return readersWait === null
+          ? this.#sendToPrimary(request, route.reason)
+          : this.#wait.blockOnCancellable(request, readersWait);
       }
       case 'read':
-        if (request.usedStaleCatalog && !isStandby) return this.#sendToPrimary(request, 'the definitions of the database have just changed');
+        if (request.usedStaleCatalog && !isStandby)
+          return this.#sendToPrimary(request, 'the definitions of the database have just changed');
         return this.#dispatchRead(request, route.level);
       default:
         return route satisfies never;
     }
   }
 
-  /** Returns true if the request could observe state that other clients left on this connection. That state can be cleaned up only while nothing is in flight. */
+  /**
+   * Returns true if the request could observe state that other clients left on this connection. That state can be
+   * cleaned up only while nothing is in flight.
+   */
   #maySeeForeignState(request: ClientRequest, connection: BackendConnection): boolean {
     const { backends, state } = this.#parts;
-    if (connection.role === 'primary' && connection.sequenceOwner !== backends && (this.#readsSequenceState(request) || mayRunDynamicSql(request))) return true;
-    if (connection.customSettingNames.size + state.settingNames.size === 0 || this.#sender.predictedStatus !== 'I') return false;
-    return (connection.customSettingNames.size < state.settingNames.size || hasForeignSettingNames(connection, state, request)) && this.#readsSettings(request);
+    if (
+      connection.role === 'primary' &&
+      connection.sequenceOwner !== backends &&
+      (this.#readsSequenceState(request) || mayRunDynamicSql(request))
+    )
+      return true;
+    if (connection.customSettingNames.size + state.settingNames.size === 0 || this.#sender.predictedStatus !== 'I')
+      return false;
+    return (
+      (connection.customSettingNames.size < state.settingNames.size ||
+        hasForeignSettingNames(connection, state, request)) &&
+      this.#readsSettings(request)
+    );
   }
 
-  /** Switches to connections that log in with the client's startup settings, if a RESET could otherwise leave the request running with the server's defaults (see resets.ts). */
+  /**
+   * Switches to connections that log in with the client's startup settings, if a RESET could otherwise leave the
+   * request running with the server's defaults (see resets.ts).
+   */
   #prepareForResets(request: ClientRequest): void {
     const { catalog, backends, state } = this.#parts;
     const { base } = state.settings;
-    if (backends.areLoggedInWith(base) || state.hasBackendTransaction || state.pins.isPinned || backends.user.logins !== 'shared') return;
-    if (mayLackRestorePrivilege(request, state.settings) || codeMayReset(request, state.status, catalog.facts.snapshot?.resets, base))
+    if (
+      backends.areLoggedInWith(base) ||
+      state.hasBackendTransaction ||
+      state.pins.isPinned ||
+      backends.user.logins !== 'shared'
+    )
+      return;
+    if (
+      mayLackRestorePrivilege(request, state.settings) ||
+      codeMayReset(request, state.status, catalog.facts.snapshot?.resets, base)
+    )
       backends.logInWith(base);
   }
 
-  /** Starts a catalog lookup for the unknown names in the request. A read waits for the lookup, or for a refresh after DDL, as long as it would wait for a replica; after that it goes to the primary. Returns null if there is nothing to wait for. */
+  /**
+   * Starts a catalog lookup for the unknown names in the request. A read waits for the lookup, or for a refresh after
+   * DDL, as long as it would wait for a replica; after that it goes to the primary. Returns null if there is nothing to
+   * wait for.
+   */
   #awaitCatalog(request: ClientRequest, connection: BackendConnection | null): Promise<void> | null {
     const { context, catalog, inFlight } = this.#parts;
     const names = unresolvedNames(request);
     const isLoading = catalog.touch(names);
     request.usedStaleCatalog = catalog.isStale;
-    if (!isLoading || request.hasWaitedForCatalog || inFlight.size > 0 || connection !== null || !looksLikeRead(request)) return null;
+    if (
+      !isLoading ||
+      request.hasWaitedForCatalog ||
+      inFlight.size > 0 ||
+      connection !== null ||
+      !looksLikeRead(request)
+    )
+      return null;
     request.hasWaitedForCatalog = true;
     const { freshWaitMs } = context.options;
     return catalog.mayLoadWithin(freshWaitMs) ? catalog.waitForLoad(freshWaitMs) : null;
   }
 
-  /** Makes DDL wait for reads running on replicas, as it would on a single server. Otherwise its replay would cancel those reads. Returns null if there is nothing to wait for. */
+  /**
+   * Makes DDL wait for reads running on replicas, as it would on a single server. Otherwise its replay would cancel
+   * those reads. Returns null if there is nothing to wait for.
+   */
   #awaitReplicaReaders(request: ClientRequest): Promise<void> | null {
     const { context, inFlight } = this.#parts;
     if (request.hasWaitedForReads || inFlight.size > 0 || !request.statements.some(changesTables)) return null;
@@ -183,7 +265,12 @@ export class Dispatcher {
     const last = inFlight.last;
     if (last !== undefined && last.connection.role !== 'primary') return 'blocked';
     const { term, primary, isFull } = context.watch.topology;
-    if (isFull && primary.kind === 'open' && !state.hasBackendTransaction && request.texts.some(text => needsDiskSpace(text.parsed)))
+    if (
+      isFull &&
+      primary.kind === 'open' &&
+      !state.hasBackendTransaction &&
+      request.texts.some(text => needsDiskSpace(text.parsed))
+    )
       return last === undefined ? this.#reject(request, diskFullError(primary.server.id)) : 'blocked';
     let connection = backends.primary;
     if (connection === null && last === undefined && primary.kind === 'open' && state.pins.channels.size === 0) {
@@ -195,30 +282,40 @@ export class Dispatcher {
       const usable = connection as BackendConnection;
       if (last === undefined) {
         const preparation = this.#preparePrimary(request, usable);
-        if (preparation !== null) return this.#wait.blockOn(preparation.catch(error => rethrowUnlessLost(usable, error as Error)));
+        if (preparation !== null)
+          return this.#wait.blockOn(preparation.catch(error => rethrowUnlessLost(usable, error as Error)));
         if (!this.#sender.needsReplay(request)) client.syncParameters(usable.parameters);
       }
       return this.#sender.send(request, usable, reason);
     }
     if (last !== undefined) return 'blocked';
-    if (primary.kind === 'open' && connection === null) return this.#wait.blockOn(this.#acquirePrimary(request, primary.server, term));
+    if (primary.kind === 'open' && connection === null)
+      return this.#wait.blockOn(this.#acquirePrimary(request, primary.server, term));
     if (connection !== null && connection.idle && !state.pins.isPinned) backends.release(connection);
     const sourceCluster = getStandbySource(context.watch.topology);
     if (sourceCluster !== null) return this.#reject(request, standbyWriteError(sourceCluster));
     return this.#wait.blockOn(this.#wait.waitForTopology(request));
   }
 
-  /** Starts the next preparation step that an idle connection needs before it can run the request. Returns null if the connection is ready. */
+  /**
+   * Starts the next preparation step that an idle connection needs before it can run the request. Returns null if the
+   * connection is ready.
+   */
   #preparePrimary(request: ClientRequest, connection: BackendConnection): Promise<void> | null {
     const { state, backends } = this.#parts;
     const { settings } = state;
     // currval() and lastval() must not return values that another client generated.
-    const modeStatements = state.status !== 'E' && connection.sequenceOwner !== backends ? modesToSetBeforeSnapshot(request, state) : null;
+    const modeStatements =
+      state.status !== 'E' && connection.sequenceOwner !== backends ? modesToSetBeforeSnapshot(request, state) : null;
     if (modeStatements !== null) {
       const readsSequences = this.#readsSequenceState(request);
       if (readsSequences) connection.pool?.enableSequenceAffinity();
       const other = connection.sequenceOwner;
-      if (readsSequences || (other !== null && (other.hasEnded || connection.pool?.hasSequenceAffinity === true || mayRunDynamicSql(request)))) {
+      if (
+        readsSequences ||
+        (other !== null &&
+          (other.hasEnded || connection.pool?.hasSequenceAffinity === true || mayRunDynamicSql(request)))
+      ) {
         const discard = modeStatements === '' ? 'DISCARD SEQUENCES' : `${modeStatements}; DISCARD SEQUENCES`;
         return connection.query(discard).then(() => void (connection.sequenceOwner = backends));
       }
@@ -232,12 +329,14 @@ export class Dispatcher {
       return Promise.resolve();
     }
     if (this.#hasForeignPlans(connection)) return this.#discardPlans(connection);
-    // The status of an untracked commit cannot be resolved after a loss, so first check that the connection did not die while it was idle in the pool.
+    // The status of an untracked commit cannot be resolved after a loss, so first check that the connection did not die
+    // while it was idle in the pool.
     if (!connection.isConfirmedAlive && commitsUntracked(request)) {
       connection.isConfirmedAlive = true;
       return connection.query('').then(() => undefined);
     }
-    if (connection.customSettingNames.size + state.settingNames.size === 0 || !this.#readsSettings(request)) return null;
+    if (connection.customSettingNames.size + state.settingNames.size === 0 || !this.#readsSettings(request))
+      return null;
     if (!connection.isNew && !state.pins.isPinned && hasForeignSettingNames(connection, state, request)) {
       backends.replaceWithNew(connection);
       return Promise.resolve();
@@ -245,7 +344,10 @@ export class Dispatcher {
     return defineMissingSettingNames(connection, state);
   }
 
-  /** Returns true if server-side code has cached plans on this connection that were made for another client, and may embed values that were valid only for that client. */
+  /**
+   * Returns true if server-side code has cached plans on this connection that were made for another client, and may
+   * embed values that were valid only for that client.
+   */
   #hasForeignPlans(connection: BackendConnection): boolean {
     const { catalog, backends } = this.#parts;
     if (connection.lastSession === null || connection.lastSession === backends) return false;
@@ -257,7 +359,10 @@ export class Dispatcher {
     connection.lastSession = this.#parts.backends;
   }
 
-  /** Returns true if server-side code on this connection resolved its variables' table types under another search path. The backend keeps those types. */
+  /**
+   * Returns true if server-side code on this connection resolved its variables' table types under another search path.
+   * The backend keeps those types.
+   */
   #hasForeignRowTypes({ functionSearchPath, lastSession, onlySession }: BackendConnection): boolean {
     const { catalog, backends, state } = this.#parts;
     const isOwn = onlySession === backends || (lastSession === backends && state.pins.isPinned);
@@ -270,7 +375,11 @@ export class Dispatcher {
     const codeReadsSequences = this.#parts.catalog.facts.snapshot?.readsSequenceState ?? false;
     // Check before any transaction starts on the connection, because it may be too late inside one.
     const { status, hasBackendTransaction } = this.#parts.state;
-    return codeReadsSequences && ((status === 'T' && !hasBackendTransaction) || statements.some(({ kind }) => kind !== 'session' && kind !== 'transaction'));
+    return (
+      codeReadsSequences &&
+      ((status === 'T' && !hasBackendTransaction) ||
+        statements.some(({ kind }) => kind !== 'session' && kind !== 'transaction'))
+    );
   }
 
   #readsSettings(request: ClientRequest): boolean {
@@ -278,7 +387,10 @@ export class Dispatcher {
     return mayReadCustomSettings(request, state.status !== 'I', catalog.facts.snapshot?.readsSettings ?? false);
   }
 
-  /** Applies the session's settings to the connection. If this session's role may not undo what another client set, the connection is discarded and another one is used. */
+  /**
+   * Applies the session's settings to the connection. If this session's role may not undo what another client set, the
+   * connection is discarded and another one is used.
+   */
   async #applySessionSettings(connection: BackendConnection): Promise<void> {
     const { backends, state } = this.#parts;
     const isOwn = connection.lastSession === backends && state.pins.pinsReads;
@@ -324,8 +436,10 @@ export class Dispatcher {
       last === undefined && level.kind !== 'eventual' && request.texts.some(text => text.parsed.dependsOnTime)
         ? request.arrivedAtMs + freshness.clocksBehindMs - performance.now()
         : 0;
-    if (untilDueMs > context.options.freshWaitMs) return this.#sendToPrimary(request, 'asks for the time, and the clocks of replicas are behind');
-    if (untilDueMs > 0) return this.#wait.blockOnCancellable(request, new Promise(resolve => void setTimeout(resolve, untilDueMs)));
+    if (untilDueMs > context.options.freshWaitMs)
+      return this.#sendToPrimary(request, 'asks for the time, and the clocks of replicas are behind');
+    if (untilDueMs > 0)
+      return this.#wait.blockOnCancellable(request, new Promise(resolve => void setTimeout(resolve, untilDueMs)));
     if (last !== undefined) {
       const canPipeline =
         last.connection.role === 'replica' &&
@@ -333,7 +447,8 @@ export class Dispatcher {
         last.connection.appliedSettings.equals(settings.current) &&
         freshness.canPipelineOn(last.connection.member, level, request.barrier, causality);
       if (canPipeline) return this.#sender.send(request, last.connection, describeRoute('fresh-replica'));
-      const isPending = level.kind === 'strong' && last.connection.role === 'replica' && freshness.isPending(request.barrier);
+      const isPending =
+        level.kind === 'strong' && last.connection.role === 'replica' && freshness.isPending(request.barrier);
       return isPending ? this.#wait.blockOn(freshness.waitForBarrier(request.barrier)) : 'blocked';
     }
     const { replica } = backends;
@@ -348,7 +463,13 @@ export class Dispatcher {
     const routeQuery = { preference: routerSettings.route, level, waitedMs: now - request.beganAtMs, batchReplicaId };
     const speculation = isQuick ? freshness.planSpeculativeRead(routeQuery, request.barrier, causality) : null;
     if (speculation !== null) {
-      const multiplexed = this.#multiplexed.send(request, speculation.server, 'replica', describeRoute('fresh-replica'), speculation);
+      const multiplexed = this.#multiplexed.send(
+        request,
+        speculation.server,
+        'replica',
+        describeRoute('fresh-replica'),
+        speculation,
+      );
       if (multiplexed === 'sent') return 'served';
       if (multiplexed !== 'no-capacity') return this.#wait.blockOn(multiplexed);
     }
@@ -382,13 +503,21 @@ export class Dispatcher {
 
   /** Sends a read to the primary although any server could run it, on a lane if possible. */
   #readOnPrimary(request: ClientRequest, server: RoutableServer, reason: string): DispatchResult {
-    const laneResult = this.#parts.backends.primary === null ? this.#trySendToLane(request, server, 'primary', reason) : null;
+    const laneResult =
+      this.#parts.backends.primary === null ? this.#trySendToLane(request, server, 'primary', reason) : null;
     return laneResult ?? this.#sendToPrimary(request, reason);
   }
 
   /** Returns null if the read needs a dedicated connection. */
-  #trySendToLane(request: ClientRequest, server: RoutableServer, role: ServerRole, reason: string): DispatchResult | null {
-    const multiplexed = this.#multiplexed.canSend(request) ? this.#multiplexed.send(request, server, role, reason) : 'no-capacity';
+  #trySendToLane(
+    request: ClientRequest,
+    server: RoutableServer,
+    role: ServerRole,
+    reason: string,
+  ): DispatchResult | null {
+    const multiplexed = this.#multiplexed.canSend(request)
+      ? this.#multiplexed.send(request, server, role, reason)
+      : 'no-capacity';
     if (multiplexed === 'no-capacity') return null;
     if (multiplexed !== 'sent') return this.#wait.blockOn(multiplexed);
     this.#sender.recordHoldTime(request);
@@ -401,18 +530,23 @@ export class Dispatcher {
     const laneResult = this.#trySendToLane(request, server, 'replica', reason);
     if (laneResult !== null) return laneResult;
     const connection = backends.tryAcquire(server, 'replica', term, state.settings.current, this.#isSuitable);
-    return connection === null ? this.#wait.blockOn(this.#acquireReplica(request, server, term)) : this.#sendOnReplicaConnection(request, connection, reason);
+    return connection === null
+      ? this.#wait.blockOn(this.#acquireReplica(request, server, term))
+      : this.#sendOnReplicaConnection(request, connection, reason);
   }
 
   #sendOnReplicaConnection(request: ClientRequest, connection: BackendConnection, reason: string): DispatchResult {
     const { state, backends } = this.#parts;
-    if (!connection.appliedSettings.equals(state.settings.current)) return this.#wait.blockOn(this.#applyReplicaSettings(request, connection));
+    if (!connection.appliedSettings.equals(state.settings.current))
+      return this.#wait.blockOn(this.#applyReplicaSettings(request, connection));
     if (this.#hasForeignRowTypes(connection) && !connection.isNew) {
       backends.replaceWithNew(connection);
       return this.#wait.blockOn(Promise.resolve());
     }
     if (this.#hasForeignPlans(connection)) {
-      return this.#wait.blockOn(this.#discardPlans(connection).catch(error => rethrowUnlessLost(connection, error as Error)));
+      return this.#wait.blockOn(
+        this.#discardPlans(connection).catch(error => rethrowUnlessLost(connection, error as Error)),
+      );
     }
     if (connection.customSettingNames.size + state.settingNames.size > 0 && this.#readsSettings(request)) {
       if (!connection.isNew && hasForeignSettingNames(connection, state, request)) {
@@ -454,12 +588,17 @@ export class Dispatcher {
 }
 
 const commitsUntracked = (request: ClientRequest): boolean =>
-  mayCommitMidway(request) || (request.kind === 'query' && request.statements.length > 1 && mayCommit(request, 'I', false));
+  mayCommitMidway(request) ||
+  (request.kind === 'query' && request.statements.length > 1 && mayCommit(request, 'I', false));
 
-/** Ignores the error if the connection was lost. The statement has not been sent yet, so another connection or the next primary can run it. */
+/**
+ * Ignores the error if the connection was lost. The statement has not been sent yet, so another connection or the next
+ * primary can run it.
+ */
 function rethrowUnlessLost(connection: BackendConnection, error: Error): void {
   if (!connection.lost) throw error;
 }
 
 /** Code with session side effects may run SQL that the router has not seen, including currval() and lastval(). */
-const mayRunDynamicSql = ({ texts }: ClientRequest): boolean => texts.some(({ parsed }) => parsed.sideEffects === 'state' || parsed.sideEffects === 'unknown');
+const mayRunDynamicSql = ({ texts }: ClientRequest): boolean =>
+  texts.some(({ parsed }) => parsed.sideEffects === 'state' || parsed.sideEffects === 'unknown');

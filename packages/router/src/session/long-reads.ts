@@ -1,13 +1,14 @@
-// Finds long-running reads on replicas, and starts a shadow query on the primary for each. Operators can then see and cancel these reads on the primary, and DDL waits for them as on a single server.
+// Finds long-running reads on replicas, and starts a shadow query on the primary for each. Operators can then see and
+// cancel these reads on the primary, and DDL waits for them as on a single server.
 
 import { performance } from 'node:perf_hooks';
-import { applySettings } from '../servers/server-settings.ts';
+import { applySettings } from '../backend/apply-settings.ts';
 import { RouterFailure } from '../errors.ts';
-import type { InFlightRequest } from './flight.ts';
-import { LONG_READ_MS } from './flights.ts';
-import type { SessionContext } from './session-context.ts';
-import type { SessionParts } from './session-parts.ts';
-import { settingsInTransaction, ShadowQuery, buildShadowMessages, shadowQuerySettings } from './stand-in.ts';
+import { LONG_READ_MS } from '../frontend/in-flight-queue.ts';
+import type { SessionContext } from '../frontend/session-context.ts';
+import type { SessionParts } from '../frontend/session-parts.ts';
+import type { InFlightRequest } from '../state/in-flight-request.ts';
+import { buildShadowMessages, ShadowQuery, settingsInTransaction, shadowQuerySettings } from './shadow-query.ts';
 
 /** The parts of a session that the monitor needs. */
 export interface MonitoredSession {
@@ -52,7 +53,10 @@ export class LongReadMonitor {
     this.#shadowed.clear();
   }
 
-  /** Makes running replica reads lock their tables on the primary too. Call this before DDL. Returns null if there are no such reads. */
+  /**
+   * Makes running replica reads lock their tables on the primary too. Call this before DDL. Returns null if there are
+   * no such reads.
+   */
   protectFromDdl(): Promise<void> | null {
     const started = this.#shadowLongReads(QUICK_READ_MS).map(entry => this.#shadowed.get(entry)?.started);
     if (started.length === 0) return null;
@@ -101,7 +105,10 @@ export class LongReadMonitor {
     connection.owner = connection.pool;
     const { transaction, settings } = session.parts.state;
     try {
-      await applySettings(connection, shadowQuerySettings(connection, settingsInTransaction(transaction?.recorded ?? [], settings)));
+      await applySettings(
+        connection,
+        shadowQuerySettings(connection, settingsInTransaction(transaction?.recorded ?? [], settings)),
+      );
     } catch (error) {
       connection.destroy(error as Error);
       return;

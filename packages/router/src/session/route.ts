@@ -1,10 +1,16 @@
-// The routing decision for a request, as a pure function of the request, the session and the current context. It chooses the kind of destination. Topology and freshness then select the server.
+// The routing decision for a request, as a pure function of the request, the session and the current context. It
+// chooses the kind of destination. Topology and freshness then select the server.
 
 import { type ConsistencyLevel, EVENTUAL_CONSISTENCY } from '@understudy/core/routing';
-import { describeReason, isReplicaSafeInTransaction, continuesAfterAbort } from '@understudy/core/sql';
+import { continuesAfterAbort, describeReason, isReplicaSafeInTransaction } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
-import { type ClientRequest, onlyTouchesSettings, looksLikeRead, referencedStatements } from '../units/client-unit.ts';
-import type { SessionState } from './session-state.ts';
+import {
+  type ClientRequest,
+  looksLikeRead,
+  onlyTouchesSettings,
+  referencedStatements,
+} from '../requests/client-request.ts';
+import type { SessionState } from '../state/session-state.ts';
 
 /** Where a request goes next. */
 export type Route =
@@ -42,12 +48,17 @@ export function decideRoute(request: ClientRequest, state: SessionState, context
     return { kind: hasInFlight ? 'await' : 'router' };
   }
   // A transaction starts on a backend only with its first statement, which shows which server it needs.
-  if (transactionOn === null && state.isDeferredTransactionControl(request)) return { kind: hasInFlight ? 'await' : 'router' };
+  if (transactionOn === null && state.isDeferredTransactionControl(request))
+    return { kind: hasInFlight ? 'await' : 'router' };
   if (status !== 'I') return routeInTransaction(request, state, context);
   const reason = state.findPrimaryReason(request);
   if (reason !== null) return { kind: 'primary', reason };
-  // Messages after a Flush may need the primary. They must see the settings made before them, and the same snapshot if the transaction keeps one.
-  if (!request.complete && (state.usesTransactionSnapshot || request.texts.some(text => text.parsed.sideEffects !== 'nothing')))
+  // Messages after a Flush may need the primary. They must see the settings made before them, and the same snapshot if
+  // the transaction keeps one.
+  if (
+    !request.complete &&
+    (state.usesTransactionSnapshot || request.texts.some(text => text.parsed.sideEffects !== 'nothing'))
+  )
     return { kind: 'primary', reason: 'more may follow in its transaction' };
   if (request.demand === 'replica') return { kind: 'read', level: null };
   // A replica validates settings just as well, and the session takes them to any server.
@@ -57,22 +68,38 @@ export function decideRoute(request: ClientRequest, state: SessionState, context
   return { kind: 'primary', reason: describeDemand(request) };
 }
 
-function routeInTransaction(request: ClientRequest, state: SessionState, { status, transactionOn, cluster }: RouteContext): Route {
+function routeInTransaction(
+  request: ClientRequest,
+  state: SessionState,
+  { status, transactionOn, cluster }: RouteContext,
+): Route {
   const { transaction } = state;
   // In a failed transaction, every server returns the same error.
   const willBeRejected = status === 'E' && !continuesAfterAbort(referencedStatements(request));
-  // A transaction cannot leave its replica in the middle of a request, whatever follows. One that has a snapshot stays anyway, because it would lose more by leaving.
-  const mayGetStuckOnReplica = !request.complete && transaction?.replayObstacle === null && !state.keepsSnapshot(request);
-  const fits = cluster === 'standby' || willBeRejected || (request.primaryReason === null && !mayGetStuckOnReplica && fitsReadOnlyTransaction(request));
+  // A transaction cannot leave its replica in the middle of a request, whatever follows. One that has a snapshot stays
+  // anyway, because it would lose more by leaving.
+  const mayGetStuckOnReplica =
+    !request.complete && transaction?.replayObstacle === null && !state.keepsSnapshot(request);
+  const fits =
+    cluster === 'standby' ||
+    willBeRejected ||
+    (request.primaryReason === null && !mayGetStuckOnReplica && fitsReadOnlyTransaction(request));
   if (transactionOn === 'replica') {
     // The transaction was chained to a read-only one, but is not read-only itself.
-    if (status === 'T' && transaction !== null && transaction.modes !== null && !state.mayRunOnReplica(transaction, cluster)) {
+    if (
+      status === 'T' &&
+      transaction !== null &&
+      transaction.modes !== null &&
+      !state.mayRunOnReplica(transaction, cluster)
+    ) {
       return { kind: 'move', reason: 'in a transaction' };
     }
     return fits ? { kind: 'transaction-replica' } : { kind: 'move', reason: describeDemand(request) };
   }
   if (transactionOn === 'primary' || transaction === null) return { kind: 'primary', reason: 'in a transaction' };
-  const mayBegin = transaction.recorded.every(({ request: done }) => fitsReadOnlyTransaction(done)) && state.mayRunOnReplica(transaction, cluster);
+  const mayBegin =
+    transaction.recorded.every(({ request: done }) => fitsReadOnlyTransaction(done)) &&
+    state.mayRunOnReplica(transaction, cluster);
   if (!fits || !mayBegin) return { kind: 'primary', reason: 'in a transaction' };
   const reason = state.findPrimaryReason(request);
   return reason === null ? { kind: 'read', level: null } : { kind: 'primary', reason };
@@ -80,7 +107,11 @@ function routeInTransaction(request: ClientRequest, state: SessionState, { statu
 
 /** Returns true if a replica may run the request inside a read-only transaction. */
 export function fitsReadOnlyTransaction(request: ClientRequest): boolean {
-  return request.kind !== 'function' && !request.runsUnknown && request.texts.every(text => isReplicaSafeInTransaction(text.parsed));
+  return (
+    request.kind !== 'function' &&
+    !request.runsUnknown &&
+    request.texts.every(text => isReplicaSafeInTransaction(text.parsed))
+  );
 }
 
 /** Returns a human-readable reason for the kind of server that the request needs. */

@@ -1,34 +1,35 @@
-// One client's session and its main loop. The session parses the client's messages into requests, queues them, and has the dispatcher serve them in order. It also handles cancellation, topology changes and backpressure.
+// One client's session and its main loop. The session parses the client's messages into requests, queues them, and has
+// the dispatcher serve them in order. It also handles cancellation, topology changes and backpressure.
 
 import { performance } from 'node:perf_hooks';
 import type { SessionCausality } from '@understudy/core/routing';
 import { backend, FrameScanner, Frontend, ProtocolError } from '@understudy/wire';
-import { queryCanceledError, internalError, protocolViolationError, RouterFailure } from '../errors.ts';
-import type { PoolUser } from '../servers/pool-users.ts';
-import type { BackendConnection } from '../servers/server-connection.ts';
-import type { SettingsSet } from '../servers/settings-set.ts';
-import { RequestReader, type RequestReceiver } from '../units/client-reader.ts';
-import { type ClientMessage, type ClientRequest, recordCopyData } from '../units/client-unit.ts';
-import { RequestQueue } from '../units/unit-queue.ts';
-import { type ClientSocket, ClientStream } from './client-stream.ts';
+import type { BackendConnection } from '../backend/connection.ts';
+import type { SettingsSet } from '../backend/settings-set.ts';
+import { internalError, protocolViolationError, queryCanceledError, RouterFailure } from '../errors.ts';
+import { type ClientSocket, ClientStream } from '../frontend/client-stream.ts';
+import type { ClientActivity, TimedClient } from '../frontend/client-timeouts.ts';
+import { enableDirectRead } from '../frontend/direct-read.ts';
+import { InFlightQueue } from '../frontend/in-flight-queue.ts';
+import { keepListening } from '../frontend/listen.ts';
+import { LocalResponder } from '../frontend/local-responder.ts';
+import { RequestWaiter } from '../frontend/request-waiter.ts';
+import { applyToken } from '../frontend/router-commands.ts';
+import { SessionBackends } from '../frontend/session-backends.ts';
+import type { SessionContext } from '../frontend/session-context.ts';
+import type { RouteListener, SessionLoop, SessionParts } from '../frontend/session-parts.ts';
+import { getStartupParameters } from '../frontend/session-startup.ts';
+import type { PoolUser } from '../pool/pool-users.ts';
+import { type ClientMessage, type ClientRequest, recordCopyData } from '../requests/client-request.ts';
+import { RequestQueue } from '../requests/request-queue.ts';
+import { RequestReader, type RequestReceiver } from '../requests/request-reader.ts';
+import type { RouterSettings } from '../state/router-settings.ts';
+import { SessionSettings } from '../state/session-settings.ts';
+import { SessionState } from '../state/session-state.ts';
 import { Dispatcher } from './dispatcher.ts';
-import { InFlightQueue } from './flights.ts';
-import { RequestWaiter } from './head-wait.ts';
-import { MultiplexedRead } from './lane-ride.ts';
-import type { ClientActivity, TimedClient } from './limits.ts';
-import { keepListening } from './listening.ts';
 import type { MonitoredSession } from './long-reads.ts';
-import { OutcomeHandler } from './outcomes.ts';
-import { LocalResponder } from './own-answers.ts';
-import { enableDirectRead } from './read-now.ts';
-import { applyToken } from './router-answers.ts';
-import type { RouterSettings } from './router-state.ts';
-import type { SessionContext } from './session-context.ts';
-import type { RouteListener, SessionLoop, SessionParts } from './session-parts.ts';
-import { SessionBackends } from './session-servers.ts';
-import { getStartupParameters } from './session-start.ts';
-import { SessionState } from './session-state.ts';
-import { SessionSettings } from './settings.ts';
+import { MultiplexedRead } from './multiplexed-read.ts';
+import { OutcomeHandler } from './outcome-handler.ts';
 
 const STREAMED: ReadonlySet<number> = new Set([Frontend.copyData]);
 /** A client that has not closed its side this long after the session ended is disconnected. */
@@ -38,7 +39,8 @@ const TRANSACTION_ID_TIMEOUT_MS = 5_000;
 /** Output from a server on the same machine arrives within this time, even under load. */
 const LOCAL_DELIVERY_MS = 200;
 
-const hasBackpressure = (connection: BackendConnection | null): boolean => connection !== null && connection.socket.writableNeedDrain;
+const hasBackpressure = (connection: BackendConnection | null): boolean =>
+  connection !== null && connection.socket.writableNeedDrain;
 
 export interface SessionOptions {
   readonly context: SessionContext;
@@ -54,7 +56,11 @@ export interface SessionOptions {
   readonly onEnd: () => void;
 }
 
-/** One client, from its first ReadyForQuery on. Requests are served strictly in order, and are pipelined only to the connection that is already busy. Every event that may unblock the queue ends in {@link pump}, which decides from the current state. */
+/**
+ * One client, from its first ReadyForQuery on. Requests are served strictly in order, and are pipelined only to the
+ * connection that is already busy. Every event that may unblock the queue ends in {@link pump}, which decides from the
+ * current state.
+ */
 export class Session implements RequestReceiver, SessionLoop, TimedClient, MonitoredSession {
   readonly #socket: ClientSocket;
   readonly #parts: SessionParts;
@@ -104,7 +110,12 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
     this.#outcomes = new OutcomeHandler(this.#parts, this.#wait, this);
     inFlight.setObserver(this.#outcomes);
     this.#dispatcher = new Dispatcher(this.#parts, this.#wait, this.#multiplexed, this.#outcomes, this);
-    this.#reader = new RequestReader(this, this.#parts.classifier, this.#parts.sendContext.texts, options.maxRetryBytes);
+    this.#reader = new RequestReader(
+      this,
+      this.#parts.classifier,
+      this.#parts.sendContext.texts,
+      options.maxRetryBytes,
+    );
     this.#scanner = new FrameScanner(this.#reader, {
       streamed: STREAMED,
       streamedFromBytes: 0,
@@ -112,7 +123,10 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
     });
   }
 
-  /** Sends the startup parameters and the cancel key, and starts serving. Throws `RouterFailure`, or the error with which a server rejected the login or the settings. */
+  /**
+   * Sends the startup parameters and the cancel key, and starts serving. Throws `RouterFailure`, or the error with
+   * which a server rejected the login or the settings.
+   */
   async begin(key: Buffer, earlyData: Buffer): Promise<void> {
     const { context, client, backends, state } = this.#parts;
     this.#socket.on('close', () => this.end());
@@ -205,7 +219,11 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
     if (this.#multiplexed.isInFlight || queue.size > (queue.last === request ? 1 : 0)) return false;
     const { last } = inFlight;
     // A COPY consumes the next message, whatever it is.
-    return last === undefined || (last.request === request && inFlight.size === 1) || last.connection.pendingResponses.copyingIn;
+    return (
+      last === undefined ||
+      (last.request === request && inFlight.size === 1) ||
+      last.connection.pendingResponses.copyingIn
+    );
   }
 
   isInReplicaTransaction(request: ClientRequest): boolean {
@@ -248,10 +266,12 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
     const { queue } = this.#parts;
     const request = queue.head;
     // A client that does not read its responses gets no new ones.
-    if (request === undefined || this.#multiplexed.isInFlight || (request.sent === 0 && this.#socket.writableNeedDrain)) return false;
+    if (request === undefined || this.#multiplexed.isInFlight || (request.sent === 0 && this.#socket.writableNeedDrain))
+      return false;
     if (request.messages.length === 0 || (request.sent === 0 && this.#mustYield())) return false;
     const { lostConnectionCount } = this.#outcomes;
-    if (this.#dispatcher.dispatch(request) === 'blocked') return lostConnectionCount !== this.#outcomes.lostConnectionCount;
+    if (this.#dispatcher.dispatch(request) === 'blocked')
+      return lostConnectionCount !== this.#outcomes.lostConnectionCount;
     queue.markServed(request);
     return request.complete;
   }
@@ -275,10 +295,13 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
     if (backends.primary === null && backends.replica === null) return;
     this.flushClient();
     const { primary, replica } = backends;
-    const stray = [replica, primary].find(each => each !== null && each.status !== 'I' && state.transaction?.connection !== each);
+    const stray = [replica, primary].find(
+      each => each !== null && each.status !== 'I' && state.transaction?.connection !== each,
+    );
     if (stray) return this.#outcomes.rollBack(stray);
     if (replica !== null && replica.idle) backends.release(replica);
-    if (primary !== null && primary.idle && !state.hasBackendTransaction && !this.#keepsPrimary(primary)) backends.release(primary);
+    if (primary !== null && primary.idle && !state.hasBackendTransaction && !this.#keepsPrimary(primary))
+      backends.release(primary);
   }
 
   #keepsPrimary(primary: BackendConnection): boolean {
@@ -307,10 +330,12 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
     const { context, backends } = this.#parts;
     const { topology } = context.watch;
     const isOpen = topology.primary.kind === 'open';
-    if (isOpen && topology.term !== this.#openSince.term) this.#openSince = { term: topology.term, atMs: performance.now() };
+    if (isOpen && topology.term !== this.#openSince.term)
+      this.#openSince = { term: topology.term, atMs: performance.now() };
     backends.forEach(connection => {
       if (connection.role === 'primary') {
-        if (connection.term < topology.term) this.#abandonOldPrimary(connection, new Error(`term ${topology.term} has begun`));
+        if (connection.term < topology.term)
+          this.#abandonOldPrimary(connection, new Error(`term ${topology.term} has begun`));
       } else if (!topology.replicas.some(r => r.id === connection.member)) {
         connection.destroy(new Error(`${connection.member} is no replica any more`));
       }
@@ -318,7 +343,11 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
     keepListening(this.#parts, this.#wait, cause => this.fail(cause));
   }
 
-  /** Closes a connection to a deposed primary, but waits first if a commit's transaction ID is outstanding. A hung primary is soon killed by its agent, or resumes after the new one has opened. If it has not sent the ID by then, its commit cannot be on the new primary. */
+  /**
+   * Closes a connection to a deposed primary, but waits first if a commit's transaction ID is outstanding. A hung
+   * primary is soon killed by its agent, or resumes after the new one has opened. If it has not sent the ID by then,
+   * its commit cannot be on the new primary.
+   */
   #abandonOldPrimary(connection: BackendConnection, cause: Error): void {
     const { head } = this.#parts.inFlight;
     const awaitsTransactionId = head?.connection === connection && head.commit !== null && head.commit.id === undefined;
@@ -334,7 +363,10 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
     );
   }
 
-  /** True while a transaction, a statement or an audit is in progress on the primary. Interrupting the audit would lose the session's state. */
+  /**
+   * True while a transaction, a statement or an audit is in progress on the primary. Interrupting the audit would lose
+   * the session's state.
+   */
   get busyOnPrimary(): boolean {
     const { state, inFlight } = this.#parts;
     const isOpen = state.hasBackendTransaction && !state.onReplica;
@@ -362,7 +394,10 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
     return state.status === 'I' ? 'idle' : 'in-transaction';
   }
 
-  /** Sets the causality state to which the next requests belong. Used when one connection serves several logical sessions. */
+  /**
+   * Sets the causality state to which the next requests belong. Used when one connection serves several logical
+   * sessions.
+   */
   setCausality(causality: SessionCausality): void {
     this.#parts.state.causality = causality;
   }
@@ -381,7 +416,10 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
     return lastRoute === null ? '' : `${lastRoute.member}: ${lastRoute.reason}`;
   }
 
-  /** Handles a cancel request: aborts the running statement or the wait for a server. Resolves when the server has received the cancel. */
+  /**
+   * Handles a cancel request: aborts the running statement or the wait for a server. Resolves when the server has
+   * received the cancel.
+   */
   async cancel(): Promise<void> {
     const { context, responder, inFlight } = this.#parts;
     context.stats.cancels += 1;
@@ -413,7 +451,8 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
     this.#multiplexed.abandon();
     for (const { connection } of this.#parts.inFlight) {
       this.#parts.context.freshness.onReadAbandoned(connection.member);
-      // Close the connection even if all responses have arrived. Before its Sync, a request is an open transaction that the next client would commit.
+      // Close the connection even if all responses have arrived. Before its Sync, a request is an open transaction that
+      // the next client would commit.
       connection.owner = null;
       connection.destroy(new Error('the client is gone'));
       this.#parts.backends.detach(connection);
@@ -443,7 +482,10 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
   #updateBackpressure(): void {
     const { context, queue, backends } = this.#parts;
     const full =
-      queue.bytes > context.options.maxQueuedBytes || this.#reader.isHolding || hasBackpressure(backends.primary) || hasBackpressure(backends.replica);
+      queue.bytes > context.options.maxQueuedBytes ||
+      this.#reader.isHolding ||
+      hasBackpressure(backends.primary) ||
+      hasBackpressure(backends.replica);
     if (full === this.#socket.isPaused()) return;
     if (full) this.#socket.pause();
     else this.#socket.resume();

@@ -1,16 +1,17 @@
 import { expect, test } from 'vitest';
-import { SettingsSet } from '../../src/servers/settings-set.ts';
+import { SettingsSet } from '../../src/backend/settings-set.ts';
 import { decideRoute } from '../../src/session/route.ts';
-import { SessionState } from '../../src/session/session-state.ts';
-import { SessionSettings } from '../../src/session/settings.ts';
-import { requestFromSql } from '../units.ts';
+import { SessionSettings } from '../../src/state/session-settings.ts';
+import { SessionState } from '../../src/state/session-state.ts';
+import { requestFromSql } from '../requests.ts';
 import { ROUTES } from './routes.ts';
 
 /** Applies the statement's session effects, as if it had run. */
 function run(state: SessionState, text: string): void {
   const { statements, effects } = requestFromSql(text);
   for (const statement of statements) {
-    if (statement.kind !== 'router' || statement.command.kind !== 'set' || statement.command.setting.name === 'token') continue;
+    if (statement.kind !== 'router' || statement.command.kind !== 'set' || statement.command.setting.name === 'token')
+      continue;
     state.scopes.set(statement.command.setting, statement.command.scope, 'outside');
   }
   for (const effect of effects) state.pins.applyEffect(effect);
@@ -22,6 +23,11 @@ test.each(ROUTES)('$what goes to the $to', ({ before, statement, to }) => {
     new SessionSettings(SettingsSet.EMPTY, 'app'),
   );
   for (const text of before) run(state, text);
-  const route = decideRoute(requestFromSql(statement), state, { hasInFlight: false, status: 'I', transactionOn: null, cluster: 'takes-writes' });
+  const route = decideRoute(requestFromSql(statement), state, {
+    hasInFlight: false,
+    status: 'I',
+    transactionOn: null,
+    cluster: 'takes-writes',
+  });
   expect(route.kind).toBe(to === 'replica' ? 'read' : 'primary');
 });

@@ -1,26 +1,39 @@
 import { backend, Frontend } from '@understudy/wire';
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
-import { Deque } from '../../src/servers/deque.ts';
-import { createRequest } from '../../src/units/client-unit.ts';
-import { encodeLocalResponse, tagOnlyResult } from '../../src/session/local-answer.ts';
-import { SessionPins } from '../../src/session/pins.ts';
-import { type PreparedStatement, escapeUnknownStatementName, restoreNamesInError } from '../../src/servers/prepared.ts';
-import { applyRouterSetting, toConsistencyLevel, type RouterSettings, showRouterVariable } from '../../src/session/router-state.ts';
-import { SessionState } from '../../src/session/session-state.ts';
-import { SessionSettings } from '../../src/session/settings.ts';
-import type { BackendConnection } from '../../src/servers/server-connection.ts';
-import { SettingsSet, buildSettingsSql } from '../../src/servers/settings-set.ts';
-import { parseStartupSettings } from '../../src/session/startup-settings.ts';
-import { RequestQueue } from '../../src/units/unit-queue.ts';
-import { requestFromSql } from '../units.ts';
+import type { BackendConnection } from '../../src/backend/connection.ts';
+import { Deque } from '../../src/backend/deque.ts';
+import {
+  escapeUnknownStatementName,
+  type PreparedStatement,
+  restoreNamesInError,
+} from '../../src/backend/prepared-statements.ts';
+import { buildSettingsSql, SettingsSet } from '../../src/backend/settings-set.ts';
+import { createRequest } from '../../src/requests/client-request.ts';
+import { encodeLocalResponse, tagOnlyResult } from '../../src/requests/local-response.ts';
+import { RequestQueue } from '../../src/requests/request-queue.ts';
+import { SessionPins } from '../../src/state/pins.ts';
+import {
+  applyRouterSetting,
+  type RouterSettings,
+  showRouterVariable,
+  toConsistencyLevel,
+} from '../../src/state/router-settings.ts';
+import { SessionSettings } from '../../src/state/session-settings.ts';
+import { SessionState } from '../../src/state/session-state.ts';
+import { parseStartupSettings } from '../../src/state/startup-settings.ts';
+import { requestFromSql } from '../requests.ts';
 
 const ROUTER_SETTINGS: RouterSettings = { route: 'auto', consistency: 'strong', continuity: 'on', maxLagMs: 1000 };
 
 describe('Deque', () => {
   it('behaves as an array does', () => {
     const commands = fc.array(
-      fc.oneof(fc.record({ push: fc.nat() }), fc.constant('shift' as const), fc.record({ front: fc.array(fc.nat(), { maxLength: 3 }) })),
+      fc.oneof(
+        fc.record({ push: fc.nat() }),
+        fc.constant('shift' as const),
+        fc.record({ front: fc.array(fc.nat(), { maxLength: 3 }) }),
+      ),
       {
         maxLength: 300,
       },
@@ -65,7 +78,8 @@ describe('UnitQueue', () => {
   });
 });
 
-const settingsWith = (values: Readonly<Record<string, string>>): SettingsSet => SettingsSet.of(new Map(Object.entries(values)));
+const settingsWith = (values: Readonly<Record<string, string>>): SettingsSet =>
+  SettingsSet.of(new Map(Object.entries(values)));
 
 describe('SessionSettings', () => {
   const touchedBy = (text: string): readonly string[] => {
@@ -95,7 +109,9 @@ describe('SessionSettings', () => {
 
   it('reports a setting name that cannot be determined', () => {
     const settings = new SessionSettings(SettingsSet.EMPTY, 'ann');
-    expect(requestFromSql("select set_config(name, 'x', false) from t").effects.map(effect => settings.applyEffect(effect))).toContain(false);
+    expect(
+      requestFromSql("select set_config(name, 'x', false) from t").effects.map(effect => settings.applyEffect(effect)),
+    ).toContain(false);
   });
 
   it("RESET returns to the client's startup value", () => {
@@ -134,8 +150,10 @@ describe('SessionSettings', () => {
   });
 
   it('builds the smallest SQL patch, with everything quoted', () => {
-    const patch = (applied: Readonly<Record<string, string>>, wanted: Readonly<Record<string, string>>): string | null =>
-      buildSettingsSql(settingsWith(applied), settingsWith(wanted));
+    const patch = (
+      applied: Readonly<Record<string, string>>,
+      wanted: Readonly<Record<string, string>>,
+    ): string | null => buildSettingsSql(settingsWith(applied), settingsWith(wanted));
     expect(patch({}, {})).toBeNull();
     expect(patch({ a: '1', b: '2' }, { b: '2', a: '1' })).toBeNull();
     expect(patch({ 'a"b': '1' }, { c: "it's \\ é" })).toBe(
@@ -144,7 +162,10 @@ describe('SessionSettings', () => {
   });
 
   it('the role is reset first and set last, because it may lack the privilege for the other settings', () => {
-    const patch = buildSettingsSql(settingsWith({ role: 'low', a: '1' }), settingsWith({ role: 'low', log_statement: 'all' }));
+    const patch = buildSettingsSql(
+      settingsWith({ role: 'low', a: '1' }),
+      settingsWith({ role: 'low', log_statement: 'all' }),
+    );
     expect(patch).toBe(
       `RESET "role"; RESET "a"; SELECT pg_catalog.set_config('log_statement', 'all', false) IS NULL, pg_catalog.set_config('role', 'low', false) IS NULL`,
     );
@@ -164,14 +185,12 @@ describe('startup settings', () => {
   };
 
   it('parameters that SET can change are settings, and the rest are fixed', () => {
-    expect(parse({ user: 'ann', database: 'd', DateStyle: 'ISO', application_name: 'x', 'understudy.route': 'primary' })).toEqual([
-      { datestyle: 'ISO', application_name: 'x' },
-      {},
-    ]);
-    expect(parse({ options: '-c work_mem=9MB --search-path=a\\ b -cunderstudy.route=primary', work_mem: '1MB' })).toEqual([
-      { work_mem: '1MB', search_path: 'a b' },
-      {},
-    ]);
+    expect(
+      parse({ user: 'ann', database: 'd', DateStyle: 'ISO', application_name: 'x', 'understudy.route': 'primary' }),
+    ).toEqual([{ datestyle: 'ISO', application_name: 'x' }, {}]);
+    expect(
+      parse({ options: '-c work_mem=9MB --search-path=a\\ b -cunderstudy.route=primary', work_mem: '1MB' }),
+    ).toEqual([{ work_mem: '1MB', search_path: 'a b' }, {}]);
     expect(parse({ options: '-c ignore_system_indexes=on' })).toEqual([{}, { ignore_system_indexes: 'on' }]);
     expect(parse({ options: '-e -c work_mem=9MB' })).toEqual([{}, { options: '-e -c work_mem=9MB' }]);
   });
@@ -244,7 +263,11 @@ describe('SessionState', () => {
     const state = new SessionState(ROUTER_SETTINGS, new SessionSettings(SettingsSet.EMPTY, 'ann'));
     const read = requestFromSql('select 1');
     expect(state.findPrimaryReason(read)).toBeNull();
-    state.settings.applyReadBack([{ name: 'default_transaction_isolation', value: 'serializable', isSetInSession: true }], SettingsSet.EMPTY, new Set());
+    state.settings.applyReadBack(
+      [{ name: 'default_transaction_isolation', value: 'serializable', isSetInSession: true }],
+      SettingsSet.EMPTY,
+      new Set(),
+    );
     expect(state.findPrimaryReason(read)).toContain('serializable');
   });
 });
@@ -252,16 +275,24 @@ describe('SessionState', () => {
 describe('router commands', () => {
   it('settings are applied, reset and shown', () => {
     const next = applyRouterSetting(ROUTER_SETTINGS, { name: 'route', value: 'primary' }, ROUTER_SETTINGS);
-    expect(showRouterVariable('route', next, '', null)).toEqual({ columns: ['understudy.route'], rows: [['primary']], tag: 'SHOW' });
+    expect(showRouterVariable('route', next, '', null)).toEqual({
+      columns: ['understudy.route'],
+      rows: [['primary']],
+      tag: 'SHOW',
+    });
     expect(applyRouterSetting(next, { name: 'route', value: null }, ROUTER_SETTINGS)).toEqual(ROUTER_SETTINGS);
     expect(showRouterVariable('last_route', next, '', { member: 'n2', reason: 'why' }).rows).toEqual([['n2: why']]);
     expect(showRouterVariable('token', next, 'u1:1:1:0/1', null).rows).toEqual([['u1:1:1:0/1']]);
-    expect([toConsistencyLevel('bounded', 5), toConsistencyLevel('strong', 5)]).toEqual([{ kind: 'bounded', maxLagMs: 5 }, { kind: 'strong' }]);
+    expect([toConsistencyLevel('bounded', 5), toConsistencyLevel('strong', 5)]).toEqual([
+      { kind: 'bounded', maxLagMs: 5 },
+      { kind: 'strong' },
+    ]);
   });
 
   it('a local response has every message that PostgreSQL would send', () => {
     const unit = requestFromSql('show understudy.route');
-    const types = (parts: readonly Buffer[]): string => parts.map(part => String.fromCharCode(part[0] as number)).join('');
+    const types = (parts: readonly Buffer[]): string =>
+      parts.map(part => String.fromCharCode(part[0] as number)).join('');
     expect(types(encodeLocalResponse(unit, [{ columns: ['a'], rows: [['1']], tag: 'SHOW' }], 'I'))).toBe('TDCZ');
     expect(types(encodeLocalResponse(unit, [tagOnlyResult('SET')], 'T'))).toBe('CZ');
     expect(encodeLocalResponse(unit, [tagOnlyResult('SET')], 'T').at(-1)).toEqual(backend.READY_FOR_QUERY.T);
@@ -277,7 +308,11 @@ describe('prepared statement names', () => {
   } as PreparedStatement;
 
   it("errors use the client's statement names", () => {
-    const fields = { severity: 'ERROR', code: '26000', message: 'prepared statement "understudy_7" does not exist' } as const;
+    const fields = {
+      severity: 'ERROR',
+      code: '26000',
+      message: 'prepared statement "understudy_7" does not exist',
+    } as const;
     expect(restoreNamesInError(fields, [{ type: Frontend.bind, statement }])?.toString('latin1')).toContain(
       'prepared statement "s1" does not exist',
     );

@@ -1,39 +1,60 @@
-// The agent's main loop. One agent runs beside each PostgreSQL server. In every iteration it observes the server, publishes a member report to the store, calls the pure `decide` function, and hands the resulting actions to the `ActionExecutor`.
+// The agent's main loop. One agent runs beside each PostgreSQL server. In every iteration it observes the server,
+// publishes a member report to the store, calls the pure `decide` function, and hands the resulting actions to the
+// `ActionExecutor`.
 //
-// The loop wakes on a timer and on every relevant change (a new cluster state, a report, the postmaster's exit). Slow work runs in the background, so a hung server never blocks the loop.
+// The loop wakes on a timer and on every relevant change (a new cluster state, a report, the postmaster's exit). Slow
+// work runs in the background, so a hung server never blocks the loop.
 
 import type { EventDraft, EventKind, MemberReport, PostgresSettings, Store } from '@understudy/core/cluster';
-import { findIdleLsn, type Decision, decide, selectPeersToProbe, computePeerProbeTimings, primaryReportOverdueAtMs, type AgentView } from '@understudy/core/failover';
+import {
+  type AgentView,
+  computePeerProbeTimings,
+  type Decision,
+  decide,
+  findIdleLsn,
+  primaryReportOverdueAtMs,
+  selectPeersToProbe,
+} from '@understudy/core/failover';
 import { PostgresError, type PostgresServer } from '../postgres/index.ts';
 import { WakeSignal } from '../waiting.ts';
-import { TransitionEvents } from './announcements.ts';
-import { LocalFactsTracker } from './facts.ts';
-import { Housekeeping } from './housekeeping.ts';
-import { PeerProbe } from './lookout.ts';
+import { ActionExecutor } from './actions/executor.ts';
+import { requireSystemId } from './actions/repair.ts';
+import { Housekeeping } from './maintenance/housekeeping.ts';
+import { isOnlyMemberOnHost, Maintenance } from './maintenance/maintenance.ts';
 import type { AgentOptions } from './messages.ts';
-import { ActionExecutor } from './performer.ts';
-import type { InstalledBinaries } from './programs.ts';
-import type { PromiseFile } from './promise-file.ts';
-import type { PromotionMarker } from './promotion-note.ts';
-import { requireSystemId } from './repair.ts';
-import { IdleMode } from './rest.ts';
-import { PendingRestartMonitor } from './restart-facts.ts';
-import { isOnlyMemberOnHost, Maintenance } from './server-care.ts';
-import { SourceMonitor } from './source-watch.ts';
-import { StoreClient } from './store-talk.ts';
-import { ServerMonitor } from './watcher.ts';
+import { IdleMode } from './monitoring/idle-mode.ts';
+import { PeerProbe } from './monitoring/peer-probe.ts';
+import { PendingRestartMonitor } from './monitoring/pending-restart.ts';
+import { ServerMonitor } from './monitoring/server-monitor.ts';
+import { SourceMonitor } from './monitoring/source-monitor.ts';
+import type { InstalledBinaries } from './state/installed-binaries.ts';
+import { LocalFactsTracker } from './state/local-facts.ts';
+import type { PromiseFile } from './state/promise-file.ts';
+import type { PromotionMarker } from './state/promotion-marker.ts';
+import { StoreClient } from './store-client.ts';
+import { TransitionEvents } from './transition-events.ts';
 
-/** Observation interval while the agent waits for its server to change: during an election or a promotion, or for a WAL barrier. */
+/**
+ * Observation interval while the agent waits for its server to change: during an election or a promotion, or for a WAL
+ * barrier.
+ */
 const URGENT_INTERVAL_MS = 20;
-/** Observation interval right after a promotion. Replicas follow within a few milliseconds, and all writes wait until the agent has seen that. */
+/**
+ * Observation interval right after a promotion. Replicas follow within a few milliseconds, and all writes wait until
+ * the agent has seen that.
+ */
 const OPENING_INTERVAL_MS = 4;
 const OPENING_MS = 100;
-/** Check interval while the postmaster is stopped by a signal, so that the agent soon concludes that it will not respond. */
+/**
+ * Check interval while the postmaster is stopped by a signal, so that the agent soon concludes that it will not
+ * respond.
+ */
 const STOPPED_INTERVAL_MS = 50;
 /** The primary's agent keeps the short observation interval for this long after an action or a state change. */
 const ACTIVE_MS = 1000;
 
-const CORRUPT_REMEDY = ' Its data is left as it is. If another member is the primary, rename its data directory to have it copied again.';
+const CORRUPT_REMEDY =
+  ' Its data is left as it is. If another member is the primary, rename its data directory to have it copied again.';
 
 export interface AgentDependencies {
   readonly store: Store;
@@ -53,7 +74,10 @@ function log(line: string): void {
   process.stdout.write(`${new Date().toISOString()} ${line}\n`);
 }
 
-/** Runs one member's loop: observe, report, decide, act. All decisions come from `decide`, and all changes to the server go through `ActionExecutor`. */
+/**
+ * Runs one member's loop: observe, report, decide, act. All decisions come from `decide`, and all changes to the server
+ * go through `ActionExecutor`.
+ */
 export class Agent {
   readonly #options: AgentOptions;
   readonly #deps: AgentDependencies;
@@ -148,11 +172,17 @@ export class Agent {
     unwatch();
   }
 
-  /** Waits until something changes, an observation is due, or the primary's report becomes overdue. Each report that arrives meanwhile postpones the last of these. */
+  /**
+   * Waits until something changes, an observation is due, or the primary's report becomes overdue. Each report that
+   * arrives meanwhile postpones the last of these.
+   */
   async #waitForNextIteration(steppedAtMs: number): Promise<void> {
     const remainingMs = (): number => {
       const view = this.#buildView();
-      const overdue = view !== null && primaryReportOverdueAtMs(view) > steppedAtMs ? primaryReportOverdueAtMs(view) : Number.POSITIVE_INFINITY;
+      const overdue =
+        view !== null && primaryReportOverdueAtMs(view) > steppedAtMs
+          ? primaryReportOverdueAtMs(view)
+          : Number.POSITIVE_INFINITY;
       return Math.min(this.#monitor.observedAtMs + this.#observeIntervalMs(), overdue) - monotonicMs();
     };
     while ((await this.#wakeup.wait(Math.max(1, Math.ceil(remainingMs())))) === 'timeout' && remainingMs() > 0);
@@ -196,15 +226,20 @@ export class Agent {
 
   /** Must be called as soon as the postmaster has exited. */
   onPostmasterExit(cause: string): void {
-    if (!this.#stopping && !this.#executor.busy) this.#emit('server-exited', `PostgreSQL of ${this.#options.member} ended: ${cause}.`);
-    if (this.#monitor.report()?.kind === 'starting' && this.#executor.operation?.kind !== 'stopping') void this.#recordFailedStart();
+    if (!this.#stopping && !this.#executor.busy)
+      this.#emit('server-exited', `PostgreSQL of ${this.#options.member} ended: ${cause}.`);
+    if (this.#monitor.report()?.kind === 'starting' && this.#executor.operation?.kind !== 'stopping')
+      void this.#recordFailedStart();
     this.#monitor.reset();
     this.#facts.resetServerFacts();
     this.#pendingRestart.reset();
     this.wake();
   }
 
-  /** Records a server that exited before it ever responded as a failed start. The next start is delayed, and repeated failures raise an alarm. */
+  /**
+   * Records a server that exited before it ever responded as a failed start. The next start is delayed, and repeated
+   * failures raise an alarm.
+   */
   async #recordFailedStart(): Promise<void> {
     const failure = await this.#deps.server.startFailure();
     this.#facts.recordRepair('failed', monotonicMs(), failure.code === 'start-failed' ? 'unknown' : 'environment');
@@ -219,7 +254,9 @@ export class Agent {
   /**
    * Starts an observation if the interval has passed or the postmaster has started or exited.
    *
-   * Changes in the store do not trigger one: the loop acts on them at once with what it already knows, even while an observation is running. A running action observes the server itself when it finishes. The wait is bounded, so with a hung server the observation continues in the background.
+   * Changes in the store do not trigger one: the loop acts on them at once with what it already knows, even while an
+   * observation is running. A running action observes the server itself when it finishes. The wait is bounded, so with
+   * a hung server the observation continues in the background.
    */
   async #observeIfDue(): Promise<void> {
     const intervalMs = this.#observeIntervalMs();
@@ -233,10 +270,13 @@ export class Agent {
         (error: Error) => this.#recordObserveResult(error),
       )
       .finally(() => this.#wakeup.notify());
-    if ((await this.#wakeup.wait(Math.min(intervalMs, this.#options.failover.heartbeatMs))) === 'timeout') this.#idle.exit();
+    if ((await this.#wakeup.wait(Math.min(intervalMs, this.#options.failover.heartbeatMs))) === 'timeout')
+      this.#idle.exit();
   }
 
-  /** Emits a persistent failure only once. At four events per second it would push everything else out of the event log. */
+  /**
+   * Emits a persistent failure only once. At four events per second it would push everything else out of the event log.
+   */
   #recordObserveResult(failure: Error | null): void {
     if (failure !== null && failure.message !== this.#lastObserveError?.message) {
       const isCorrupt = failure instanceof PostgresError && failure.code === 'data-directory-corrupt';
@@ -245,7 +285,10 @@ export class Agent {
     this.#lastObserveError = failure;
   }
 
-  /** True if the last observation began after the last action ended and after the last promise. Only then may the report count as a vote in an election. */
+  /**
+   * True if the last observation began after the last action ended and after the last promise. Only then may the report
+   * count as a vote in an election.
+   */
   #isObservationCurrent(): boolean {
     return this.#monitor.validAsOfMs >= Math.max(this.#executor.endedAtMs, this.#promisedAtMs);
   }
@@ -260,8 +303,12 @@ export class Agent {
     this.#storeClient.recordOwnReport(report, now);
     if (this.#transitions.updateDiskSpace(report.diskFullForMs === undefined)) this.#facts.resetRepairBackoff();
     this.#transitions.updateServerState(report.server, observation !== null);
-    // PostgreSQL writes a file at every login, so on a full disk a refused login is only a symptom and is not reported separately.
-    this.#maintenance.recordLoginRefusal(this.#monitor.diskFullForMs === null ? this.#monitor.loginError : null, this.#monitor.hasNeverResponded);
+    // PostgreSQL writes a file at every login, so on a full disk a refused login is only a symptom and is not reported
+    // separately.
+    this.#maintenance.recordLoginRefusal(
+      this.#monitor.diskFullForMs === null ? this.#monitor.loginError : null,
+      this.#monitor.hasNeverResponded,
+    );
     this.#updateIdleMode(now);
     this.#storeClient.publishReport(report, now, this.#idleDelayMs());
     if (report.server.kind === 'primary' || report.server.kind === 'replica')
@@ -270,10 +317,16 @@ export class Agent {
     this.#facts.recordSource(this.#sourceMonitor.facts);
     const view = this.#buildView();
     if (!view) return;
-    this.#peerProbe.setTargets(selectPeersToProbe(view, this.#primarySilenceAtLastObservationMs(), now).map(id => view.state.members[id]!));
+    this.#peerProbe.setTargets(
+      selectPeersToProbe(view, this.#primarySilenceAtLastObservationMs(), now).map(id => view.state.members[id]!),
+    );
     const decisions = decide(view, now);
     if (decisions.some(({ action }) => action.kind !== 'alarm')) this.#idle.exit();
-    this.#maintenance.runIfDue(view, report, view.state.rule?.primary === view.self && this.#facts.openTerm === view.state.rule.term);
+    this.#maintenance.runIfDue(
+      view,
+      report,
+      view.state.rule?.primary === view.self && this.#facts.openTerm === view.state.rule.term,
+    );
     this.#facts.recordCorruption(this.#maintenance.isDamaged);
     if (decisions.length === 0 && !view.local.busy) this.#runHousekeeping(view.local.slots ?? []);
     // Alarms are not evaluated while the agent is busy, so the previous ones stay in effect.
@@ -296,13 +349,19 @@ export class Agent {
       config,
       state,
       members: Object.fromEntries(members),
-      local: this.#facts.snapshot(this.#deps.promises.term, this.#executor.busy || isChanging || this.#isObservationStale),
+      local: this.#facts.snapshot(
+        this.#deps.promises.term,
+        this.#executor.busy || isChanging || this.#isObservationStale,
+      ),
       storeSyncedAtMs: storeHeardAtMs,
       wallMs: Date.now(),
     };
   }
 
-  /** True if the server now refuses the agent's login, so the last observation predates the refusal. That observation is good enough to yield to another primary, but not to base changes on. */
+  /**
+   * True if the server now refuses the agent's login, so the last observation predates the refusal. That observation is
+   * good enough to yield to another primary, but not to base changes on.
+   */
   get #isObservationStale(): boolean {
     return this.#monitor.loginError !== null && !this.#monitor.hasNeverResponded && !this.#maintenance.isDamaged;
   }
@@ -330,7 +389,9 @@ export class Agent {
   }
 
   #runHousekeeping(slots: readonly string[]): void {
-    this.#housekeeping.runIfDue(this.#options.member, slots, this.#storeClient.members).catch((error: Error) => log(`housekeeping: ${error.message}`));
+    this.#housekeeping
+      .runIfDue(this.#options.member, slots, this.#storeClient.members)
+      .catch((error: Error) => log(`housekeeping: ${error.message}`));
   }
 
   #buildReport(): MemberReport | null {
@@ -371,7 +432,10 @@ export class Agent {
   /**
    * Returns the time between observations.
    *
-   * Observations add load to a busy machine, so only a member that waits for its own server to change uses a short interval: a starting server, an elected primary that is not open yet, a primary whose cohort (synchronous standbys) is being changed, or a voter whose end of WAL is not certain yet. The interval is also stretched to the duration of the last observation, so that the agent is not what keeps the machine busy.
+   * Observations add load to a busy machine, so only a member that waits for its own server to change uses a short
+   * interval: a starting server, an elected primary that is not open yet, a primary whose cohort (synchronous standbys)
+   * is being changed, or a voter whose end of WAL is not certain yet. The interval is also stretched to the duration of
+   * the last observation, so that the agent is not what keeps the machine busy.
    */
   #observeIntervalMs(): number {
     const { failover } = this.#options;
@@ -379,12 +443,17 @@ export class Agent {
     if (this.#monitor.isStopped) return STOPPED_INTERVAL_MS;
     if (this.#idle.isIdle) return heartbeatMs + this.#idleDelayMs();
     if (!this.#isWaitingForServer()) {
-      // Observe again when the primary's next message becomes overdue, since it may have arrived after the last observation.
+      // Observe again when the primary's next message becomes overdue, since it may have arrived after the last
+      // observation.
       const overdueInMs = computePeerProbeTimings(failover).silentMs - this.#primarySilenceAtLastObservationMs();
       return overdueInMs > 0 ? Math.min(heartbeatMs, overdueInMs) : heartbeatMs;
     }
-    const isOpening = this.#storeClient.state?.rule?.established === false && monotonicMs() - this.#executor.endedAtMs < OPENING_MS;
-    return Math.min(Math.max(isOpening ? OPENING_INTERVAL_MS : URGENT_INTERVAL_MS, this.#monitor.observeDurationMs), heartbeatMs);
+    const isOpening =
+      this.#storeClient.state?.rule?.established === false && monotonicMs() - this.#executor.endedAtMs < OPENING_MS;
+    return Math.min(
+      Math.max(isOpening ? OPENING_INTERVAL_MS : URGENT_INTERVAL_MS, this.#monitor.observeDurationMs),
+      heartbeatMs,
+    );
   }
 
   /** Extra delay before the next iteration in idle mode, otherwise 0. */
@@ -394,7 +463,9 @@ export class Agent {
     return this.#storeClient.state?.rule?.primary === member ? idleDelayMs.primary : idleDelayMs.replica;
   }
 
-  /** Time since the primary's last message, as of the last observation. Messages received since then are not known yet. */
+  /**
+   * Time since the primary's last message, as of the last observation. Messages received since then are not known yet.
+   */
   #primarySilenceAtLastObservationMs(): number {
     return this.#facts.primarySilentMs(this.#monitor.validAsOfMs);
   }
@@ -404,12 +475,14 @@ export class Agent {
     const { state, changedAtMs } = this.#storeClient;
     const server = this.#monitor.report();
     const isLeader = state?.rule?.primary === member;
-    const opening = isLeader && !state?.standby && (!state?.rule?.established || this.#facts.openTerm !== state.rule.term);
+    const opening =
+      isLeader && !state?.standby && (!state?.rule?.established || this.#facts.openTerm !== state.rule.term);
     const changing = isLeader && monotonicMs() - Math.max(this.#activeAtMs, changedAtMs) < ACTIVE_MS;
     // A delayed replica may need its whole apply delay until its end of WAL is certain, and no election waits for it.
     const isDelayed = this.#options.applyDelayMs > 0;
     const uncertain =
-      (server?.kind === 'starting' && !server.closed) || (server?.kind === 'replica' && server.walEnd === null && !isDelayed);
+      (server?.kind === 'starting' && !server.closed) ||
+      (server?.kind === 'replica' && server.walEnd === null && !isDelayed);
     return opening || changing || uncertain;
   }
 }

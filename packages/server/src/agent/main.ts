@@ -1,13 +1,14 @@
-// Entry point of the agent process. The process exits when its supervisor does and leaves PostgreSQL running, so that the next agent can adopt it.
+// Entry point of the agent process. The process exits when its supervisor does and leaves PostgreSQL running, so that
+// the next agent can adopt it.
 
 import {
   type Account,
   chooseAccount,
-  embeddedProvider,
   embeddedPackageJsonPath,
+  embeddedProvider,
   installTls,
-  PostgresServer,
   type PostgresProvider,
+  PostgresServer,
   readAdoptionRecord,
   systemProvider,
   type TlsFilePaths,
@@ -17,10 +18,10 @@ import { linkToParent } from '../store/process-link.ts';
 import { RemoteStore } from '../store/remote.ts';
 import { Agent } from './agent.ts';
 import type { AgentOptions, MessageFromAgent, MessageToAgent } from './messages.ts';
-import { InstalledBinaries } from './programs.ts';
-import { PromiseFile } from './promise-file.ts';
-import { PromotionMarker } from './promotion-note.ts';
 import { prepareServerSpec } from './server-spec.ts';
+import { InstalledBinaries } from './state/installed-binaries.ts';
+import { PromiseFile } from './state/promise-file.ts';
+import { PromotionMarker } from './state/promotion-marker.ts';
 
 /** How often the certificate files are checked for changes. */
 const CERTIFICATE_INTERVAL_MS = 10_000;
@@ -71,7 +72,11 @@ function main(): void {
   for (const signal of ['SIGINT', 'SIGTERM'] as const) process.on(signal, () => undefined);
 }
 
-async function startAgent(options: AgentOptions, store: RemoteStore, send: (message: MessageFromAgent) => void): Promise<Agent> {
+async function startAgent(
+  options: AgentOptions,
+  store: RemoteStore,
+  send: (message: MessageFromAgent) => void,
+): Promise<Agent> {
   const account = await chooseAccount();
   const { provider: requested, directory } = options;
   const findProvider = (): Promise<PostgresProvider> =>
@@ -79,7 +84,9 @@ async function startAgent(options: AgentOptions, store: RemoteStore, send: (mess
       ? embeddedProvider({ account, copyDirectory: options.binaryCopies })
       : systemProvider(requested.binDirectory, account);
   const provider = await findProvider();
-  const binaries = new InstalledBinaries(provider, findProvider, ({ postgres }) => (requested.kind === 'embedded' ? embeddedPackageJsonPath() : postgres));
+  const binaries = new InstalledBinaries(provider, findProvider, ({ postgres }) =>
+    requested.kind === 'embedded' ? embeddedPackageJsonPath() : postgres,
+  );
   await binaries.refresh();
   const spec = await prepareServerSpec(options, provider, account, await readAdoptionRecord(directory));
   const server: PostgresServer = new PostgresServer(spec, exit =>
@@ -101,15 +108,30 @@ async function startAgent(options: AgentOptions, store: RemoteStore, send: (mess
   return agent;
 }
 
-/** Installs a renewed certificate while the server runs. Existing connections continue, and new ones get the new certificate. */
-function watchCertificate(account: Account | null, sources: TlsFilePaths, directory: string, server: PostgresServer): void {
+/**
+ * Installs a renewed certificate while the server runs. Existing connections continue, and new ones get the new
+ * certificate.
+ */
+function watchCertificate(
+  account: Account | null,
+  sources: TlsFilePaths,
+  directory: string,
+  server: PostgresServer,
+): void {
   const reloadIfChanged = async (): Promise<void> => {
     if ((await installTls(account, sources, directory)) && server.pid !== null) server.reload();
   };
-  setInterval(() => void reloadIfChanged().catch((error: Error) => process.stderr.write(`certificate: ${error.message}\n`)), CERTIFICATE_INTERVAL_MS);
+  setInterval(
+    () => void reloadIfChanged().catch((error: Error) => process.stderr.write(`certificate: ${error.message}\n`)),
+    CERTIFICATE_INTERVAL_MS,
+  );
 }
 
-async function stopAgent(agent: Promise<Agent> | null, timeoutMs: number, send: (message: MessageFromAgent) => void): Promise<void> {
+async function stopAgent(
+  agent: Promise<Agent> | null,
+  timeoutMs: number,
+  send: (message: MessageFromAgent) => void,
+): Promise<void> {
   try {
     await (await agent)?.stop(timeoutMs);
   } finally {

@@ -1,7 +1,7 @@
 // The IPC messages between the supervisor and an agent process.
 
-import type { Credentials, TlsFilePaths } from '../postgres/index.ts';
 import type { EventDraft, FailoverConfig, MemberId, PostgresSettings, Settings } from '@understudy/core/cluster';
+import type { Credentials, TlsFilePaths } from '../postgres/index.ts';
 
 /** Everything that an agent needs to start. This is plain data because it crosses a process boundary. */
 export interface AgentOptions {
@@ -15,7 +15,10 @@ export interface AgentOptions {
   readonly binaryCopies: string;
   readonly credentials: Credentials;
   readonly failover: FailoverConfig;
-  /** Extra delay between iterations while the cluster is idle. It is 0 where missing reports are the only way for the other members to notice that this machine is lost. */
+  /**
+   * Extra delay between iterations while the cluster is idle. It is 0 where missing reports are the only way for the
+   * other members to notice that this machine is lost.
+   */
   readonly idleDelayMs: { readonly primary: number; readonly replica: number };
   /** The PostgreSQL settings that the operator has configured. */
   readonly postgres: PostgresSettings;

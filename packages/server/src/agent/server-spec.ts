@@ -5,21 +5,24 @@ import { join } from 'node:path';
 import {
   type Account,
   type AdoptionRecord,
-  DEFAULT_SETTINGS,
-  getDiskSizeBytes,
   chownToAccount,
-  installTls,
+  computeWalLimits,
+  DEFAULT_SETTINGS,
   getAdoptedSettings,
-  memberPaths,
+  getDiskSizeBytes,
   getServerLocation,
+  installTls,
+  memberPaths,
   type PostgresProvider,
   restrictMode,
   type ServerSpec,
-  computeWalLimits,
 } from '../postgres/index.ts';
 import type { AgentOptions } from './messages.ts';
 
-/** Creates the member's directory, installs its certificate, and returns the fixed configuration of its server. `adoption` is null for a server that Understudy created. */
+/**
+ * Creates the member's directory, installs its certificate, and returns the fixed configuration of its server.
+ * `adoption` is null for a server that Understudy created.
+ */
 export async function prepareServerSpec(
   options: AgentOptions,
   provider: PostgresProvider,

@@ -1,20 +1,21 @@
-// Assembles the HTTP API as a Hono application: middleware, error handling, health checks and the read-only routes. Operations, the topology, the tour and the dashboard are registered by their own modules.
+// Assembles the HTTP API as a Hono application: middleware, error handling, health checks and the read-only routes.
+// Operations, the topology, the tour and the dashboard are registered by their own modules.
 
 import { type MemberId, parseBytes, UnderstudyError } from '@understudy/core/cluster';
 import { type Context, Hono, type MiddlewareHandler } from 'hono';
 import { secureHeaders } from 'hono/secure-headers';
-import { asUnderstudyError, toErrorResponse, httpStatusForError } from './errors.ts';
-import { EVENTS_LIMIT_DEFAULT, EVENTS_LIMIT_MAX, createEventStream } from './events.ts';
+import { asUnderstudyError, httpStatusForError, toErrorResponse } from './errors.ts';
+import { createEventStream, EVENTS_LIMIT_DEFAULT, EVENTS_LIMIT_MAX } from './events.ts';
 import type { ClusterFacade, OperationRequest } from './facade.ts';
-import { FailoverMeter } from './failover-meter.ts';
-import { refuseCrossSite, refuseForeignHosts, requireToken } from './guard.ts';
 import { checkHealth, HEALTH_CHECKS, type HealthPath } from './health.ts';
+import { FailoverMeter } from './metrics/failover-meter.ts';
 import { buildOpenApiDocument } from './openapi.ts';
-import { addOperationRoutes, validateRequest, resolveMemberId, buildRestartRequest } from './operations.ts';
+import { addOperationRoutes, buildRestartRequest, resolveMemberId, validateRequest } from './operations.ts';
 import { addDashboardRoutes } from './page.ts';
 import { changesPrimary, planOperation } from './plan.ts';
 import { removeUrlPassword } from './redact.ts';
 import { eventsQuerySchema, type PlanQuery, planQuerySchema } from './schemas.ts';
+import { refuseCrossSite, refuseForeignHosts, requireToken } from './security.ts';
 import { createStatementStream } from './statements.ts';
 import { addTopologyRoute } from './topology.ts';
 import { addTourRoutes } from './tour.ts';
@@ -27,7 +28,10 @@ export interface ApiOptions {
   /** Directory with the built dashboard's index.html. If it is null or missing, a plain status page is served. */
   readonly dashboardDirectory: string | null;
   readonly version: string;
-  /** The local member, which health checks refer to unless they name another. If omitted, any member can satisfy a check. */
+  /**
+   * The local member, which health checks refer to unless they name another. If omitted, any member can satisfy a
+   * check.
+   */
   readonly member?: MemberId;
   /** Idle time after which an event stream sends a keep-alive comment. */
   readonly keepAliveMs?: number;
@@ -60,7 +64,10 @@ const disableCaching: MiddlewareHandler = async (c, next) => {
   if (c.res.headers.get('Content-Type')?.startsWith('application/json')) c.header('Cache-Control', 'no-store');
 };
 
-/** The dashboard loads nothing from other origins. Inline styles are allowed because the charts set the sizes of their elements. */
+/**
+ * The dashboard loads nothing from other origins. Inline styles are allowed because the charts set the sizes of their
+ * elements.
+ */
 const CONTENT_SECURITY_POLICY = {
   defaultSrc: ["'self'"],
   styleSrc: ["'self'", "'unsafe-inline'"],
@@ -118,9 +125,16 @@ function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): v
   });
   const meter = new FailoverMeter(facade);
   app.get('/metrics', async c => {
-    const inputs = { status: facade.status(), history: facade.state().history, load: await facade.load(), meter, version: options.version };
-    // Loaded on demand: prom-client takes longer to load than the rest of the API, and most development clusters are never scraped.
-    const { METRICS_CONTENT_TYPE, renderMetrics } = await import('./metrics.ts');
+    const inputs = {
+      status: facade.status(),
+      history: facade.state().history,
+      load: await facade.load(),
+      meter,
+      version: options.version,
+    };
+    // Loaded on demand: prom-client takes longer to load than the rest of the API, and most development clusters are
+    // never scraped.
+    const { METRICS_CONTENT_TYPE, renderMetrics } = await import('./metrics/render.ts');
     const body = await renderMetrics(inputs);
     return c.body(body, 200, { 'Content-Type': METRICS_CONTENT_TYPE });
   });
@@ -153,7 +167,8 @@ function toOperationRequest(
     case 'restart':
       return buildRestartRequest(member, all === 'true');
     case 'move':
-      if (member === null || to === undefined) throw new UnderstudyError('bad-request', { why: 'member or to is missing' });
+      if (member === null || to === undefined)
+        throw new UnderstudyError('bad-request', { why: 'member or to is missing' });
       return { kind, from: member, to };
     case 'promote':
       return { kind, acceptDataLoss: acceptDataLoss === 'true', split: split === 'true' };

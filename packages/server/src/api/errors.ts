@@ -41,9 +41,16 @@ export function toErrorResponse(error: UnderstudyError): ErrorResponse {
   return { error: { code: error.code, message: error.message, action: error.action, details: error.details } };
 }
 
-/** Converts any failure of a request to an `UnderstudyError`. An unexpected error is a bug and becomes `internal-error`. */
+/**
+ * Converts any failure of a request to an `UnderstudyError`. An unexpected error is a bug and becomes `internal-error`.
+ */
 export function asUnderstudyError(error: unknown): UnderstudyError {
   if (error instanceof UnderstudyError) return error;
-  if (error instanceof HTTPException) return new UnderstudyError('bad-request', { why: error.message || `status ${error.status}` });
-  return new UnderstudyError('internal-error', { why: error instanceof Error ? error.message : String(error) }, { cause: error });
+  if (error instanceof HTTPException)
+    return new UnderstudyError('bad-request', { why: error.message || `status ${error.status}` });
+  return new UnderstudyError(
+    'internal-error',
+    { why: error instanceof Error ? error.message : String(error) },
+    { cause: error },
+  );
 }

@@ -20,7 +20,9 @@ export interface EventStreamOptions {
 /**
  * Returns an endless stream of server-sent events.
  *
- * Nothing is queued per client. Each has a cursor into the event log and gets the next events once it has read the previous chunk. A client that falls behind the oldest retained event receives a `gap` message and continues from there.
+ * Nothing is queued per client. Each has a cursor into the event log and gets the next events once it has read the
+ * previous chunk. A client that falls behind the oldest retained event receives a `gap` message and continues from
+ * there.
  */
 export function createEventStream(facade: ClusterFacade, options: EventStreamOptions): ReadableStream<Uint8Array> {
   const encoder = new TextEncoder();
@@ -40,7 +42,8 @@ export function createEventStream(facade: ClusterFacade, options: EventStreamOpt
           const chunk = formatGap(lastId, events[0]) + events.map(formatSseEvent).join('');
           lastId = events.at(-1)?.id ?? lastId ?? 0;
           if (chunk !== '') return controller.enqueue(encoder.encode(chunk));
-          if ((await wakeup.wait(options.keepAliveMs)) === 'timeout') return controller.enqueue(encoder.encode(': keep-alive\n\n'));
+          if ((await wakeup.wait(options.keepAliveMs)) === 'timeout')
+            return controller.enqueue(encoder.encode(': keep-alive\n\n'));
         }
       },
       cancel() {

@@ -1,9 +1,10 @@
-// The interface between the HTTP API and the running cluster. The API depends only on `ClusterFacade`, so tests and the dashboard's development server can supply a fake.
+// The interface between the HTTP API and the running cluster. The API depends only on `ClusterFacade`, so tests and the
+// dashboard's development server can supply a fake.
 
 import type { ClusterEvent, ClusterState, MemberId, UnderstudyError } from '@understudy/core/cluster';
 import type { PromotionCheck, PromotionOptions, RestartStep } from '@understudy/core/failover';
 import type { StatementSample, Topology } from '@understudy/core/routing';
-import type { ServerLoad } from '../postgres/server-load.ts';
+import type { ServerLoad } from '../postgres/instance/server-load.ts';
 import type { EtcdNodeStatus } from '../store/etcd/nodes.ts';
 import type { StatusDocument, StatusSample, TourChapter, TourDocument } from './types.ts';
 
@@ -31,7 +32,10 @@ export type RestartRequest =
   | {
       readonly kind: 'restart';
       /** The servers with settings that are pending a restart, all servers, or one member. */
-      readonly which: { readonly kind: 'pending' } | { readonly kind: 'all' } | { readonly kind: 'member'; readonly id: MemberId };
+      readonly which:
+        | { readonly kind: 'pending' }
+        | { readonly kind: 'all' }
+        | { readonly kind: 'member'; readonly id: MemberId };
     }
   /** Restarts the servers that run a different minor version than the installed one. */
   | { readonly kind: 'upgrade' };
@@ -93,7 +97,10 @@ export interface ClusterFacade {
   readonly token: string;
   /** Returns a connection URL. The role `router` connects through the proxy, and the others directly to a server. */
   url(role: 'router' | 'primary' | 'replica'): string;
-  /** Like `url`, but omits the password if it has been changed since. The role `agent` connects to the primary with Understudy's own login. */
+  /**
+   * Like `url`, but omits the password if it has been changed since. The role `agent` connects to the primary with
+   * Understudy's own login.
+   */
   currentUrl(role: UrlRole): Promise<string>;
   /** Returns the current resource usage, possibly from a short-lived cache. */
   load(): Promise<ClusterLoad>;

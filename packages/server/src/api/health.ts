@@ -35,14 +35,21 @@ export interface HealthCheckRequest {
 }
 
 /** Evaluates a health check. `ok` selects the HTTP status, 200 or 503. */
-export function checkHealth(status: StatusDocument, request: HealthCheckRequest): { readonly ok: boolean; readonly answer: HealthResponse } {
+export function checkHealth(
+  status: StatusDocument,
+  request: HealthCheckRequest,
+): { readonly ok: boolean; readonly answer: HealthResponse } {
   const kind = HEALTH_CHECKS[request.path];
   if (kind === 'liveness') return { ok: true, answer: toHealthResponse(null, 'the supervisor answers') };
-  const candidates = request.member === null ? status.members : status.members.filter(member => member.id === request.member);
+  const candidates =
+    request.member === null ? status.members : status.members.filter(member => member.id === request.member);
   const found = candidates.find(member => satisfies(status, member, kind, request.maxLagBytes)) ?? null;
   if (found) return { ok: true, answer: toHealthResponse(found, `${found.id} is ${found.role}, ${found.state}`) };
   const namedMember = request.member === null ? null : (candidates[0] ?? null);
-  return { ok: false, answer: toHealthResponse(namedMember, namedMember ? describeFailure(status, namedMember) : status.summary) };
+  return {
+    ok: false,
+    answer: toHealthResponse(namedMember, namedMember ? describeFailure(status, namedMember) : status.summary),
+  };
 }
 
 function satisfies(
@@ -76,7 +83,10 @@ function satisfies(
   }
 }
 
-/** True if the member is the elected and confirmed primary. While a primary waits for its replicas, the verdict is `no-primary` and it must not receive writes. */
+/**
+ * True if the member is the elected and confirmed primary. While a primary waits for its replicas, the verdict is
+ * `no-primary` and it must not receive writes.
+ */
 function isOpenPrimary(status: StatusDocument, member: MemberStatus): boolean {
   return status.verdict !== 'no-primary' && member.role === 'primary' && member.id === status.primary;
 }
@@ -88,7 +98,8 @@ function withinLag(member: MemberStatus, maxLagBytes: number | null): boolean {
 function describeFailure(status: StatusDocument, member: MemberStatus): string {
   const activity = member.detail ?? member.state;
   if (member.role === 'primary' && status.verdict === 'no-primary') return status.summary;
-  if (member.applyDelayMs !== undefined) return `${member.id} is a delayed replica (${formatDuration(member.applyDelayMs)})`;
+  if (member.applyDelayMs !== undefined)
+    return `${member.id} is a delayed replica (${formatDuration(member.applyDelayMs)})`;
   const lag = member.lagBytes === null ? '' : `, ${member.lagBytes} bytes behind`;
   return `${member.id}: ${member.role === 'none' ? activity : `${member.role}, ${activity}${lag}`}`;
 }

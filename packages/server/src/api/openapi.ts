@@ -38,7 +38,11 @@ export function buildOpenApiDocument(version: string): Json {
     components: {
       schemas: Object.fromEntries(Object.entries(RESPONSE_SCHEMAS).map(([name, schema]) => [name, jsonSchema(schema)])),
       securitySchemes: {
-        token: { type: 'http', scheme: 'bearer', description: 'The token of the data directory (run/supervisor.json).' },
+        token: {
+          type: 'http',
+          scheme: 'bearer',
+          description: 'The token of the data directory (run/supervisor.json).',
+        },
       },
     },
   };
@@ -122,7 +126,10 @@ function readOnlyPaths(): Json {
       'Who may be sent what, for routers in applications. With `after` (a version) and `wait` (milliseconds) it answers at the next change.',
       json('Topology', 'The topology and its version.'),
     ),
-    '/samples': get('Lag and traffic over the last five minutes, one sample a second.', json('Samples', 'Oldest first.')),
+    '/samples': get(
+      'Lag and traffic over the last five minutes, one sample a second.',
+      json('Samples', 'Oldest first.'),
+    ),
     '/load': get(
       'How full, how busy and how old everything is, with what somebody should look after. Asks the servers.',
       json('Load', 'The load.'),

@@ -5,35 +5,58 @@ import type { Context, Hono } from 'hono';
 import { bodyLimit } from 'hono/body-limit';
 import * as z from 'zod';
 import type { ClusterFacade, OperationRequest, RestartRequest } from './facade.ts';
-import { refuseCrossSite, requireToken } from './guard.ts';
 import { applyDelayMs, memberIdSchema } from './schemas.ts';
+import { refuseCrossSite, requireToken } from './security.ts';
 
 /** Request bodies hold only a name and a few numbers. */
 const BODY_LIMIT_BYTES = 16 * 1024;
 
-/** How long to wait for an operation if the request has no timeout. Adding a replica copies all data, and a restart goes through every server. */
+/**
+ * How long to wait for an operation if the request has no timeout. Adding a replica copies all data, and a restart goes
+ * through every server.
+ */
 const DEFAULT_TIMEOUT_MS = { operation: 30_000, long: 600_000 } as const;
 
-const LONG_OPERATIONS: ReadonlySet<OperationRequest['kind']> = new Set(['add-replica', 'restart', 'upgrade', 'move', 'release']);
+const LONG_OPERATIONS: ReadonlySet<OperationRequest['kind']> = new Set([
+  'add-replica',
+  'restart',
+  'upgrade',
+  'move',
+  'release',
+]);
 
-/** Defines one operation: its route, its OpenAPI summary, the schema of its body, and the conversion to an `OperationRequest`. */
+/**
+ * Defines one operation: its route, its OpenAPI summary, the schema of its body, and the conversion to an
+ * `OperationRequest`.
+ */
 export interface ApiOperation {
   readonly method: 'post' | 'delete';
   readonly path: string;
   readonly summary: string;
   readonly body: z.ZodType;
   /** Validates the body and builds the request. Throws `bad-request` or `unknown-member`. */
-  readonly parse: (body: unknown, facade: ClusterFacade, id: string) => { readonly request: OperationRequest; readonly timeoutMs: number };
+  readonly parse: (
+    body: unknown,
+    facade: ClusterFacade,
+    id: string,
+  ) => { readonly request: OperationRequest; readonly timeoutMs: number };
 }
 
-/** The largest timeout that a request may set. After the timeout the API returns `timed-out`, and the operation continues. */
+/**
+ * The largest timeout that a request may set. After the timeout the API returns `timed-out`, and the operation
+ * continues.
+ */
 const TIMEOUT_MS_MAX = 3_600_000;
 const timeoutMs = z.number().int().min(1).max(TIMEOUT_MS_MAX).optional();
 const plainBody = z.strictObject({ timeoutMs });
 const flag = z.boolean().optional();
 
 /** `member` resolves a name to an existing member, and returns null if no name was given. */
-type RequestBuilder<T> = (body: T, member: (id: string | null | undefined) => MemberId | null, id: string) => OperationRequest;
+type RequestBuilder<T> = (
+  body: T,
+  member: (id: string | null | undefined) => MemberId | null,
+  id: string,
+) => OperationRequest;
 
 function operation<T extends { readonly timeoutMs?: number | undefined }>(
   route: string,
@@ -50,7 +73,12 @@ function operation<T extends { readonly timeoutMs?: number | undefined }>(
     parse: (value, facade, id) => {
       const parsed = validateRequest(body, value);
       const request = buildRequest(parsed, name => resolveMemberId(facade, name), id);
-      return { request, timeoutMs: parsed.timeoutMs ?? (LONG_OPERATIONS.has(request.kind) ? DEFAULT_TIMEOUT_MS.long : DEFAULT_TIMEOUT_MS.operation) };
+      return {
+        request,
+        timeoutMs:
+          parsed.timeoutMs ??
+          (LONG_OPERATIONS.has(request.kind) ? DEFAULT_TIMEOUT_MS.long : DEFAULT_TIMEOUT_MS.operation),
+      };
     },
   };
 }
@@ -89,7 +117,11 @@ export const API_OPERATIONS: readonly ApiOperation[] = [
     'post /replicas',
     'Add a replica.',
     z.strictObject({ applyDelayMs: applyDelayMs.optional(), follows: memberIdSchema.nullish(), timeoutMs }),
-    ({ applyDelayMs: delayMs, follows }, member) => ({ kind: 'add-replica', applyDelayMs: delayMs, follows: member(follows) }),
+    ({ applyDelayMs: delayMs, follows }, member) => ({
+      kind: 'add-replica',
+      applyDelayMs: delayMs,
+      follows: member(follows),
+    }),
   ),
   operation('delete /replicas/:id', 'Remove a replica and its data.', plainBody, (_, member, id) => ({
     kind: 'remove-replica',
@@ -116,7 +148,11 @@ export const API_OPERATIONS: readonly ApiOperation[] = [
 
 /** Registers the routes that change the cluster. All of them require the token and reject cross-site requests. */
 export function addOperationRoutes(app: Hono, facade: ClusterFacade): void {
-  const guards = [refuseCrossSite(), requireToken(facade), bodyLimit({ maxSize: BODY_LIMIT_BYTES, onError: tooLarge })] as const;
+  const guards = [
+    refuseCrossSite(),
+    requireToken(facade),
+    bodyLimit({ maxSize: BODY_LIMIT_BYTES, onError: tooLarge }),
+  ] as const;
   for (const { method, path, parse } of API_OPERATIONS) {
     app[method](path, ...guards, async c => {
       const { request, timeoutMs: waitMs } = parse(await readJsonBody(c), facade, c.req.param('id') ?? '');
@@ -125,7 +161,10 @@ export function addOperationRoutes(app: Hono, facade: ClusterFacade): void {
   }
 }
 
-/** Builds a restart request for one member, all members, or those with pending settings. Throws `bad-request` if both `id` and `all` are given. */
+/**
+ * Builds a restart request for one member, all members, or those with pending settings. Throws `bad-request` if both
+ * `id` and `all` are given.
+ */
 export function buildRestartRequest(id: MemberId | null, all: boolean): RestartRequest {
   if (id !== null && all) throw new UnderstudyError('bad-request', { why: 'name a member, or say all' });
   return { kind: 'restart', which: id !== null ? { kind: 'member', id } : { kind: all ? 'all' : 'pending' } };
@@ -157,6 +196,7 @@ export function validateRequest<T>(schema: z.ZodType<T>, value: unknown): T {
 export function resolveMemberId(facade: ClusterFacade, id: string | null | undefined): MemberId | null {
   if (id === null || id === undefined) return null;
   const members = facade.status().members.map(member => member.id);
-  if (!isMemberId(id) || !members.includes(id)) throw new UnderstudyError('unknown-member', { id, members: members.join(', ') });
+  if (!isMemberId(id) || !members.includes(id))
+    throw new UnderstudyError('unknown-member', { id, members: members.join(', ') });
   return id;
 }

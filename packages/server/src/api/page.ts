@@ -17,7 +17,8 @@ export function addDashboardRoutes(app: Hono, facade: ClusterFacade, dashboardDi
 
 function plainPage(status: StatusDocument): string {
   const rows = status.members.map(
-    ({ id, role, state, lagBytes }) => `<tr><td>${id}<td>${role}<td>${state}<td>${lagBytes === null ? '' : `${lagBytes} bytes behind`}`,
+    ({ id, role, state, lagBytes }) =>
+      `<tr><td>${id}<td>${role}<td>${state}<td>${lagBytes === null ? '' : `${lagBytes} bytes behind`}`,
   );
   return `<!doctype html>
 <html lang="en"><meta charset="utf-8"><meta http-equiv="refresh" content="2"><meta name="viewport" content="width=device-width">

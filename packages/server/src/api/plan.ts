@@ -1,16 +1,31 @@
-// Dry runs of operations, for GET /plan and `--dry-run`. A plan lists the steps that an operation would take, or the reason why it would be refused.
+// Dry runs of operations, for GET /plan and `--dry-run`. A plan lists the steps that an operation would take, or the
+// reason why it would be refused.
 
-import { type ClusterState, formatDuration, type MemberId, REPLICAS_MAX, UnderstudyError } from '@understudy/core/cluster';
-import { toErrorResponse } from './errors.ts';
+import {
+  type ClusterState,
+  formatDuration,
+  type MemberId,
+  REPLICAS_MAX,
+  UnderstudyError,
+} from '@understudy/core/cluster';
 import type { PromotionOptions, RestartStep } from '@understudy/core/failover';
-import { formatSourceGap, formatPromotionWarnings } from './promotion-words.ts';
+import { toErrorResponse } from './errors.ts';
 import type { ClusterFacade, OperationRequest } from './facade.ts';
+import { formatPromotionWarnings, formatSourceGap } from './promotion-messages.ts';
 import type { MemberStatus, PlanResponse, StatusDocument } from './types.ts';
 
 /** Operations that a standby cluster refuses, because it has no primary. */
-export const OPERATIONS_REQUIRING_PRIMARY: ReadonlySet<OperationRequest['kind']> = new Set(['switchover', 'failover', 'restart', 'upgrade', 'move']);
+export const OPERATIONS_REQUIRING_PRIMARY: ReadonlySet<OperationRequest['kind']> = new Set([
+  'switchover',
+  'failover',
+  'restart',
+  'upgrade',
+  'move',
+]);
 
-/** Returns what the operation would do to the cluster in its current state, or why it would be refused. Changes nothing. */
+/**
+ * Returns what the operation would do to the cluster in its current state, or why it would be refused. Changes nothing.
+ */
 export function planOperation(facade: PlanSources, request: OperationRequest): PlanResponse {
   try {
     const { member, steps } = buildPlan(facade, request);
@@ -21,8 +36,14 @@ export function planOperation(facade: PlanSources, request: OperationRequest): P
   }
 }
 
-/** True if the operation makes another member the primary, so that anything that exists only on the current primary is lost. */
-export function changesPrimary(facade: Pick<ClusterFacade, 'restartSteps' | 'status'>, request: OperationRequest): boolean {
+/**
+ * True if the operation makes another member the primary, so that anything that exists only on the current primary is
+ * lost.
+ */
+export function changesPrimary(
+  facade: Pick<ClusterFacade, 'restartSteps' | 'status'>,
+  request: OperationRequest,
+): boolean {
   if (request.kind === 'restart' || request.kind === 'upgrade')
     return facade.restartSteps(request).some(({ kind }) => kind === 'switchover');
   if (request.kind === 'move') return request.from === facade.status().primary;
@@ -50,7 +71,11 @@ function buildPlan(facade: PlanSources, request: OperationRequest): Plan {
       return planFailover(status, request.to, request.acceptDataLoss);
     case 'remove-replica':
       if (request.id === facade.adopted?.member)
-        throw new UnderstudyError('adopted-server', { command: 'replica remove', id: request.id, path: facade.adopted.dataDirectory });
+        throw new UnderstudyError('adopted-server', {
+          command: 'replica remove',
+          id: request.id,
+          path: facade.adopted.dataDirectory,
+        });
       return planRemoval(status, request.id);
     case 'add-replica':
       return planAddition(status, facade.newMembers, request);
@@ -78,13 +103,19 @@ function buildPlan(facade: PlanSources, request: OperationRequest): Plan {
 
 function planSwitchover(status: StatusDocument, specs: ClusterState['members'], to: MemberId | null): Plan {
   if (status.paused) throw new UnderstudyError('cluster-paused');
-  if (status.primary === null || status.verdict === 'no-primary') throw new UnderstudyError('no-primary', { why: status.summary });
+  if (status.primary === null || status.verdict === 'no-primary')
+    throw new UnderstudyError('no-primary', { why: status.summary });
   const target = to === null ? chooseSwitchoverTarget(status, specs) : requireMember(status, to);
-  if (target === null) throw new UnderstudyError('intent-refused', { why: 'No replica is running, so there is nobody to switch to.' });
-  if (target.id === status.primary) throw new UnderstudyError('intent-refused', { why: `${target.id} is the primary already.` });
-  if (target.applyDelayMs !== undefined) throw new UnderstudyError('intent-refused', { why: `${target.id} is a delayed replica.` });
+  if (target === null)
+    throw new UnderstudyError('intent-refused', { why: 'No replica is running, so there is nobody to switch to.' });
+  if (target.id === status.primary)
+    throw new UnderstudyError('intent-refused', { why: `${target.id} is the primary already.` });
+  if (target.applyDelayMs !== undefined)
+    throw new UnderstudyError('intent-refused', { why: `${target.id} is a delayed replica.` });
   if (target.role !== 'replica' || target.state !== 'running') {
-    throw new UnderstudyError('intent-refused', { why: `${target.id} cannot become the primary: it is ${target.detail ?? target.state}.` });
+    throw new UnderstudyError('intent-refused', {
+      why: `${target.id} cannot become the primary: it is ${target.detail ?? target.state}.`,
+    });
   }
   return {
     member: target.id,
@@ -101,15 +132,23 @@ function planFailover(status: StatusDocument, to: MemberId | null, acceptDataLos
   if (status.paused) throw new UnderstudyError('cluster-paused');
   const candidates = eligibleReplicas(status);
   const target = to === null ? chooseFailoverTarget(candidates) : requireMember(status, to);
-  if (target === null) throw new UnderstudyError('no-primary', { why: 'no replica is running that could become the primary' });
-  if (target.applyDelayMs !== undefined) throw new UnderstudyError('intent-refused', { why: `${target.id} is a delayed replica.` });
-  if (target.role === 'primary') throw new UnderstudyError('intent-refused', { why: `${target.id} is the primary already.` });
+  if (target === null)
+    throw new UnderstudyError('no-primary', { why: 'no replica is running that could become the primary' });
+  if (target.applyDelayMs !== undefined)
+    throw new UnderstudyError('intent-refused', { why: `${target.id} is a delayed replica.` });
+  if (target.role === 'primary')
+    throw new UnderstudyError('intent-refused', { why: `${target.id} is the primary already.` });
   const { cohort, acks } = status.durability;
   const reachable = candidates.filter(member => cohort.includes(member.id));
   const safe = acks > 0 && reachable.length >= cohort.length - acks + 1;
   if (!safe && !acceptDataLoss) {
-    const missing = cohort.filter(id => !reachable.some(member => member.id === id)).join(', ') || (status.primary ?? 'the old primary');
-    throw new UnderstudyError('would-lose-data', { why: 'too few replicas that acknowledge commits are running', missing });
+    const missing =
+      cohort.filter(id => !reachable.some(member => member.id === id)).join(', ') ||
+      (status.primary ?? 'the old primary');
+    throw new UnderstudyError('would-lose-data', {
+      why: 'too few replicas that acknowledge commits are running',
+      missing,
+    });
   }
   return {
     member: target.id,
@@ -143,7 +182,11 @@ function planRemoval(status: StatusDocument, id: MemberId): Plan {
 
 type AddReplicaRequest = Extract<OperationRequest, { kind: 'add-replica' }>;
 
-function planAddition(status: StatusDocument, newMembers: 'here' | 'elsewhere', { applyDelayMs = 0, follows = null }: AddReplicaRequest): Plan {
+function planAddition(
+  status: StatusDocument,
+  newMembers: 'here' | 'elsewhere',
+  { applyDelayMs = 0, follows = null }: AddReplicaRequest,
+): Plan {
   if (follows !== null) requireMember(status, follows);
   if (newMembers === 'elsewhere') throw new UnderstudyError('member-elsewhere');
   if (status.paused) throw new UnderstudyError('cluster-paused');
@@ -158,7 +201,9 @@ function planAddition(status: StatusDocument, newMembers: 'here' | 'elsewhere', 
       ...(delay === '' && follows === null
         ? [`It follows ${upstream}, and its acknowledgement counts as soon as it has caught up.`]
         : [`It follows ${upstream}${delay}. No commit waits for it.`]),
-      delay === '' ? 'The router sends it reads, only a few at first.' : 'The router sends it no reads, and it never becomes the primary.',
+      delay === ''
+        ? 'The router sends it reads, only a few at first.'
+        : 'The router sends it no reads, and it never becomes the primary.',
     ],
   };
 }
@@ -214,7 +259,9 @@ function planRelease(facade: PlanSources): Plan {
     member: null,
     steps: [
       `${primary} becomes a plain primary. Commits no longer wait for replicas.`,
-      ...(others.length === 0 ? [] : [`${others.join(', ')}: plain replicas, which keep streaming from the same server.`]),
+      ...(others.length === 0
+        ? []
+        : [`${others.join(', ')}: plain replicas, which keep streaming from the same server.`]),
       'No server is restarted. From then on, there is no automatic failover.',
       'The services of the members end. Stop the proxies too: they would only hold what clients send them.',
     ],
@@ -278,22 +325,33 @@ function planShutdown({ primary, router }: StatusDocument): readonly string[] {
 
 function requireMember(status: StatusDocument, id: MemberId): MemberStatus {
   const member = status.members.find(candidate => candidate.id === id);
-  if (!member) throw new UnderstudyError('unknown-member', { id, members: status.members.map(each => each.id).join(', ') });
+  if (!member)
+    throw new UnderstudyError('unknown-member', { id, members: status.members.map(each => each.id).join(', ') });
   return member;
 }
 
 function eligibleReplicas(status: StatusDocument): readonly MemberStatus[] {
-  return status.members.filter(({ role, state, applyDelayMs }) => role === 'replica' && state === 'running' && applyDelayMs === undefined);
+  return status.members.filter(
+    ({ role, state, applyDelayMs }) => role === 'replica' && state === 'running' && applyDelayMs === undefined,
+  );
 }
 
-/** Predicts the target of a switchover that names none. All replicas have the same WAL by then, so priority decides, then the name. Mirrors `chooseSwitchoverTarget` in core. */
+/**
+ * Predicts the target of a switchover that names none. All replicas have the same WAL by then, so priority decides,
+ * then the name. Mirrors `chooseSwitchoverTarget` in core.
+ */
 function chooseSwitchoverTarget(status: StatusDocument, specs: ClusterState['members']): MemberStatus | null {
-  const eligible = eligibleReplicas(status).filter(({ id, inCohort }) => specs[id]?.nofailover !== true && (inCohort || status.durability.acks === 0));
+  const eligible = eligibleReplicas(status).filter(
+    ({ id, inCohort }) => specs[id]?.nofailover !== true && (inCohort || status.durability.acks === 0),
+  );
   const priority = ({ id }: MemberStatus): number => specs[id]?.priority ?? 0;
   return eligible.toSorted((a, b) => priority(b) - priority(a) || (a.id < b.id ? -1 : 1))[0] ?? null;
 }
 
-/** Predicts the winner of an election as well as the status allows: cohort members first, then the smallest lag, then the name. */
+/**
+ * Predicts the winner of an election as well as the status allows: cohort members first, then the smallest lag, then
+ * the name.
+ */
 function chooseFailoverTarget(candidates: readonly MemberStatus[]): MemberStatus | null {
   const rank = (member: MemberStatus): number => (member.inCohort ? 0 : 1);
   const lag = (member: MemberStatus): number => member.lagBytes ?? Number.MAX_SAFE_INTEGER;

@@ -1,6 +1,13 @@
 // Zod schemas for the requests and responses of the HTTP API. The OpenAPI document is generated from them.
 
-import { APPLY_DELAY_MS_MAX, ERROR_CATALOG, type ErrorCode, EVENT_KINDS, type EventKind, ELECTION_TRIGGERS } from '@understudy/core/cluster';
+import {
+  APPLY_DELAY_MS_MAX,
+  ELECTION_TRIGGERS,
+  ERROR_CATALOG,
+  type ErrorCode,
+  EVENT_KINDS,
+  type EventKind,
+} from '@understudy/core/cluster';
 import * as z from 'zod';
 import type { OperationRequest } from './facade.ts';
 import type * as types from './types.ts';
@@ -27,7 +34,13 @@ const traffic = z.strictObject({
   cancels: count,
   sessions: z.strictObject({ active: count, idle: count, inTransaction: count, pinned: count }),
   pools: z.array(
-    z.strictObject({ member: memberIdSchema, role: z.enum(['primary', 'replica']), connections: count, idle: count, waiting: count }),
+    z.strictObject({
+      member: memberIdSchema,
+      role: z.enum(['primary', 'replica']),
+      connections: count,
+      idle: count,
+      waiting: count,
+    }),
   ),
   prepared: z.strictObject({ sent: count, reused: count }),
   answers: z.record(memberIdSchema, histogram),
@@ -72,7 +85,12 @@ export const statusSchema: z.ZodType<types.StatusDocument> = z.strictObject({
   term: count,
   primary: memberIdSchema.nullable(),
   paused: z.boolean(),
-  durability: z.strictObject({ mode: z.enum(['quorum', 'async']), acks: count, cohort: z.array(memberIdSchema), protected: z.boolean() }),
+  durability: z.strictObject({
+    mode: z.enum(['quorum', 'async']),
+    acks: count,
+    cohort: z.array(memberIdSchema),
+    protected: z.boolean(),
+  }),
   endpoints: z.strictObject({ router: z.string(), http: z.string() }),
   members: z.array(member),
   router: z.strictObject({
@@ -181,7 +199,12 @@ export const topologySchema: z.ZodType<types.TopologyResponse> = z.strictObject(
       z.strictObject({ kind: z.literal('open'), server: routableServer }),
       z.strictObject({ kind: z.literal('unconfirmed'), server: routableServer }),
       z.strictObject({ kind: z.literal('draining'), server: routableServer, drainUntilMs: z.number() }),
-      z.strictObject({ kind: z.literal('absent'), reason: z.string(), next: routableServer.optional(), elsewhere: z.string().optional() }),
+      z.strictObject({
+        kind: z.literal('absent'),
+        reason: z.string(),
+        next: routableServer.optional(),
+        elsewhere: z.string().optional(),
+      }),
     ]),
     replicas: z.array(routableServer),
     history: z.array(z.strictObject({ timeline: count, endLsn: z.string() })),
@@ -215,11 +238,12 @@ export const healthSchema: z.ZodType<types.HealthResponse> = z.strictObject({
   message: z.string(),
 });
 
-export const operationResultSchema: z.ZodType<{ message: string; member: string | null; term: number | null }> = z.strictObject({
-  message: z.string(),
-  member: memberIdSchema.nullable(),
-  term: count.nullable(),
-});
+export const operationResultSchema: z.ZodType<{ message: string; member: string | null; term: number | null }> =
+  z.strictObject({
+    message: z.string(),
+    member: memberIdSchema.nullable(),
+    term: count.nullable(),
+  });
 
 export const loadSchema: z.ZodType<types.LoadResponse> = z.strictObject({
   warnings: z.array(
@@ -254,7 +278,9 @@ export const loadSchema: z.ZodType<types.LoadResponse> = z.strictObject({
     }),
   ),
   certificates: z.array(z.strictObject({ file: z.string(), endsAtMs: z.number() })),
-  etcd: z.array(z.strictObject({ name: z.string(), role: z.enum(['leader', 'follower', 'none']), databaseBytes: count.nullable() })),
+  etcd: z.array(
+    z.strictObject({ name: z.string(), role: z.enum(['leader', 'follower', 'none']), databaseBytes: count.nullable() }),
+  ),
 });
 
 const chapter = z.strictObject({

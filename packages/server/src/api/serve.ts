@@ -34,9 +34,9 @@ export async function serveApi(
 ): Promise<ApiServer> {
   // The hostname is the fallback for HTTP/1.0 health checks, which send no Host header.
   const common = { fetch: app.fetch, hostname: 'localhost' };
-  const server = createAdaptorServer(tls === null ? common : { ...common, createServer: createTlsServer, serverOptions: { ...tls } }) as
-    | Server
-    | TlsServer;
+  const server = createAdaptorServer(
+    tls === null ? common : { ...common, createServer: createTlsServer, serverOptions: { ...tls } },
+  ) as Server | TlsServer;
   server.requestTimeout = 30_000;
   server.headersTimeout = 10_000;
   server.maxConnections = 1000;
@@ -51,7 +51,10 @@ export async function serveApi(
   };
 }
 
-function listen(server: Server | TlsServer, { host, port }: { readonly host: string; readonly port: number }): Promise<void> {
+function listen(
+  server: Server | TlsServer,
+  { host, port }: { readonly host: string; readonly port: number },
+): Promise<void> {
   return new Promise((resolve, reject) => {
     server.once('error', error => {
       const taken = (error as NodeJS.ErrnoException).code === 'EADDRINUSE';

@@ -10,13 +10,17 @@ import type { TopologyResponse } from './types.ts';
 const POLL_INTERVAL_MS = 20;
 const MAX_WAIT_MS = 30_000;
 
-/** Registers GET /topology. With `after` (a version) and `wait` (milliseconds), the response is delayed until the topology changes. */
+/**
+ * Registers GET /topology. With `after` (a version) and `wait` (milliseconds), the response is delayed until the
+ * topology changes.
+ */
 export function addTopologyRoute(app: Hono, facade: ClusterFacade): void {
   const poller = new TopologyPoller(() => facade.topology());
   app.get('/topology', async c => {
     const after = c.req.query('after');
     const waitMs = Math.min(Number(c.req.query('wait') ?? 0) || 0, MAX_WAIT_MS);
-    if (after !== undefined && after === poller.currentVersion() && waitMs > 0) await poller.waitForChange(after, waitMs, c.req.raw.signal);
+    if (after !== undefined && after === poller.currentVersion() && waitMs > 0)
+      await poller.waitForChange(after, waitMs, c.req.raw.signal);
     return respond(c, poller);
   });
 }
@@ -26,7 +30,9 @@ function respond(c: Context, poller: TopologyPoller): Response {
   return c.json({ version, topology: JSON.parse(version) } satisfies TopologyResponse);
 }
 
-/** Detects topology changes for all waiting requests with one timer. The serialized topology serves as its own version. */
+/**
+ * Detects topology changes for all waiting requests with one timer. The serialized topology serves as its own version.
+ */
 class TopologyPoller {
   readonly #topology: () => Topology;
   readonly #waiters: Set<(version: string) => void> = new Set();
@@ -38,7 +44,8 @@ class TopologyPoller {
 
   currentVersion(): string {
     const { primary, history, ...rest } = this.#topology();
-    const shown = primary.kind === 'draining' ? { kind: primary.kind, server: primary.server, drainUntilMs: 0 } : primary;
+    const shown =
+      primary.kind === 'draining' ? { kind: primary.kind, server: primary.server, drainUntilMs: 0 } : primary;
     return JSON.stringify({
       ...rest,
       primary: shown,

@@ -2,7 +2,7 @@
 
 import type { Hono } from 'hono';
 import type { ClusterFacade } from './facade.ts';
-import { refuseCrossSite, requireToken } from './guard.ts';
+import { refuseCrossSite, requireToken } from './security.ts';
 
 /** Reading the tour's state needs no token. Starting, playing and stopping it do, like any other operation. */
 export function addTourRoutes(app: Hono, facade: ClusterFacade): void {

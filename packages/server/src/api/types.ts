@@ -8,7 +8,10 @@ import type { RouterTraffic } from '@understudy/core/routing';
 export type { ArchiveStatus } from '@understudy/core/archive';
 export type { RoutedStatement, StatementSample } from '@understudy/core/routing';
 
-/** The output of `status --json` and GET /status. In schema 1, fields may be added but never renamed. LSNs are in PostgreSQL's text format. */
+/**
+ * The output of `status --json` and GET /status. In schema 1, fields may be added but never renamed. LSNs are in
+ * PostgreSQL's text format.
+ */
 export interface StatusDocument {
   readonly schema: 1;
   readonly cluster: string;
@@ -44,7 +47,11 @@ export interface LoadResponse {
   readonly disk: { readonly freeBytes: number; readonly sizeBytes: number } | null;
   readonly members: readonly MemberLoad[];
   readonly certificates: readonly { readonly file: string; readonly endsAtMs: number }[];
-  readonly etcd: readonly { readonly name: string; readonly role: 'leader' | 'follower' | 'none'; readonly databaseBytes: number | null }[];
+  readonly etcd: readonly {
+    readonly name: string;
+    readonly role: 'leader' | 'follower' | 'none';
+    readonly databaseBytes: number | null;
+  }[];
 }
 
 /** A condition that is harmless now but will cause a failure unless an operator acts. */
@@ -122,7 +129,10 @@ export interface MemberStatus {
   readonly pendingRestart?: readonly string[] | undefined;
   /** The configured apply delay. Present only for a delayed replica. */
   readonly applyDelayMs?: number | undefined;
-  /** Present only for a cascading replica. `upstream` is the configured source, and `from` is the current one, or null if it is not streaming. */
+  /**
+   * Present only for a cascading replica. `upstream` is the configured source, and `from` is the current one, or null
+   * if it is not streaming.
+   */
   readonly cascade?: { readonly upstream: MemberId; readonly from: MemberId | null } | undefined;
   /** Present on the member of a standby cluster that streams from the source. The other members stream from it. */
   readonly standbyLeader?: true | undefined;
@@ -136,7 +146,10 @@ export interface MemberStatus {
   readonly agentPid: number | null;
 }
 
-/** Lag at each stage of replication: sent by the primary, then written, flushed and replayed by the replica. Null means not known yet. */
+/**
+ * Lag at each stage of replication: sent by the primary, then written, flushed and replayed by the replica. Null means
+ * not known yet.
+ */
 export interface LagStages {
   readonly sent: StageLag | null;
   readonly written: StageLag | null;
@@ -161,7 +174,10 @@ export interface RouterStatus {
   readonly traffic?: RouterTraffic | undefined;
 }
 
-/** GET /events as JSON, oldest first. As SSE, each event is one message with the same fields, and its `id` is the Last-Event-ID. */
+/**
+ * GET /events as JSON, oldest first. As SSE, each event is one message with the same fields, and its `id` is the
+ * Last-Event-ID.
+ */
 export interface EventsResponse {
   readonly events: readonly ClusterEvent[];
 }
@@ -171,7 +187,10 @@ export interface HistoryResponse {
   readonly terms: readonly TermRecord[];
 }
 
-/** The part of a status document that is kept for charts. Statement counters are cumulative since the router process (`routerPid`) started. */
+/**
+ * The part of a status document that is kept for charts. Statement counters are cumulative since the router process
+ * (`routerPid`) started.
+ */
 export interface StatusSample {
   readonly atMs: number;
   readonly primary: string | null;
@@ -186,7 +205,10 @@ export interface SamplesResponse {
   readonly samples: readonly StatusSample[];
 }
 
-/** GET /topology: the servers that routers may use. `version` changes whenever the topology does. LSNs are in PostgreSQL's text format. */
+/**
+ * GET /topology: the servers that routers may use. `version` changes whenever the topology does. LSNs are in
+ * PostgreSQL's text format.
+ */
 export interface TopologyResponse {
   readonly version: string;
   readonly topology: unknown;

@@ -1,9 +1,9 @@
 // Builds the response of GET /load and derives warnings about resources that are running out.
 
 import { formatBytes, type MemberId } from '@understudy/core/cluster';
-import type { ServerLoad } from '../postgres/server-load.ts';
+import type { ServerLoad } from '../postgres/instance/server-load.ts';
 import type { ClusterLoad } from './facade.ts';
-import type { LoadResponse, StatusDocument, ResourceWarning } from './types.ts';
+import type { LoadResponse, ResourceWarning, StatusDocument } from './types.ts';
 
 const DAY_MS = 86_400_000;
 /** These match docs/monitoring/alerts.yaml. */
@@ -44,14 +44,22 @@ function countSessions({ sessions }: ServerLoad): number {
   return Object.values(sessions).reduce((sum, count) => sum + count, 0);
 }
 
-/** Returns the conditions that will stop or slow down the cluster unless an operator acts. Each message includes advice. */
-export function findResourceWarnings(load: ClusterLoad, { archive }: Pick<StatusDocument, 'archive'>, nowMs: number): readonly ResourceWarning[] {
+/**
+ * Returns the conditions that will stop or slow down the cluster unless an operator acts. Each message includes advice.
+ */
+export function findResourceWarnings(
+  load: ClusterLoad,
+  { archive }: Pick<StatusDocument, 'archive'>,
+  nowMs: number,
+): readonly ResourceWarning[] {
   const { disk, members, certificates, etcd } = load;
   const warnings: ResourceWarning[] = [];
-  const warn = (code: ResourceWarning['code'], member: MemberId | null, message: string): void => void warnings.push({ code, member, message });
+  const warn = (code: ResourceWarning['code'], member: MemberId | null, message: string): void =>
+    void warnings.push({ code, member, message });
   if (disk !== null && disk.freeBytes / disk.sizeBytes < THRESHOLDS.diskFree)
     warn('disk-fills', null, `Only ${formatBytes(disk.freeBytes)} of the disk are free. Writes stop when it is full.`);
-  for (const [member, server] of members) for (const [code, message] of findServerWarnings(server)) warn(code, member, message);
+  for (const [member, server] of members)
+    for (const [code, message] of findServerWarnings(server)) warn(code, member, message);
   for (const { file, endsAtMs } of certificates) {
     if (endsAtMs - nowMs > THRESHOLDS.certificateMs) continue;
     const when = endsAtMs < nowMs ? 'has expired' : `expires in ${formatDays(endsAtMs - nowMs)}`;
@@ -59,7 +67,11 @@ export function findResourceWarnings(load: ClusterLoad, { archive }: Pick<Status
   }
   for (const { name, trouble, alarms, databaseBytes } of etcd) {
     if (trouble !== null)
-      warn('etcd-node-down', null, `The etcd node ${name} does not work: ${trouble}. Without most of them there is no failover.`);
+      warn(
+        'etcd-node-down',
+        null,
+        `The etcd node ${name} does not work: ${trouble}. Without most of them there is no failover.`,
+      );
     if (alarms.length > 0 || (databaseBytes ?? 0) > THRESHOLDS.etcdBytes)
       warn(
         'etcd-fills',
@@ -69,7 +81,11 @@ export function findResourceWarnings(load: ClusterLoad, { archive }: Pick<Status
   }
   const backupAtMs = archive?.lastBackupAtMs ?? null;
   if (backupAtMs !== null && nowMs - backupAtMs > THRESHOLDS.backupMs)
-    warn('backup-old', null, `The last base backup is ${formatDays(nowMs - backupAtMs)} old. \`understudy events\` says why.`);
+    warn(
+      'backup-old',
+      null,
+      `The last base backup is ${formatDays(nowMs - backupAtMs)} old. \`understudy events\` says why.`,
+    );
   return warnings;
 }
 

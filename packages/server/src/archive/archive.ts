@@ -1,33 +1,38 @@
-// Reads and writes the contents of an archive: WAL, timeline histories, base backups and a few JSON records. It defines the object names on top of an `ArchiveStorage`.
+// Reads and writes the contents of an archive: WAL, timeline histories, base backups and a few JSON records. It defines
+// the object names on top of an `ArchiveStorage`.
 //
-// WAL and backup objects are written once, under names that follow from their content's position, so repeating a write is idempotent. `position.json` is overwritten, and records up to which time all acknowledged commits are archived.
+// WAL and backup objects are written once, under names that follow from their content's position, so repeating a write
+// is idempotent. `position.json` is overwritten, and records up to which time all acknowledged commits are archived.
 
-import { type ClusterState, type Lsn, type TimelineHistory, formatLsn, parseLsn } from '@understudy/core/cluster';
 import {
+  type ArchivedBackup,
   type ArchivedPosition,
   type ArchiveListing,
-  type ArchivedBackup,
   findContiguousParts,
-  timelineHistoryFileName,
-  type RecoveryTarget,
+  type InPlaceRestore,
   parseWalObjectName,
   planRecovery,
   type RecoveryPlanResult,
-  walSegmentStart,
+  type RecoveryTarget,
   type SegmentSource,
-  type InPlaceRestore,
+  timelineHistoryFileName,
   type WalObject,
   walFolder,
   walObjectName,
+  walSegmentStart,
 } from '@understudy/core/archive';
-import { parseTimelineHistory } from '../postgres/timeline-files.ts';
+import { type ClusterState, formatLsn, type Lsn, parseLsn, type TimelineHistory } from '@understudy/core/cluster';
+import { parseTimelineHistory } from '../postgres/formats/timeline-files.ts';
 import { compress, decompress } from './compression.ts';
-import { ArchiveError, type ArchiveStorage } from './place.ts';
+import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
 
 /** Identifies the cluster that owns an archive. It is written first and never changed. */
 export interface ArchiveOwner {
   readonly schema: 1;
-  /** Distinguishes a cluster from its copies, which have the same system identifier but write different WAL on the same timelines. */
+  /**
+   * Distinguishes a cluster from its copies, which have the same system identifier but write different WAL on the same
+   * timelines.
+   */
   readonly id: string;
   readonly cluster: string;
   /** In decimal. */
@@ -74,7 +79,10 @@ export class Archive {
     this.owner = owner;
   }
 
-  /** Plans the recovery to a target. Partial WAL objects that are merged during the listing can be missed under both their old and new names, so a plan that ends at a gap is retried with a new listing. */
+  /**
+   * Plans the recovery to a target. Partial WAL objects that are merged during the listing can be missed under both
+   * their old and new names, so a plan that ends at a gap is retried with a new listing.
+   */
   async plan(target: RecoveryTarget): Promise<RecoveryPlanResult> {
     for (let tries = 1; ; tries += 1) {
       const result = planRecovery(await this.listing(), target);
@@ -89,9 +97,11 @@ export class Archive {
   }
 
   /**
-   * Opens this cluster's archive, and creates it if there is none and `mayCreate` is true. Creation is not always allowed because an unmounted disk looks like an empty one, and anything written there would be missing later.
+   * Opens this cluster's archive, and creates it if there is none and `mayCreate` is true. Creation is not always
+   * allowed because an unmounted disk looks like an empty one, and anything written there would be missing later.
    *
-   * @throws `archive-foreign` if the archive belongs to another cluster, and `archive-unreachable` if it has disappeared.
+   * @throws `archive-foreign` if the archive belongs to another cluster, and `archive-unreachable` if it has
+   *   disappeared.
    */
   static async claim(storage: ArchiveStorage, owner: ArchiveOwner, mayCreate: boolean): Promise<Archive> {
     if (!(await storage.read(OWNER_FILE))) {
@@ -111,7 +121,11 @@ export class Archive {
     return content === null ? null : positionFromJson(readJson<PositionJson>(POSITION_FILE, content));
   }
 
-  /** Records how far the archive is complete, after checking that it still exists. If its disk was unmounted, the preceding writes may have gone into the empty mount point. This throws `archive-unreachable` then, and the WAL is archived again when the disk is back. */
+  /**
+   * Records how far the archive is complete, after checking that it still exists. If its disk was unmounted, the
+   * preceding writes may have gone into the empty mount point. This throws `archive-unreachable` then, and the WAL is
+   * archived again when the disk is back.
+   */
   async setPosition(position: ArchivedPosition): Promise<void> {
     if ((await this.storage.read(OWNER_FILE)) === null) throw archiveMissingError(this.storage);
     await this.storage.replace(POSITION_FILE, toJson(positionToJson(position)));
@@ -129,14 +143,19 @@ export class Archive {
     return await decompress(name, await this.#readRequired(name));
   }
 
-  /** Returns a full-size segment as PostgreSQL expects it, padded with zeros. If the listed parts have been merged since, the segment is listed again; the new objects cover at least the same range. Throws `archive-missing` if they cannot be found. */
+  /**
+   * Returns a full-size segment as PostgreSQL expects it, padded with zeros. If the listed parts have been merged
+   * since, the segment is listed again; the new objects cover at least the same range. Throws `archive-missing` if they
+   * cannot be found.
+   */
   async readSegment({ startLsn, parts }: SegmentSource): Promise<Buffer> {
     const { timeline, endLsn } = parts.at(-1)!;
     for (let tries = 1, found = parts; ; tries += 1) {
       // Never accept less WAL than the original listing had.
       const content = (found.at(-1)?.endLsn ?? 0n) >= endLsn ? await this.#assemble(startLsn, found) : null;
       if (content !== null) return content;
-      if (tries === MAX_LISTING_ATTEMPTS) throw new ArchiveError('archive-missing', `${parts.at(-1)!.name} is missing in ${this.storage.displayName}`);
+      if (tries === MAX_LISTING_ATTEMPTS)
+        throw new ArchiveError('archive-missing', `${parts.at(-1)!.name} is missing in ${this.storage.displayName}`);
       const listed = await this.listWal(timeline);
       found = findContiguousParts(
         listed.filter(part => walSegmentStart(part.startLsn, this.owner.segmentBytes) === startLsn),
@@ -172,7 +191,10 @@ export class Archive {
     const content = Buffer.from(text, 'latin1');
     if (await this.storage.create(name, content)) return;
     if (!(await this.#readRequired(name)).equals(content))
-      throw new ArchiveError('archive-damaged', `${name} is in the archive with different content: another cluster writes there`);
+      throw new ArchiveError(
+        'archive-damaged',
+        `${name} is in the archive with different content: another cluster writes there`,
+      );
   }
 
   /** Returns a timeline history file as it appears in pg_wal. */
@@ -180,7 +202,11 @@ export class Archive {
     return await this.#readRequired(`history/${name}`);
   }
 
-  async putChunk(backup: string, number: number, content: Buffer): Promise<{ readonly name: string; readonly bytes: number }> {
+  async putChunk(
+    backup: string,
+    number: number,
+    content: Buffer,
+  ): Promise<{ readonly name: string; readonly bytes: number }> {
     const compressed = await compress(content);
     const name = `base/${backup}/base.tar.${String(number).padStart(6, '0')}${compressed.extension}`;
     await this.#createNew(name, compressed.content);
@@ -191,11 +217,15 @@ export class Archive {
     return await decompress(name, await this.#readRequired(name));
   }
 
-  /** Completes a backup by writing its manifest and its record. Throws `archive-missing` if one of its chunks is missing. */
+  /**
+   * Completes a backup by writing its manifest and its record. Throws `archive-missing` if one of its chunks is
+   * missing.
+   */
   async putBackup(record: BackupRecord, manifest: Buffer): Promise<void> {
     const listed = new Set(await this.storage.list(`base/${record.id}/`));
     const missing = record.pieces.find(name => !listed.has(name));
-    if (missing !== undefined) throw new ArchiveError('archive-missing', `${missing} is missing in ${this.storage.displayName}`);
+    if (missing !== undefined)
+      throw new ArchiveError('archive-missing', `${missing} is missing in ${this.storage.displayName}`);
     const compressed = await compress(manifest);
     await this.#createNew(`base/${record.id}/backup_manifest${compressed.extension}`, compressed.content);
     await this.#createNew(`base/${record.id}/backup.json`, toJson(record));
@@ -209,7 +239,9 @@ export class Archive {
 
   async backups(): Promise<readonly BackupRecord[]> {
     const names = (await this.storage.list('base/')).filter(name => name.endsWith('/backup.json'));
-    const records = await Promise.all(names.map(async name => readJson<BackupRecord>(name, await this.#readRequired(name))));
+    const records = await Promise.all(
+      names.map(async name => readJson<BackupRecord>(name, await this.#readRequired(name))),
+    );
     return records.toSorted((a, b) => a.endedAtMs - b.endedAtMs);
   }
 
@@ -241,7 +273,10 @@ export class Archive {
     await this.storage.replace('state-copy.json', toJson(state));
   }
 
-  /** Records that the cluster was restored onto a new timeline. Overwrites the record of a failed attempt, whose timeline was never used. */
+  /**
+   * Records that the cluster was restored onto a new timeline. Overwrites the record of a failed attempt, whose
+   * timeline was never used.
+   */
   async recordRestore(restore: InPlaceRestore): Promise<void> {
     await this.storage.replace(`set-back/${restore.timeline}.json`, toJson(restore));
   }
@@ -250,11 +285,16 @@ export class Archive {
     // Read the position first, so that everything it covers is included in the listings that follow.
     const position = await this.position();
     const read = async <T>(prefix: string, parse: (name: string, content: Buffer) => T): Promise<readonly T[]> =>
-      await Promise.all((await this.storage.list(prefix)).map(async name => parse(name, await this.#readRequired(name))));
+      await Promise.all(
+        (await this.storage.list(prefix)).map(async name => parse(name, await this.#readRequired(name))),
+      );
     const [backups, wal, histories, setBacks] = await Promise.all([
       this.backups(),
       this.listWal(null),
-      read('history/', (name, content) => [Number.parseInt(name.slice('history/'.length), 16), parseHistory(name, content)] as const),
+      read(
+        'history/',
+        (name, content) => [Number.parseInt(name.slice('history/'.length), 16), parseHistory(name, content)] as const,
+      ),
       read('set-back/', readJson<InPlaceRestore>),
     ]);
     return {
@@ -268,12 +308,14 @@ export class Archive {
   }
 
   async #createNew(name: string, content: Buffer): Promise<void> {
-    if (!(await this.storage.create(name, content))) throw new ArchiveError('archive-damaged', `${name} is there already`);
+    if (!(await this.storage.create(name, content)))
+      throw new ArchiveError('archive-damaged', `${name} is there already`);
   }
 
   async #readRequired(name: string): Promise<Buffer> {
     const content = await this.storage.read(name);
-    if (content === null) throw new ArchiveError('archive-missing', `${name} is missing in ${this.storage.displayName}`);
+    if (content === null)
+      throw new ArchiveError('archive-missing', `${name} is missing in ${this.storage.displayName}`);
     return content;
   }
 }
@@ -288,7 +330,14 @@ function archiveMissingError({ displayName }: ArchiveStorage): ArchiveError {
 const backupIdFromName = (name: string): string => name.split('/')[1] ?? '';
 
 export function toArchivedBackup({ id, timeline, startLsn, endLsn, endedAtMs, basedOn }: BackupRecord): ArchivedBackup {
-  return { id, timeline, startLsn: parseLsn(startLsn), endLsn: parseLsn(endLsn), endedAtMs, ...(basedOn && { basedOn }) };
+  return {
+    id,
+    timeline,
+    startLsn: parseLsn(startLsn),
+    endLsn: parseLsn(endLsn),
+    endedAtMs,
+    ...(basedOn && { basedOn }),
+  };
 }
 
 function parseHistory(name: string, content: Buffer): TimelineHistory {

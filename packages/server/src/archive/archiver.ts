@@ -1,18 +1,19 @@
-// The archiver's main loops. On the primary's machine it streams WAL into the archive and triggers base backups. On every machine it advances the local servers' archive slots, so that they release WAL once it is archived.
+// The archiver's main loops. On the primary's machine it streams WAL into the archive and triggers base backups. On
+// every machine it advances the local servers' archive slots, so that they release WAL once it is archived.
 
-import { type EventKind, formatLsn, type Lsn, lagBytes, type MemberId } from '@understudy/core/cluster';
 import type { ArchivedPosition, ArchiveStatus } from '@understudy/core/archive';
+import { type EventKind, formatLsn, type Lsn, lagBytes, type MemberId } from '@understudy/core/cluster';
 import { ARCHIVE_SLOT } from '@understudy/core/failover';
-import { type Endpoint, withConnection } from '../postgres/connection.ts';
-import { superuserLogin } from '../postgres/credentials.ts';
-import { REPLICATION_ROLE } from '../postgres/settings.ts';
-import { advanceSlot } from '../postgres/slots.ts';
+import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
+import { superuserLogin } from '../postgres/client/credentials.ts';
+import { REPLICATION_ROLE } from '../postgres/config/settings.ts';
+import { advanceSlot } from '../postgres/instance/slots.ts';
 import { Archive } from './archive.ts';
-import { BackupScheduler } from './backup-keeper.ts';
-import type { ArchiverServer, ArchiverTopology, ArchiverOptions, MessageFromArchiver } from './messages.ts';
-import { ArchiveError, type ArchiveStorage } from './place.ts';
-import { verifyRestore } from './prover.ts';
-import { archiveWal, queryWalInfo, abortableSleep } from './wal-session.ts';
+import { BackupScheduler } from './backup-scheduler.ts';
+import type { ArchiverOptions, ArchiverServer, ArchiverTopology, MessageFromArchiver } from './messages.ts';
+import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
+import { verifyRestore } from './verify-restore.ts';
+import { abortableSleep, archiveWal, queryWalInfo } from './wal-session.ts';
 
 /** How often the archive slots are advanced. */
 const SLOTS_INTERVAL_MS = 10_000;
@@ -20,12 +21,18 @@ const SLOTS_INTERVAL_MS = 10_000;
 const IDLE_POSITION_INTERVAL_MS = 5000;
 const MIN_BACKOFF_MS = 250;
 const MAX_BACKOFF_MS = 10_000;
-/** A storage failure raises an alarm after this time. A server that delivers no WAL gets longer, because it causes events of its own. */
+/**
+ * A storage failure raises an alarm after this time. A server that delivers no WAL gets longer, because it causes
+ * events of its own.
+ */
 const STORAGE_ALARM_AFTER_MS = 20_000;
 const SERVER_ALARM_AFTER_MS = 300_000;
 const SERVER_TIMEOUT_MS = 5000;
 
-/** Maintains one cluster's archive: streams WAL from the current primary, takes base backups, and applies the retention period. */
+/**
+ * Maintains one cluster's archive: streams WAL from the current primary, takes base backups, and applies the retention
+ * period.
+ */
 export class Archiver {
   readonly #options: ArchiverOptions;
   readonly #storage: ArchiveStorage;
@@ -44,7 +51,12 @@ export class Archiver {
   #behindBytes: number | null = null;
   #failure: { readonly why: string; readonly sinceMs: number; readonly isReported: boolean } | null = null;
 
-  constructor(options: ArchiverOptions, storage: ArchiveStorage, servers: ArchiverTopology, send: (message: MessageFromArchiver) => void) {
+  constructor(
+    options: ArchiverOptions,
+    storage: ArchiveStorage,
+    servers: ArchiverTopology,
+    send: (message: MessageFromArchiver) => void,
+  ) {
     this.#options = options;
     this.#storage = storage;
     this.#servers = servers;
@@ -111,18 +123,26 @@ export class Archiver {
     if (wal.historyText !== null) await archive.putHistory(wal.timeline, wal.historyText);
     // Read the position again, because another machine may have continued the archive meanwhile.
     const archived = await archive.position();
-    const onPosition = (position: ArchivedPosition, serverLsn: Lsn): Promise<void> => this.#recordProgress(archive, position, serverLsn);
+    const onPosition = (position: ArchivedPosition, serverLsn: Lsn): Promise<void> =>
+      this.#recordProgress(archive, position, serverLsn);
     try {
       await archiveWal({ archive, endpoint, wal, archived, signal, onPosition });
     } catch (error) {
       if (error instanceof ArchiveError && error.code === 'archive-gap') await this.#restartAfterGap(archive, wal);
-      if (error instanceof ArchiveError && error.code === 'archive-full') await this.#backups.freeSpace(archive).catch(() => undefined);
+      if (error instanceof ArchiveError && error.code === 'archive-full')
+        await this.#backups.freeSpace(archive).catch(() => undefined);
       throw error;
     }
   }
 
-  /** Restarts archiving at the server's current position after the next WAL was removed. The following WAL is only usable with a new base backup, which thereby becomes due. */
-  async #restartAfterGap(archive: Archive, { timeline, lsn, history }: Awaited<ReturnType<typeof queryWalInfo>>): Promise<void> {
+  /**
+   * Restarts archiving at the server's current position after the next WAL was removed. The following WAL is only
+   * usable with a new base backup, which thereby becomes due.
+   */
+  async #restartAfterGap(
+    archive: Archive,
+    { timeline, lsn, history }: Awaited<ReturnType<typeof queryWalInfo>>,
+  ): Promise<void> {
     this.#emit(
       'archive-gap',
       null,
@@ -132,7 +152,10 @@ export class Archiver {
     await archive.setPosition(this.#position);
   }
 
-  /** Handles newly archived WAL. The status shows only the position that is saved in the archive, so it never offers a recovery target that the archive does not confirm. */
+  /**
+   * Handles newly archived WAL. The status shows only the position that is saved in the archive, so it never offers a
+   * recovery target that the archive does not confirm.
+   */
   async #recordProgress(archive: Archive, position: ArchivedPosition, serverLsn: Lsn): Promise<void> {
     const isNew = position.lsn !== this.#position?.lsn || position.timeline !== this.#position.timeline;
     const now = performance.now();
@@ -150,7 +173,10 @@ export class Archiver {
     this.#sendStatus();
   }
 
-  /** Advances the local slots to the archived position, whichever machine does the archiving. The agents create these slots, and drop them when archiving is turned off. */
+  /**
+   * Advances the local slots to the archived position, whichever machine does the archiving. The agents create these
+   * slots, and drop them when archiving is turned off.
+   */
   async #slotLoop(): Promise<void> {
     while (!this.#stopped.signal.aborted) {
       await abortableSleep(SLOTS_INTERVAL_MS, this.#stopped.signal).catch(() => undefined);
@@ -173,7 +199,11 @@ export class Archiver {
     }
   }
 
-  /** Advances the slots of the local servers. An unreachable server retains its WAL a while longer. So does a server on another timeline than the archive, because the same LSN refers to different WAL there, which may not be archived yet (after a restore, the archive's LSN is ahead). */
+  /**
+   * Advances the slots of the local servers. An unreachable server retains its WAL a while longer. So does a server on
+   * another timeline than the archive, because the same LSN refers to different WAL there, which may not be archived
+   * yet (after a restore, the archive's LSN is ahead).
+   */
   async #advanceSlots({ timeline, lsn }: ArchivedPosition): Promise<void> {
     const { primary, replicas } = this.#servers;
     const servers = (primary ? [primary, ...replicas] : replicas).filter(({ isLocal }) => isLocal);
@@ -196,18 +226,29 @@ export class Archiver {
     this.#failure = { why: message, sinceMs, isReported: isReported || isAlarm };
     if (isAlarm) {
       const held = 'The servers keep their WAL until it is archived, up to max_slot_wal_keep_size';
-      this.#emit('archive-failing', null, `WAL cannot be archived to ${this.#storage.displayName}: ${message}. ${held}.`);
+      this.#emit(
+        'archive-failing',
+        null,
+        `WAL cannot be archived to ${this.#storage.displayName}: ${message}. ${held}.`,
+      );
     }
     this.#sendStatus();
   }
 
   #recordSuccess(): void {
-    if (this.#failure?.isReported) this.#emit('archive-recovered', null, `WAL is archived to ${this.#storage.displayName} again. Nothing is missing.`);
+    if (this.#failure?.isReported)
+      this.#emit(
+        'archive-recovered',
+        null,
+        `WAL is archived to ${this.#storage.displayName} again. Nothing is missing.`,
+      );
     this.#failure = null;
   }
 
   #formatNewestPosition(): string {
-    return this.#position ? `${new Date(this.#position.atMs).toISOString()} (${formatLsn(this.#position.lsn)})` : 'the last one archived';
+    return this.#position
+      ? `${new Date(this.#position.atMs).toISOString()} (${formatLsn(this.#position.lsn)})`
+      : 'the last one archived';
   }
 
   #endpoint({ host, port, isLocal }: ArchiverServer): Endpoint {

@@ -2,13 +2,16 @@
 
 import { promisify } from 'node:util';
 import * as zlib from 'node:zlib';
-import { ArchiveError } from './place.ts';
+import { ArchiveError } from './storage/storage.ts';
 
 type Codec = (content: Buffer, options: { readonly chunkSize: number; readonly level?: number }) => Promise<Buffer>;
 
 /** Node.js supports Zstandard from version 22.15. */
 type MaybeZstd = Partial<
-  Record<'zstdCompress' | 'zstdDecompress', (content: Buffer, options: object, done: (error: Error | null, result: Buffer) => void) => void>
+  Record<
+    'zstdCompress' | 'zstdDecompress',
+    (content: Buffer, options: object, done: (error: Error | null, result: Buffer) => void) => void
+  >
 >;
 const { zstdCompress, zstdDecompress } = zlib as MaybeZstd;
 
@@ -28,8 +31,13 @@ const MAX_OUTPUT_BUFFER_BYTES = 16 * 1024 * 1024 + 1;
 /** The compression ratio is rarely higher than this. */
 const EXPECTED_MAX_RATIO = 32;
 
-/** Returns the compressed content with the usual file extension, so that an administrator can unpack it with gunzip or zstd. */
-export async function compress(content: Buffer): Promise<{ readonly extension: '.zst' | '.gz'; readonly content: Buffer }> {
+/**
+ * Returns the compressed content with the usual file extension, so that an administrator can unpack it with gunzip or
+ * zstd.
+ */
+export async function compress(
+  content: Buffer,
+): Promise<{ readonly extension: '.zst' | '.gz'; readonly content: Buffer }> {
   return zstd
     ? { extension: '.zst', content: await zstd(content, { chunkSize: MIN_OUTPUT_BUFFER_BYTES }) }
     : { extension: '.gz', content: await gzip(content, { level: GZIP_LEVEL, chunkSize: MIN_OUTPUT_BUFFER_BYTES }) };
@@ -43,9 +51,14 @@ export async function decompress(name: string, content: Buffer): Promise<Buffer>
       `${name} is compressed with Zstandard, which Node.js ${process.version} does not have: use 22.15 or later`,
     );
   try {
-    const chunkSize = Math.min(Math.max(content.length * EXPECTED_MAX_RATIO, MIN_OUTPUT_BUFFER_BYTES), MAX_OUTPUT_BUFFER_BYTES);
+    const chunkSize = Math.min(
+      Math.max(content.length * EXPECTED_MAX_RATIO, MIN_OUTPUT_BUFFER_BYTES),
+      MAX_OUTPUT_BUFFER_BYTES,
+    );
     return await (name.endsWith('.zst') ? unzstd! : gunzip)(content, { chunkSize });
   } catch (error) {
-    throw new ArchiveError('archive-damaged', `${name} cannot be unpacked: ${(error as Error).message}`, { cause: error });
+    throw new ArchiveError('archive-damaged', `${name} cannot be unpacked: ${(error as Error).message}`, {
+      cause: error,
+    });
   }
 }

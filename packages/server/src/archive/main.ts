@@ -1,10 +1,11 @@
-// Entry point of the archiver process. It is a separate process so that slow or hung storage blocks nothing else, and it exits when its supervisor does.
+// Entry point of the archiver process. It is a separate process so that slow or hung storage blocks nothing else, and
+// it exits when its supervisor does.
 
 import { openChannel } from '../store/link.ts';
 import { linkToParent } from '../store/process-link.ts';
 import { Archiver } from './archiver.ts';
 import type { ArchiverTopology, MessageFromArchiver, MessageToArchiver } from './messages.ts';
-import { openArchiveStorage } from './open-place.ts';
+import { openArchiveStorage } from './storage/open.ts';
 
 function main(): void {
   const link = linkToParent();

@@ -2,11 +2,14 @@
 
 import type { ArchiveStatus } from '@understudy/core/archive';
 import type { ClusterState, EventDraft, MemberId } from '@understudy/core/cluster';
-import type { Credentials } from '../postgres/credentials.ts';
-import type { TlsFilePaths } from '../postgres/tls-files.ts';
-import type { VerifyRestoreOptions } from './prover.ts';
+import type { Credentials } from '../postgres/client/credentials.ts';
+import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
+import type { VerifyRestoreOptions } from './verify-restore.ts';
 
-/** A server of the cluster. The archiver connects to a local one as the superuser, and to a remote one as the replication role. */
+/**
+ * A server of the cluster. The archiver connects to a local one as the superuser, and to a remote one as the
+ * replication role.
+ */
 export interface ArchiverServer {
   readonly id: MemberId;
   readonly host: string;
@@ -34,12 +37,18 @@ export interface ArchiverOptions {
   readonly verifyOptions: VerifyRestoreOptions;
 }
 
-/** The cluster's current servers. The primary's machine archives the WAL, and the other servers retain what is not archived yet. */
+/**
+ * The cluster's current servers. The primary's machine archives the WAL, and the other servers retain what is not
+ * archived yet.
+ */
 export interface ArchiverTopology {
   /** Null while there is no primary. */
   readonly primary: ArchiverServer | null;
   readonly replicas: readonly ArchiverServer[];
-  /** The cluster state from etcd, which is saved beside the backups. It contains no secrets. Absent in a single-machine cluster. */
+  /**
+   * The cluster state from etcd, which is saved beside the backups. It contains no secrets. Absent in a single-machine
+   * cluster.
+   */
   readonly state?: ClusterState;
 }
 

@@ -4,15 +4,15 @@ import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { Readable } from 'node:stream';
 import type { ArchivedBackup } from '@understudy/core/archive';
-import type { Account } from '../postgres/account.ts';
-import { assertManifestMatches } from '../postgres/backup.ts';
-import { type FileDigest, findManifestMismatches, parseManifest } from '../postgres/backup-manifest.ts';
-import { PostgresError } from '../postgres/errors.ts';
-import { makePrivateDirectory } from '../postgres/files.ts';
-import { combineBackups } from '../postgres/incremental-files.ts';
-import { patchTablespaceWal } from '../postgres/restore.ts';
-import { markDisposable } from '../postgres/spent-memory.ts';
-import { unpackStream, unpackInPlaceTablespace } from '../postgres/unpack.ts';
+import { assertManifestMatches } from '../postgres/datadir/backup.ts';
+import { combineBackups } from '../postgres/datadir/incremental-files.ts';
+import { patchTablespaceWal } from '../postgres/datadir/restore.ts';
+import { unpackInPlaceTablespace, unpackStream } from '../postgres/datadir/unpack.ts';
+import { type FileDigest, findManifestMismatches, parseManifest } from '../postgres/formats/backup-manifest.ts';
+import type { Account } from '../postgres/os/account.ts';
+import { markDisposable } from '../postgres/os/buffer-release.ts';
+import { PostgresError } from '../postgres/os/errors.ts';
+import { makePrivateDirectory } from '../postgres/os/files.ts';
 import type { Archive, BackupRecord } from './archive.ts';
 
 /** Number of chunks that are fetched ahead of the one being unpacked. */
@@ -74,10 +74,13 @@ async function unpackOne(
   const { tablespaces = [] } = record;
   const content = new ByteStreamReader(fetchChunks(archive, record, onBytes));
   const digests = new Map<string, FileDigest>();
-  const addDigests = (found: ReadonlyMap<string, FileDigest>): void => found.forEach((digest, name) => digests.set(name, digest));
+  const addDigests = (found: ReadonlyMap<string, FileDigest>): void =>
+    found.forEach((digest, name) => digests.set(name, digest));
   let startBytes = 0;
   for (const { oid, endBytes } of tablespaces) {
-    addDigests(await unpackInPlaceTablespace(Readable.from(content.take(endBytes - startBytes)), tempPath, oid, account));
+    addDigests(
+      await unpackInPlaceTablespace(Readable.from(content.take(endBytes - startBytes)), tempPath, oid, account),
+    );
     startBytes = endBytes;
   }
   const inside = new Map(tablespaces.map(({ oid }) => [oid, null]));
@@ -111,7 +114,11 @@ class ByteStreamReader {
 }
 
 /** Yields the backup's chunks in order, prefetching the next few. */
-async function* fetchChunks(archive: Archive, record: BackupRecord, onBytes: (bytes: number) => void): AsyncGenerator<Buffer> {
+async function* fetchChunks(
+  archive: Archive,
+  record: BackupRecord,
+  onBytes: (bytes: number) => void,
+): AsyncGenerator<Buffer> {
   const fetch = (name: string): Promise<Buffer> => {
     const chunk = archive.readChunk(name);
     // Avoid an unhandled rejection. The error surfaces when the chunk is awaited.

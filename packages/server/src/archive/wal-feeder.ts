@@ -1,14 +1,15 @@
-// Supplies WAL segments to PostgreSQL during a recovery. The feeder downloads them into a spool directory, and a small shell script, run as `restore_command`, moves them from there.
+// Supplies WAL segments to PostgreSQL during a recovery. The feeder downloads them into a spool directory, and a small
+// shell script, run as `restore_command`, moves them from there.
 
 import { randomBytes } from 'node:crypto';
 import { mkdir, readdir, rename, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { SegmentSource } from '@understudy/core/archive';
-import { type Account, chownToAccount } from '../postgres/account.ts';
-import { exists, makePrivateDirectory } from '../postgres/files.ts';
-import { withInPlaceTablespaces } from '../postgres/tablespace-records.ts';
+import { withInPlaceTablespaces } from '../postgres/formats/tablespace-records.ts';
+import { type Account, chownToAccount } from '../postgres/os/account.ts';
+import { exists, makePrivateDirectory } from '../postgres/os/files.ts';
 import type { Archive } from './archive.ts';
-import { ArchiveError } from './place.ts';
+import { ArchiveError } from './storage/storage.ts';
 import { abortableSleep } from './wal-session.ts';
 
 /** Number of segments that are fetched before PostgreSQL requests them. */
@@ -18,9 +19,12 @@ const POLL_MS = 10;
 const DIRECTORY_PREFIX = 'wal-to-replay-';
 
 /**
- * The `restore_command` script. It waits for a segment that is in the plan. For one that was already delivered it exits with 1, and PostgreSQL finds it in pg_wal.
+ * The `restore_command` script. It waits for a segment that is in the plan. For one that was already delivered it exits
+ * with 1, and PostgreSQL finds it in pg_wal.
  *
- * PostgreSQL takes exit code 1 for the end of the WAL, whereas a code above 128 aborts the recovery. The script therefore exits with 255 if the feeder has failed, if a file cannot be moved (as on a full disk), or if nothing arrives for five minutes.
+ * PostgreSQL takes exit code 1 for the end of the WAL, whereas a code above 128 aborts the recovery. The script
+ * therefore exits with 255 if the feeder has failed, if a file cannot be moved (as on a full disk), or if nothing
+ * arrives for five minutes.
  */
 const RESTORE_SCRIPT = `#!/bin/sh
 dir=\${0%/*}
@@ -41,7 +45,10 @@ export class WalFeeder {
   readonly #archive: Archive;
   readonly #segments: readonly SegmentSource[];
   readonly #parent: string;
-  /** Unique to this recovery. The server of an earlier, killed recovery may still be waiting for its next segment and would otherwise take it. */
+  /**
+   * Unique to this recovery. The server of an earlier, killed recovery may still be waiting for its next segment and
+   * would otherwise take it.
+   */
   readonly #directory: string;
   readonly #account: Account | null;
 
@@ -60,7 +67,10 @@ export class WalFeeder {
     return `sh '${script}' "%f" "%p"`;
   }
 
-  /** Feeds segments while `recover` runs. If the recovery fails because a fetch failed, throws the fetch's error instead of the recovery's. */
+  /**
+   * Feeds segments while `recover` runs. If the recovery fails because a fetch failed, throws the fetch's error instead
+   * of the recovery's.
+   */
   async feedDuring<T>(recover: () => Promise<T>): Promise<T> {
     const done = new AbortController();
     await this.#prepare();
@@ -81,7 +91,10 @@ export class WalFeeder {
     }
   }
 
-  /** Call this after a recovery to the end of the WAL. PostgreSQL treats any unreadable record as the end of the WAL and opens the database at that point, so this throws `archive-damaged` unless every segment was requested. */
+  /**
+   * Call this after a recovery to the end of the WAL. PostgreSQL treats any unreadable record as the end of the WAL and
+   * opens the database at that point, so this throws `archive-damaged` unless every segment was requested.
+   */
   async assertAllReplayed(): Promise<void> {
     const taken = new Set(await readdir(join(this.#directory, 'taken')));
     const next = this.#segments.findIndex(({ name }) => !taken.has(name));
@@ -110,7 +123,11 @@ export class WalFeeder {
     const worker = async (): Promise<void> => {
       for (let i = next++; i < this.#segments.length; i = next++) {
         // The window moves in segment order, so later segments never crowd out the one that PostgreSQL is waiting for.
-        while (i >= PREFETCH_SEGMENTS && !(await exists(join(this.#directory, 'taken', this.#segments[i - PREFETCH_SEGMENTS]!.name)))) await abortableSleep(POLL_MS, signal);
+        while (
+          i >= PREFETCH_SEGMENTS &&
+          !(await exists(join(this.#directory, 'taken', this.#segments[i - PREFETCH_SEGMENTS]!.name)))
+        )
+          await abortableSleep(POLL_MS, signal);
         signal.throwIfAborted();
         const segment = this.#segments[i]!;
         const content = await this.#archive.readSegment(segment);

@@ -1,17 +1,26 @@
 // Streams one server's WAL into the archive, and tracks up to which time the archive is complete.
 //
-// The session periodically samples the server's clock and then its flush LSN. Every commit that was acknowledged by that time lies before that LSN. Once the archive has reached the LSN, the sample's time is therefore a safe recovery target, and is reported as the archived position.
+// The session periodically samples the server's clock and then its flush LSN. Every commit that was acknowledged by
+// that time lies before that LSN. Once the archive has reached the LSN, the sample's time is therefore a safe recovery
+// target, and is reported as the archived position.
 //
-// After a failover, the session resumes where the histories of the archive and the new primary diverge, and follows the timeline switches from there.
+// After a failover, the session resumes where the histories of the archive and the new primary diverge, and follows the
+// timeline switches from there.
 
+import {
+  type ArchivedPosition,
+  computeGaplessStartLsn,
+  findArchiveResumePoint,
+  findContiguousParts,
+  walSegmentStart,
+} from '@understudy/core/archive';
 import { type Lsn, parseLsn, type WalPosition } from '@understudy/core/cluster';
-import { type ArchivedPosition, findContiguousParts, computeGaplessStartLsn, findArchiveResumePoint, walSegmentStart } from '@understudy/core/archive';
 import pg from 'pg';
-import { type Connection, type Endpoint, withConnection } from '../postgres/connection.ts';
-import { ConnectionCache } from '../postgres/kept-connections.ts';
-import { parseTimelineHistory } from '../postgres/timeline-files.ts';
+import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
+import { ConnectionCache } from '../postgres/client/connection-cache.ts';
+import { parseTimelineHistory } from '../postgres/formats/timeline-files.ts';
 import type { Archive } from './archive.ts';
-import { ArchiveError } from './place.ts';
+import { ArchiveError } from './storage/storage.ts';
 import { streamWal } from './wal-stream.ts';
 import { WalWriter } from './wal-writer.ts';
 
@@ -27,7 +36,9 @@ export interface ServerWalInfo extends WalPosition {
   readonly historyText: string | null;
 }
 
-/** Queries a server's system identifier, segment size, timeline and WAL position. Throws the errors of `withConnection`. */
+/**
+ * Queries a server's system identifier, segment size, timeline and WAL position. Throws the errors of `withConnection`.
+ */
 export async function queryWalInfo(connection: Connection): Promise<ServerWalInfo> {
   const [system] = await connection.query('IDENTIFY_SYSTEM');
   const [size] = await connection.query("SELECT setting FROM pg_catalog.pg_settings WHERE name = 'wal_segment_size'");
@@ -59,16 +70,21 @@ export interface WalSessionOptions {
 /**
  * Archives a server's WAL from the end of the archive onwards, across timeline switches, until the signal aborts.
  *
- * @throws `archive-gap` if the server no longer has the next WAL, any other `ArchiveError`, and the errors of `withConnection`.
+ * @throws `archive-gap` if the server no longer has the next WAL, any other `ArchiveError`, and the errors of
+ *   `withConnection`.
  */
 export async function archiveWal(options: WalSessionOptions): Promise<void> {
   const { archive, wal, archived } = options;
   const { segmentBytes } = wal;
-  let from = archived ? findArchiveResumePoint(archived, wal, segmentBytes) : { timeline: wal.timeline, lsn: walSegmentStart(wal.lsn, segmentBytes) };
+  let from = archived
+    ? findArchiveResumePoint(archived, wal, segmentBytes)
+    : { timeline: wal.timeline, lsn: walSegmentStart(wal.lsn, segmentBytes) };
   const sinceLsn = computeGaplessStartLsn(archived, from.lsn);
   for (;;) {
     const { timeline, lsn } = from;
-    const inSegment = (await archive.listWal(timeline)).filter(({ startLsn }) => walSegmentStart(startLsn, segmentBytes) === lsn);
+    const inSegment = (await archive.listWal(timeline)).filter(
+      ({ startLsn }) => walSegmentStart(startLsn, segmentBytes) === lsn,
+    );
     const writer = new WalWriter(archive, { timeline, lsn, parts: findContiguousParts(inSegment, lsn) });
     const next = await archiveTimeline(options, writer, sinceLsn);
     from = { timeline: next.timeline, lsn: walSegmentStart(next.lsn, segmentBytes) };
@@ -76,7 +92,11 @@ export async function archiveWal(options: WalSessionOptions): Promise<void> {
 }
 
 /** Archives one timeline, and returns the start of the next when it ends. */
-async function archiveTimeline(options: WalSessionOptions, writer: WalWriter, sinceLsn: Lsn): Promise<{ timeline: number; lsn: Lsn }> {
+async function archiveTimeline(
+  options: WalSessionOptions,
+  writer: WalWriter,
+  sinceLsn: Lsn,
+): Promise<{ timeline: number; lsn: Lsn }> {
   const { wal, onPosition } = options;
   const history = wal.history.filter(({ timeline }) => timeline < writer.timeline);
   const samples = new PositionSamples();
@@ -84,7 +104,11 @@ async function archiveTimeline(options: WalSessionOptions, writer: WalWriter, si
     writer.flush();
     await writer.waitForUploads();
     const atMs = samples.latestArchivedTimeMs(writer.archivedLsn);
-    if (atMs !== null) await onPosition({ timeline: writer.timeline, lsn: writer.archivedLsn, history, atMs, sinceLsn }, samples.newestLsn);
+    if (atMs !== null)
+      await onPosition(
+        { timeline: writer.timeline, lsn: writer.archivedLsn, history, atMs, sinceLsn },
+        samples.newestLsn,
+      );
   };
   const done = new AbortController();
   const signal = AbortSignal.any([options.signal, done.signal]);
@@ -119,11 +143,17 @@ class PositionSamples {
   }
 }
 
-async function receive({ endpoint }: WalSessionOptions, writer: WalWriter, signal: AbortSignal): Promise<{ timeline: number; lsn: Lsn }> {
+async function receive(
+  { endpoint }: WalSessionOptions,
+  writer: WalWriter,
+  signal: AbortSignal,
+): Promise<{ timeline: number; lsn: Lsn }> {
   const { timeline } = writer;
   for (;;) {
-    const end = await withConnection(endpoint, { timeoutMs: null, applicationName: 'understudy_archive', signal }, connection =>
-      streamWal(connection, { timeline, lsn: writer.receivedLsn }, writer),
+    const end = await withConnection(
+      endpoint,
+      { timeoutMs: null, applicationName: 'understudy_archive', signal },
+      connection => streamWal(connection, { timeline, lsn: writer.receivedLsn }, writer),
     ).catch((error: Error) => {
       throw isWalRemovedError(error) ? new ArchiveError('archive-gap', error.message, { cause: error }) : error;
     });

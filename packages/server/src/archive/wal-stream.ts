@@ -2,7 +2,7 @@
 
 import { formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
 import pg from 'pg';
-import type { Connection } from '../postgres/connection.ts';
+import type { Connection } from '../postgres/client/connection.ts';
 
 /** Receives streamed WAL. It must copy `data` in order to keep it. */
 export interface WalSink {
@@ -22,18 +22,24 @@ const STATUS_INTERVAL_MS = 1000;
 const POSTGRES_EPOCH_MS = 946_684_800_000;
 
 /**
- * Streams WAL into the sink until the timeline ends or the sink is full (see "protocol-replication" in PostgreSQL's documentation). The connection cannot be reused afterwards.
+ * Streams WAL into the sink until the timeline ends or the sink is full (see "protocol-replication" in PostgreSQL's
+ * documentation). The connection cannot be reused afterwards.
  *
- * WAL is acknowledged on receipt, before it is archived, because a server that shuts down waits for its streams and must not wait for the archive. For that reason the stream must not use a replication slot.
+ * WAL is acknowledged on receipt, before it is archived, because a server that shuts down waits for its streams and
+ * must not wait for the archive. For that reason the stream must not use a replication slot.
  *
- * @throws `query-failed` if the server no longer has the WAL, and the errors of `withConnection` if the connection ends.
+ * @throws `query-failed` if the server no longer has the WAL, and the errors of `withConnection` if the connection
+ *   ends.
  */
 export async function streamWal(
   connection: Connection,
   from: { readonly timeline: number; readonly lsn: Lsn },
   sink: WalSink,
 ): Promise<WalStreamEnd> {
-  const protocol = connection.client.connection as pg.Connection & { sendCopyFromChunk(chunk: Buffer): void; endCopyFrom(): void };
+  const protocol = connection.client.connection as pg.Connection & {
+    sendCopyFromChunk(chunk: Buffer): void;
+    endCopyFrom(): void;
+  };
   await connection.query("SET wal_sender_timeout = '30s'");
   let received = from.lsn;
   const sendStatus = (): void => protocol.sendCopyFromChunk(statusMessage(received));
@@ -66,12 +72,20 @@ export async function streamWal(
         resolve({ kind: 'full' });
       });
       protocol.on('copyDone', () => protocol.endCopyFrom());
-      const query = new pg.Query<Record<string, string>>(`START_REPLICATION PHYSICAL ${formatLsn(from.lsn)} TIMELINE ${from.timeline}`);
+      const query = new pg.Query<Record<string, string>>(
+        `START_REPLICATION PHYSICAL ${formatLsn(from.lsn)} TIMELINE ${from.timeline}`,
+      );
       query.on('row', row => {
-        next = { kind: 'timeline-ended', timeline: Number(row['next_tli']), lsn: parseLsn(row['next_tli_startpos'] ?? '') };
+        next = {
+          kind: 'timeline-ended',
+          timeline: Number(row['next_tli']),
+          lsn: parseLsn(row['next_tli_startpos'] ?? ''),
+        };
       });
       query.on('error', reject);
-      query.on('end', () => (next ? resolve(next) : reject(new Error('Connection terminated: the server ended the stream'))));
+      query.on('end', () =>
+        next ? resolve(next) : reject(new Error('Connection terminated: the server ended the stream')),
+      );
       connection.client.query(query);
     });
   } finally {

@@ -1,7 +1,7 @@
 // Buffers streamed WAL into segments and uploads them to the archive.
 
-import type { Lsn } from '@understudy/core/cluster';
 import { planPartialSegment, type WalObject } from '@understudy/core/archive';
+import type { Lsn } from '@understudy/core/cluster';
 import type { Archive } from './archive.ts';
 
 /** Backpressure starts when this many segments wait for their upload, because each is held in memory. */
@@ -24,7 +24,10 @@ interface Segment {
   parts: readonly WalObject[];
 }
 
-/** Writes one timeline's WAL to the archive: each segment when it is full, and the current segment in parts on `flush`. After an archive error the writer is unusable, and the WAL that was not archived must be streamed again. */
+/**
+ * Writes one timeline's WAL to the archive: each segment when it is full, and the current segment in parts on `flush`.
+ * After an archive error the writer is unusable, and the WAL that was not archived must be streamed again.
+ */
 export class WalWriter {
   readonly timeline: number;
   readonly #archive: Archive;
@@ -42,7 +45,12 @@ export class WalWriter {
     this.#archive = archive;
     this.#segmentBytes = archive.owner.segmentBytes;
     const isPart = ({ startLsn, endLsn }: WalObject): boolean => endLsn - startLsn < BigInt(this.#segmentBytes);
-    this.#segment = { startLsn: lsn, content: Buffer.allocUnsafe(this.#segmentBytes), filled: 0, parts: parts.filter(isPart) };
+    this.#segment = {
+      startLsn: lsn,
+      content: Buffer.allocUnsafe(this.#segmentBytes),
+      filled: 0,
+      parts: parts.filter(isPart),
+    };
     this.#archivedLsn = parts.at(-1)?.endLsn ?? lsn;
   }
 
@@ -62,7 +70,8 @@ export class WalWriter {
 
   /** Appends WAL, which must start at `receivedLsn`. The caller should check `hasCapacity` afterwards. */
   write(startLsn: Lsn, data: Buffer): void {
-    if (startLsn !== this.receivedLsn) throw new RangeError(`WAL of ${startLsn} came where ${this.receivedLsn} was due`);
+    if (startLsn !== this.receivedLsn)
+      throw new RangeError(`WAL of ${startLsn} came where ${this.receivedLsn} was due`);
     for (let offset = 0; offset < data.length; ) {
       const segment = this.#segment;
       const copied = data.copy(segment.content, segment.filled, offset);
@@ -76,7 +85,8 @@ export class WalWriter {
   flush(): void {
     const segment = this.#segment;
     const endLsn = this.receivedLsn;
-    if (this.#isUploadingPart || this.#failure !== null || endLsn <= (segment.parts.at(-1)?.endLsn ?? segment.startLsn)) return;
+    if (this.#isUploadingPart || this.#failure !== null || endLsn <= (segment.parts.at(-1)?.endLsn ?? segment.startLsn))
+      return;
     const { startLsn, replaces } = planPartialSegment(segment.parts, segment.startLsn, endLsn);
     // No copy is needed, because later writes only append after these bytes.
     const content = segment.content.subarray(Number(startLsn - segment.startLsn), segment.filled);
@@ -104,8 +114,15 @@ export class WalWriter {
     });
   }
 
-  /** `onUploaded` runs once this upload and all earlier ones have completed, and returns the parts that are now obsolete. */
-  #upload(range: Omit<WalObject, 'name'>, content: Buffer, onUploaded: (object: WalObject) => readonly WalObject[]): void {
+  /**
+   * `onUploaded` runs once this upload and all earlier ones have completed, and returns the parts that are now
+   * obsolete.
+   */
+  #upload(
+    range: Omit<WalObject, 'name'>,
+    content: Buffer,
+    onUploaded: (object: WalObject) => readonly WalObject[],
+  ): void {
     const upload = this.#archive.putWal(range, content);
     const previousUpload = this.#lastUpload;
     this.#lastUpload = Promise.all([upload, previousUpload]).then(

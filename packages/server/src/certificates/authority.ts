@@ -20,7 +20,10 @@ import {
 const ALGORITHM = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' } as const;
 const DAY_MS = 86_400_000;
 const AUTHORITY_DAYS = 3650;
-/** The router's certificate is stored beside the CA's key and would be compromised together with it, so a shorter validity would only cause an outage at expiry. */
+/**
+ * The router's certificate is stored beside the CA's key and would be compromised together with it, so a shorter
+ * validity would only cause an outage at expiry.
+ */
 const ROUTER_DAYS = AUTHORITY_DAYS;
 /** Short enough that renewal stays routine, and long enough that a renewal can be a few months late. */
 const MACHINE_DAYS = 397;
@@ -50,12 +53,23 @@ export async function createAuthority(cluster: string, nowMs: number): Promise<C
 }
 
 /** Issues a router certificate for the given host names and addresses. The first name becomes the common name. */
-export async function issueCertificate(authority: CertificateWithKey, names: readonly string[], nowMs: number): Promise<CertificateWithKey> {
+export async function issueCertificate(
+  authority: CertificateWithKey,
+  names: readonly string[],
+  nowMs: number,
+): Promise<CertificateWithKey> {
   return issue(authority, { subject: `CN=${names[0] ?? 'localhost'}`, names, days: ROUTER_DAYS }, nowMs);
 }
 
-/** Issues a server and client certificate for one machine, valid for its address and for localhost. It has no common name, because etcd's JSON gateway rejects client certificates that have one. */
-export async function issueMachineCertificate(authority: CertificateWithKey, address: string, nowMs: number): Promise<CertificateWithKey> {
+/**
+ * Issues a server and client certificate for one machine, valid for its address and for localhost. It has no common
+ * name, because etcd's JSON gateway rejects client certificates that have one.
+ */
+export async function issueMachineCertificate(
+  authority: CertificateWithKey,
+  address: string,
+  nowMs: number,
+): Promise<CertificateWithKey> {
   const names = [...new Set([address, 'localhost', '127.0.0.1', '::1'])];
   return issue(authority, { subject: `O=Understudy, OU=${address}`, names, days: MACHINE_DAYS }, nowMs);
 }
@@ -72,7 +86,11 @@ interface CertificateRequest {
   readonly days: number;
 }
 
-async function issue(authority: CertificateWithKey, { subject, names, days }: CertificateRequest, nowMs: number): Promise<CertificateWithKey> {
+async function issue(
+  authority: CertificateWithKey,
+  { subject, names, days }: CertificateRequest,
+  nowMs: number,
+): Promise<CertificateWithKey> {
   const ca = new X509Certificate(authority.cert);
   const keys = await generateKeyPair();
   const certificate = await X509CertificateGenerator.create({
@@ -82,7 +100,9 @@ async function issue(authority: CertificateWithKey, { subject, names, days }: Ce
     ...validityPeriod(nowMs, days),
     signingAlgorithm: ALGORITHM,
     publicKey: keys.publicKey,
-    signingKey: await webcrypto.subtle.importKey('pkcs8', PemConverter.decodeFirst(authority.key), ALGORITHM, false, ['sign']),
+    signingKey: await webcrypto.subtle.importKey('pkcs8', PemConverter.decodeFirst(authority.key), ALGORITHM, false, [
+      'sign',
+    ]),
     extensions: [
       new BasicConstraintsExtension(false, undefined, true),
       new KeyUsagesExtension(KeyUsageFlags.digitalSignature, true),

@@ -2,13 +2,13 @@
 
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { type Command, CommanderError } from 'commander';
-import type { CommandContext } from './context.ts';
-import { reportFailure } from './failure.ts';
-import { findDataFlag, detectProgramName } from './hints.ts';
+import type { CommandContext } from './context/command-context.ts';
+import { detectProgramName, findDataFlag } from './context/command-hints.ts';
+import { withCommandHints } from './context/hint-terminal.ts';
+import { processTerminal } from './context/terminal.ts';
+import { reportFailure } from './output/failure.ts';
 import { packageVersion } from './package-version.ts';
-import { createProgram } from './program.ts';
-import { withCommandHints } from './telling-commands.ts';
-import { processTerminal } from './terminal.ts';
+import { createProgram } from './program/program.ts';
 
 /** Runs one command line (without the node and script paths) and returns the exit code. Never throws. */
 export async function runCommandLine(
@@ -34,7 +34,9 @@ export async function runCommandLine(
   }
 }
 
-/** Makes commander throw instead of exit, write to the context's terminal, and leave error messages to `reportFailure`. */
+/**
+ * Makes commander throw instead of exit, write to the context's terminal, and leave error messages to `reportFailure`.
+ */
 function redirectOutput(command: Command, context: CommandContext): void {
   command.exitOverride().configureOutput({
     writeOut: text => context.terminal.out(text),
@@ -63,7 +65,9 @@ function wantsJson(argv: readonly string[]): boolean {
 /** Runs this process's command line and exits. */
 export async function main(): Promise<never> {
   // `understudy events | head` is not an error.
-  process.stdout.on('error', error => process.exit((error as NodeJS.ErrnoException).code === 'EPIPE' ? EXIT_CODES.ok : EXIT_CODES.error));
+  process.stdout.on('error', error =>
+    process.exit((error as NodeJS.ErrnoException).code === 'EPIPE' ? EXIT_CODES.ok : EXIT_CODES.error),
+  );
   const context = {
     terminal: processTerminal(),
     env: process.env,
@@ -71,7 +75,11 @@ export async function main(): Promise<never> {
     ...(process.stdin.isTTY && process.stderr.isTTY ? { confirm, ask } : { confirm: null, ask: null }),
     trapInterrupts,
   };
-  const code = await runCommandLine(process.argv.slice(2), context, detectProgramName(process.argv[1] ?? '', process.cwd()));
+  const code = await runCommandLine(
+    process.argv.slice(2),
+    context,
+    detectProgramName(process.argv[1] ?? '', process.cwd()),
+  );
   await Promise.all([process.stdout, process.stderr].map(stream => new Promise(resolve => stream.write('', resolve))));
   process.exit(code);
 }

@@ -3,7 +3,9 @@
 import { type EventDraft, getEventLogLevel, LOG_LEVELS, type LogLevel } from '@understudy/core/cluster';
 import { redactSecrets } from './redact.ts';
 
-/** `pretty` is human-readable, `json` is one object per line, and `auto` is `pretty` on a terminal and `json` otherwise. */
+/**
+ * `pretty` is human-readable, `json` is one object per line, and `auto` is `pretty` on a terminal and `json` otherwise.
+ */
 export type LogFormat = 'auto' | 'pretty' | 'json';
 
 export interface LogOptions {
@@ -21,7 +23,10 @@ export interface LogSink {
   readonly formatEvent: (event: EventDraft) => string;
 }
 
-/** Logs a process's messages and the cluster's events. It loads no library, so it adds nothing to the startup time, and it has no queue: each line is passed to the sink before the call returns. */
+/**
+ * Logs a process's messages and the cluster's events. It loads no library, so it adds nothing to the startup time, and
+ * it has no queue: each line is passed to the sink before the call returns.
+ */
 export class Logger {
   readonly #options: LogOptions;
   readonly #sink: LogSink;
@@ -62,7 +67,8 @@ export class Logger {
   /** Redacts each string separately, so that the line stays valid JSON. */
   #writeJson(atMs: number, level: LogLevel, fields: Readonly<Record<string, unknown>>): void {
     const record = { time: new Date(atMs).toISOString(), level, name: this.#options.name, ...fields };
-    const redactValue = (_key: string, value: unknown): unknown => (typeof value === 'string' ? redactSecrets(value) : value);
+    const redactValue = (_key: string, value: unknown): unknown =>
+      typeof value === 'string' ? redactSecrets(value) : value;
     this.#sink.write(`${JSON.stringify(record, redactValue)}\n`);
   }
 }

@@ -5,10 +5,13 @@ import { UnderstudyError } from '@understudy/core/cluster';
 import { parseDocument } from 'yaml';
 import { EtcdError, type EtcdTls } from '../store/etcd/gateway.ts';
 import { callEtcd, type EtcdMember, listEtcdMembers } from '../store/etcd/nodes.ts';
-import { type EtcdJoinPlan, planEtcdJoin, formatInitialCluster } from './etcd-step.ts';
+import { type EtcdJoinPlan, formatInitialCluster, planEtcdJoin } from './etcd-join-plan.ts';
 import type { EtcdNode, Machine } from './files.ts';
 
-/** A node that was just removed may have been the leader. The others refuse changes until they have elected a new one and have been connected for a while (etcd's strict-reconfig-check). */
+/**
+ * A node that was just removed may have been the leader. The others refuse changes until they have elected a new one
+ * and have been connected for a while (etcd's strict-reconfig-check).
+ */
 const CHANGE_TIMEOUT_MS = 30_000;
 const RETRY_MS = 500;
 
@@ -19,7 +22,10 @@ export async function planEtcdNode({ node, endpoints, tls }: Machine, mayReplace
   return planEtcdJoin(node, node.hasData ? null : await listEtcdMembers(others, tls), mayReplace);
 }
 
-/** Registers the node with the other nodes, and writes the current membership into its configuration file so that it starts as part of the existing cluster. Throws `store-unreachable`. */
+/**
+ * Registers the node with the other nodes, and writes the current membership into its configuration file so that it
+ * starts as part of the existing cluster. Throws `store-unreachable`.
+ */
 export async function joinEtcd(
   { endpoints, tls }: Machine,
   node: EtcdNode,
@@ -27,8 +33,14 @@ export async function joinEtcd(
 ): Promise<void> {
   const others = endpoints.filter(endpoint => endpoint !== node.clientUrl);
   if (remove) await removeEtcdNode(others, tls, remove.ID);
-  const isListed = (members: readonly EtcdMember[]): boolean => members.some(({ peerURLs }) => peerURLs.includes(node.peerUrl));
-  if (add) await applyChange(others, tls, { path: 'cluster/member/add', body: { peerURLs: [node.peerUrl] }, isDone: isListed });
+  const isListed = (members: readonly EtcdMember[]): boolean =>
+    members.some(({ peerURLs }) => peerURLs.includes(node.peerUrl));
+  if (add)
+    await applyChange(others, tls, {
+      path: 'cluster/member/add',
+      body: { peerURLs: [node.peerUrl] },
+      isDone: isListed,
+    });
   const members = await listEtcdMembers(others, tls);
   if (members === null) throw new UnderstudyError('store-unreachable', { why: `none of ${others.join(', ')} answers` });
   const document = parseDocument(readFileSync(node.file, 'utf8'));
@@ -52,8 +64,16 @@ interface MembershipChange {
   readonly isDone: (members: readonly EtcdMember[]) => boolean;
 }
 
-/** Retries a membership change until it is applied or times out. An attempt whose response was lost may have succeeded and make the next one fail with any error, so the membership is checked after each failure. Throws `store-unreachable`. */
-async function applyChange(endpoints: readonly string[], tls: EtcdTls, { path, body, isDone }: MembershipChange): Promise<void> {
+/**
+ * Retries a membership change until it is applied or times out. An attempt whose response was lost may have succeeded
+ * and make the next one fail with any error, so the membership is checked after each failure. Throws
+ * `store-unreachable`.
+ */
+async function applyChange(
+  endpoints: readonly string[],
+  tls: EtcdTls,
+  { path, body, isDone }: MembershipChange,
+): Promise<void> {
   const end = performance.now() + CHANGE_TIMEOUT_MS;
   for (;;) {
     try {
@@ -63,7 +83,8 @@ async function applyChange(endpoints: readonly string[], tls: EtcdTls, { path, b
       if (!(error instanceof EtcdError)) throw error;
       const members = await listEtcdMembers(endpoints, tls);
       if (members !== null && isDone(members)) return;
-      if (performance.now() > end) throw new UnderstudyError('store-unreachable', { why: error.message }, { cause: error });
+      if (performance.now() > end)
+        throw new UnderstudyError('store-unreachable', { why: error.message }, { cause: error });
       await new Promise(resolve => setTimeout(resolve, RETRY_MS));
     }
   }

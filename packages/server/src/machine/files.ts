@@ -1,14 +1,18 @@
-// Reads the files that `understudy init` generated for a machine, to find out which components run on it and how to reach etcd.
+// Reads the files that `understudy init` generated for a machine, to find out which components run on it and how to
+// reach etcd.
 
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { parseDocument } from 'yaml';
-import type { EtcdTls } from '../store/etcd/gateway.ts';
-import type { LocalEtcdNode } from './etcd-step.ts';
 import { readReferencedFile } from '../settings/file.ts';
+import type { EtcdTls } from '../store/etcd/gateway.ts';
+import type { LocalEtcdNode } from './etcd-join-plan.ts';
 
-/** The components that can run on a machine. Each has a configuration file, written by `understudy init`, and a systemd unit. */
+/**
+ * The components that can run on a machine. Each has a configuration file, written by `understudy init`, and a systemd
+ * unit.
+ */
 export const MACHINE_COMPONENTS = ['etcd', 'member', 'proxy'] as const;
 export type MachineComponent = (typeof MACHINE_COMPONENTS)[number];
 
@@ -47,9 +51,17 @@ export function readMachine(directory: string): Machine {
   if (components.length === 0) throw new UnderstudyError('no-machine-files', { path: directory });
   const node = components.includes('etcd') ? readEtcdNode(join(directory, 'etcd.yaml')) : null;
   const service = components.find(component => component !== 'etcd');
-  const endpoints = service ? readYaml<ServiceFile>(join(directory, `${service}.yaml`)).etcd.endpoints : deriveClientUrls(node!);
+  const endpoints = service
+    ? readYaml<ServiceFile>(join(directory, `${service}.yaml`)).etcd.endpoints
+    : deriveClientUrls(node!);
   const text = (name: string): string => readReferencedFile(join(directory, name));
-  return { directory, components, node, endpoints, tls: { ca: text('ca.crt'), cert: text('machine.crt'), key: text('machine.key') } };
+  return {
+    directory,
+    components,
+    node,
+    endpoints,
+    tls: { ca: text('ca.crt'), cert: text('machine.crt'), key: text('machine.key') },
+  };
 }
 
 function readEtcdNode(file: string): EtcdNode {
@@ -65,7 +77,10 @@ function readEtcdNode(file: string): EtcdNode {
   };
 }
 
-/** A machine that runs only etcd knows just the peer URLs of the other nodes. Their client port is assumed to equal its own. */
+/**
+ * A machine that runs only etcd knows just the peer URLs of the other nodes. Their client port is assumed to equal its
+ * own.
+ */
 function deriveClientUrls({ file, clientUrl }: EtcdNode): readonly string[] {
   const { port } = new URL(clientUrl);
   const { 'initial-cluster': nodes } = readYaml<EtcdFile>(file);

@@ -63,14 +63,18 @@ export function findInactiveServices(services: readonly string[]): readonly stri
 
 /** Returns the units that are running or enabled. */
 export function findActiveUnits(components: readonly MachineComponent[]): readonly string[] {
-  return components.flatMap(component => UNITS[component]).filter(unit => unitIs('is-active', unit) || unitIs('is-enabled', unit));
+  return components
+    .flatMap(component => UNITS[component])
+    .filter(unit => unitIs('is-active', unit) || unitIs('is-enabled', unit));
 }
 
 export function startServices(services: readonly string[]): void {
   systemctl('enable', '--now', ...services);
 }
 
-/** Stops and disables the components' units, including the proxy's socket unit, which would otherwise restart the proxy. */
+/**
+ * Stops and disables the components' units, including the proxy's socket unit, which would otherwise restart the proxy.
+ */
 export function stopServices(components: readonly MachineComponent[]): void {
   const names = components.flatMap(component => UNITS[component]).filter(name => existsSync(join(SYSTEM_UNITS, name)));
   if (names.length > 0) systemctl('disable', '--now', ...names);

@@ -1,12 +1,13 @@
-// Entry point of the proxy process. It serves clients itself, or runs a hub of worker threads if there are several workers. It exits when its supervisor does.
+// Entry point of the proxy process. It serves clients itself, or runs a hub of worker threads if there are several
+// workers. It exits when its supervisor does.
 
 import { openChannel } from '../store/link.ts';
 import { linkToParent } from '../store/process-link.ts';
 import type { MessageToProxy } from './messages.ts';
 import { resolveWorkerCount } from './options.ts';
-import { workerThreadUrl, WorkerHub } from './workers/hub.ts';
-import { singleWorkerContext } from './workers/place.ts';
+import { WorkerHub, workerThreadUrl } from './workers/hub.ts';
 import { serveProxy } from './workers/serve.ts';
+import { singleWorkerContext } from './workers/worker-context.ts';
 
 function main(): void {
   const link = linkToParent();
@@ -18,7 +19,14 @@ function main(): void {
     started = true;
     const workers = resolveWorkerCount(received.options);
     if (workers === 1) serveProxy(received, link, singleWorkerContext(received.listenFd));
-    else void new WorkerHub({ begin: received, link, slots: workers, program: workerThreadUrl(), exit: process.exit }).start();
+    else
+      void new WorkerHub({
+        begin: received,
+        link,
+        slots: workers,
+        program: workerThreadUrl(),
+        exit: process.exit,
+      }).start();
   });
 }
 

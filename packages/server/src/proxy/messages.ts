@@ -2,14 +2,17 @@
 
 import type { EventDraft, FailoverConfig } from '@understudy/core/cluster';
 import type { StatementSample } from '@understudy/core/routing';
-import type { ServerSource } from '@understudy/router/topology/asked-topology';
+import type { ServerSource } from '@understudy/router';
 import type { ProxyOptions } from './options.ts';
 import type { ProxyStats } from './proxy-stats.ts';
 
 /** The first message to a proxy: its options, its topology source and the socket to listen on. */
 export type ProxyStartMessage = {
   readonly options: ProxyOptions;
-  /** Descriptor, in the proxy's process, of a bound socket to listen on. If null, the proxy binds the address in its options. */
+  /**
+   * Descriptor, in the proxy's process, of a bound socket to listen on. If null, the proxy binds the address in its
+   * options.
+   */
   readonly listenFd: number | null;
 } & (
   | {
@@ -28,7 +31,10 @@ export type MessageToProxy =
   | ProxyStartMessage
   /** New options for a running proxy. The listen address, the number of workers and the router's role do not change. */
   | { readonly kind: 'reload'; readonly options: ProxyOptions }
-  /** All store updates up to `atNs` have been delivered. The time is on this machine's monotonic clock (`process.hrtime`). */
+  /**
+   * All store updates up to `atNs` have been delivered. The time is on this machine's monotonic clock
+   * (`process.hrtime`).
+   */
   | { readonly kind: 'view-confirmed'; readonly atNs: bigint }
   /** Starts or stops the sampling of routed statements. */
   | { readonly kind: 'watch'; readonly active: boolean }

@@ -1,10 +1,13 @@
 // The proxy's options and their defaults.
 
 import type { ConsistencyLevelName } from '@understudy/core/sql';
-import { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from '@understudy/router/options';
-import type { ClientTlsOptions } from './door/client-tls.ts';
+import { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from '@understudy/router';
+import type { ClientTlsOptions } from './auth/client-tls.ts';
 
-/** The source of the SCRAM verifiers for client logins. They must match the servers' verifiers, because the proxy logs in to the servers with the keys from the client's login. */
+/**
+ * The source of the SCRAM verifiers for client logins. They must match the servers' verifiers, because the proxy logs
+ * in to the servers with the keys from the client's login.
+ */
 export type SecretSource =
   /** The function understudy.user_secret, which the router's role may call. */
   | { readonly kind: 'function' }
@@ -51,12 +54,18 @@ export const DEFAULT_PROXY_OPTIONS: Omit<ProxyOptions, 'router'> = {
   maxSecrets: 10_000,
 };
 
-/** Returns the number of workers. The default is one, because on a machine with few cores another thread would take CPU time from the servers. */
+/**
+ * Returns the number of workers. The default is one, because on a machine with few cores another thread would take CPU
+ * time from the servers.
+ */
 export function resolveWorkerCount({ workers }: Pick<ProxyOptions, 'workers'>): number {
   return workers ?? 1;
 }
 
-/** Returns the options for one of several workers. Limits on backend connections and queues are divided among the workers. The client limit is enforced across all of them. */
+/**
+ * Returns the options for one of several workers. Limits on backend connections and queues are divided among the
+ * workers. The client limit is enforced across all of them.
+ */
 export function divideLimitsAmongWorkers(options: ProxyOptions, workers: number): ProxyOptions {
   const share = (total: number): number => Math.ceil(total / workers);
   return {

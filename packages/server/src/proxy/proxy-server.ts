@@ -1,31 +1,35 @@
-// The TCP server of one proxy worker. It accepts PostgreSQL clients, has them authenticated, and gives each a router session.
+// The TCP server of one proxy worker. It accepts PostgreSQL clients, has them authenticated, and gives each a router
+// session.
 
 import { type AddressInfo, createServer, type Server, type Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
-import { mergePoolUsage, histogramCount, type RoutableServer } from '@understudy/core/routing';
+import { histogramCount, mergePoolUsage, type RoutableServer } from '@understudy/core/routing';
+import type { RouterEvent, SessionContext, TopologySource } from '@understudy/router';
+import {
+  adjustForLogin,
+  encodeStartupError,
+  loadSqlParser,
+  noServerError,
+  parseStartupSettings,
+  Router,
+  RouterCounters,
+  SharedCommitCounter,
+  StatementSampler,
+  shutdownError,
+} from '@understudy/router';
 import { backend } from '@understudy/wire';
-import type { ServerTableRow, AdminTableSources } from './telling/admin-tables.ts';
-import { type AuthenticatedClient, ClientAcceptor } from './door/admission.ts';
-import { ClientTls } from './door/client-tls.ts';
-import { type ConnectedClient, ClientRegistry } from './clients.ts';
-import { noServerError, shutdownError } from '@understudy/router/errors';
-import type { ProxyOptions } from './options.ts';
-import { pipeToPrimary } from './door/passthrough.ts';
-import type { RouterEvent, TopologySource } from '@understudy/router/topology/ports';
-import type { ProxyStats } from './proxy-stats.ts';
-import { VerifierStore } from './door/secrets.ts';
-import { encodeStartupError } from '@understudy/router/session/session-start';
-import { SharedCommitCounter } from '@understudy/router/freshness/shared-commits';
-import type { SessionContext } from '@understudy/router/session/session-context';
-import { loadSqlParser } from '@understudy/router/statements/sql-parser';
-import { adjustForLogin, parseStartupSettings } from '@understudy/router/session/startup-settings';
-import { Router } from '@understudy/router/router';
-import { StatementSampler } from '@understudy/router/telling/statement-watch';
-import { RouterCounters } from '@understudy/router/telling/stats';
 import { sleep } from '../waiting.ts';
-import { AdminConsole } from './telling/tables.ts';
-import { WorkerPeerHandler } from './workers/desk.ts';
-import { singleWorkerContext, type WorkerContext } from './workers/place.ts';
+import { AdminConsole } from './admin/console.ts';
+import type { AdminTableSources, ServerTableRow } from './admin/tables.ts';
+import { type AuthenticatedClient, ClientAcceptor } from './auth/client-acceptor.ts';
+import { ClientTls } from './auth/client-tls.ts';
+import { pipeToPrimary } from './auth/replication-passthrough.ts';
+import { VerifierStore } from './auth/verifier-store.ts';
+import { ClientRegistry, type ConnectedClient } from './client-registry.ts';
+import type { ProxyOptions } from './options.ts';
+import type { ProxyStats } from './proxy-stats.ts';
+import { WorkerPeerHandler } from './workers/peer-handler.ts';
+import { singleWorkerContext, type WorkerContext } from './workers/worker-context.ts';
 
 const DRAIN_POLL_MS = 20;
 
@@ -41,7 +45,12 @@ export class ProxyServer {
   readonly #worker: WorkerContext;
   readonly #clients: ClientRegistry;
   readonly #sockets = new Set<Socket>();
-  #running: { readonly server: Server; readonly router: Router; readonly verifiers: VerifierStore; readonly acceptor: ClientAcceptor } | null = null;
+  #running: {
+    readonly server: Server;
+    readonly router: Router;
+    readonly verifiers: VerifierStore;
+    readonly acceptor: ClientAcceptor;
+  } | null = null;
 
   constructor(
     options: ProxyOptions,
@@ -56,7 +65,9 @@ export class ProxyServer {
     this.#clients = new ClientRegistry(workerContext);
   }
 
-  /** Starts listening and resolves with the bound address. Rejects if the port is in use or the certificate is invalid. */
+  /**
+   * Starts listening and resolves with the bound address. Rejects if the port is in use or the certificate is invalid.
+   */
   async start(): Promise<{ readonly host: string; readonly port: number }> {
     const adminConsole = new AdminConsole(
       this.#tableSources(() => router.context),
@@ -85,7 +96,10 @@ export class ProxyServer {
         this.#worker.broadcast({ kind: 'login-failed', address, user });
       },
     });
-    const server = createServer({ noDelay: true, keepAlive: true, pauseOnConnect: true }, socket => void this.#serve(socket));
+    const server = createServer(
+      { noDelay: true, keepAlive: true, pauseOnConnect: true },
+      socket => void this.#serve(socket),
+    );
     this.#running = { server, router, verifiers, acceptor };
     this.#worker.setPeerHandler(new WorkerPeerHandler(this.#clients, router.context, adminConsole, acceptor));
     const { listenFd } = this.#worker;
@@ -98,7 +112,10 @@ export class ProxyServer {
     return this.#address(server);
   }
 
-  /** Applies new options to current and future clients. The listen address, the number of workers and the settings that a session received at login do not change. If the certificate is invalid, rejects and changes nothing. */
+  /**
+   * Applies new options to current and future clients. The listen address, the number of workers and the settings that
+   * a session received at login do not change. If the certificate is invalid, rejects and changes nothing.
+   */
   async reload(next: ProxyOptions): Promise<void> {
     const tls = next.tls === null ? null : await ClientTls.create(next.tls);
     const { host, port, workers } = this.#options;
@@ -109,7 +126,10 @@ export class ProxyServer {
     running.router.onOptions();
   }
 
-  /** Stops accepting clients and disconnects each one as soon as it is idle. Resolves when none is left, or after `timeoutMs`. */
+  /**
+   * Stops accepting clients and disconnects each one as soon as it is idle. Resolves when none is left, or after
+   * `timeoutMs`.
+   */
   async drain(timeoutMs: number): Promise<void> {
     this.#running?.server.close();
     const endMs = performance.now() + timeoutMs;
@@ -209,9 +229,13 @@ export class ProxyServer {
       const result = await running.acceptor.accept(socket);
       switch (result.kind) {
         case 'session':
-          return await this.#startSession(result).catch((error: unknown) => void result.socket.end(encodeStartupError(error as Error)));
+          return await this.#startSession(result).catch(
+            (error: unknown) => void result.socket.end(encodeStartupError(error as Error)),
+          );
         case 'replication':
-          return await this.#startReplication(result).catch((error: unknown) => void result.socket.end(encodeStartupError(error as Error)));
+          return await this.#startReplication(result).catch(
+            (error: unknown) => void result.socket.end(encodeStartupError(error as Error)),
+          );
         case 'cancel':
           await this.#clients.cancel(result.key);
           // Like PostgreSQL, close the connection without a response once the cancel has been sent.
@@ -239,7 +263,9 @@ export class ProxyServer {
       user: running.router.users.resolve(identity, parameters.get('database') ?? identity.user, fixedParameters, login),
       settings,
       // The effects of a login trigger exist on only one connection, so the session stays on the primary.
-      routerSettings: login.hasLoginTrigger ? { ...requested.routerSettings, route: 'primary' } : requested.routerSettings,
+      routerSettings: login.hasLoginTrigger
+        ? { ...requested.routerSettings, route: 'primary' }
+        : requested.routerSettings,
       token: requested.token,
       onEnd: () => this.#clients.remove(key),
     });
@@ -275,7 +301,10 @@ export class ProxyServer {
   }
 }
 
-function toClientInfo({ socket, identity, parameters }: AuthenticatedClient, key: ConnectedClient['key']): Omit<ConnectedClient, 'session' | 'end'> {
+function toClientInfo(
+  { socket, identity, parameters }: AuthenticatedClient,
+  key: ConnectedClient['key'],
+): Omit<ConnectedClient, 'session' | 'end'> {
   return {
     key,
     user: identity.user,

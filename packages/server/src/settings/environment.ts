@@ -21,15 +21,25 @@ export function toEnvironmentVariable(key: string): string {
   return PREFIX + words.toUpperCase();
 }
 
-/** Returns the unparsed values of UNDERSTUDY_* variables by setting key. An empty variable counts as unset. Throws `unknown-key`. */
-export function settingsFromEnvironment(env: Readonly<Record<string, string | undefined>>): ReadonlyMap<string, string> {
+/**
+ * Returns the unparsed values of UNDERSTUDY_* variables by setting key. An empty variable counts as unset. Throws
+ * `unknown-key`.
+ */
+export function settingsFromEnvironment(
+  env: Readonly<Record<string, string | undefined>>,
+): ReadonlyMap<string, string> {
   const keys = new Map(describeSettings().map(({ key }) => [toEnvironmentVariable(key), key]));
   const found = new Map<string, string>();
   for (const [name, value] of Object.entries(env)) {
-    if (!name.startsWith(PREFIX) || value === undefined || value === '' || NON_SETTING_VARIABLES.includes(name)) continue;
+    if (!name.startsWith(PREFIX) || value === undefined || value === '' || NON_SETTING_VARIABLES.includes(name))
+      continue;
     const key = keys.get(name);
     if (key === undefined) {
-      throw new UnderstudyError('unknown-key', { key: name, path: 'the environment', hint: didYouMean(name, [...keys.keys(), ...NON_SETTING_VARIABLES]) });
+      throw new UnderstudyError('unknown-key', {
+        key: name,
+        path: 'the environment',
+        hint: didYouMean(name, [...keys.keys(), ...NON_SETTING_VARIABLES]),
+      });
     }
     found.set(key, value);
   }

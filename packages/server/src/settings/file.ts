@@ -16,7 +16,10 @@ export interface ConfigFile {
   readonly content: Readonly<Record<string, unknown>>;
 }
 
-/** Reads the given file, or understudy.yaml if `fileName` is null. Returns null if that default file does not exist. Throws `bad-config`. */
+/**
+ * Reads the given file, or understudy.yaml if `fileName` is null. Returns null if that default file does not exist.
+ * Throws `bad-config`.
+ */
 export function readConfigFile(cwd: string, fileName: string | null): ConfigFile | null {
   const path = resolve(cwd, fileName ?? DEFAULT_CONFIG_FILE);
   const text = readText(path, fileName !== null);

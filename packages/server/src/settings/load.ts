@@ -1,8 +1,9 @@
-// Merges flags, environment variables, the configuration file and defaults into validated settings, and records where each value came from.
+// Merges flags, environment variables, the configuration file and defaults into validated settings, and records where
+// each value came from.
 
 import { didYouMean, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { describeSettings, parseSettings, type SettingsIssue } from '@understudy/core/schemas';
-import { toEnvironmentVariable, settingsFromEnvironment } from './environment.ts';
+import { settingsFromEnvironment, toEnvironmentVariable } from './environment.ts';
 import { type ConfigFile, readConfigFile } from './file.ts';
 
 export type SettingSource = 'flag' | 'environment' | 'file';
@@ -20,12 +21,18 @@ export interface SettingsInput {
 
 export interface LoadedSettings {
   readonly settings: Settings;
-  /** The source of each explicitly set key; absent keys have their default. For example, an explicit port that is in use is an error, while a default port moves to the next free one. */
+  /**
+   * The source of each explicitly set key; absent keys have their default. For example, an explicit port that is in use
+   * is an error, while a default port moves to the next free one.
+   */
   readonly sources: ReadonlyMap<string, SettingSource>;
   readonly configPath: string | null;
 }
 
-/** Loads the settings. Flags override the environment, which overrides the file, which overrides the defaults. Throws `bad-option`, `unknown-key` or `bad-config`. */
+/**
+ * Loads the settings. Flags override the environment, which overrides the file, which overrides the defaults. Throws
+ * `bad-option`, `unknown-key` or `bad-config`.
+ */
 export function loadSettings(input: SettingsInput): LoadedSettings {
   const file = readConfigFile(input.cwd, input.configPath ?? (input.env['UNDERSTUDY_CONFIG'] || null));
   const merged: Record<string, unknown> = structuredClone(file?.content ?? {});
@@ -40,7 +47,11 @@ export function loadSettings(input: SettingsInput): LoadedSettings {
   return { settings: result.settings, sources, configPath: file?.path ?? null };
 }
 
-function recordFileKeys(object: Readonly<Record<string, unknown>>, prefix: string, sources: Map<string, SettingSource>): void {
+function recordFileKeys(
+  object: Readonly<Record<string, unknown>>,
+  prefix: string,
+  sources: Map<string, SettingSource>,
+): void {
   for (const [name, value] of Object.entries(object)) {
     if (isGroup(value)) recordFileKeys(value, `${prefix}${name}.`, sources);
     else sources.set(`${prefix}${name}`, 'file');
@@ -75,7 +86,8 @@ function toSettingsError(
 ): UnderstudyError {
   const { key } = issue;
   const path = file?.path ?? 'the configuration';
-  if (issue.kind === 'unknown-key') return new UnderstudyError('unknown-key', { key, path, hint: didYouMean(key, knownKeys()) });
+  if (issue.kind === 'unknown-key')
+    return new UnderstudyError('unknown-key', { key, path, hint: didYouMean(key, knownKeys()) });
   switch (sources.get(key)) {
     case 'flag':
       return new UnderstudyError('bad-option', { option: flagName(key), why: issue.why, command });

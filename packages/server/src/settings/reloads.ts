@@ -32,7 +32,10 @@ export function watchForReload(path: string | null, end: AbortSignal, reload: (c
   );
 }
 
-/** Watches the directory, because a file that is replaced gets a new inode. Returns null if the system has no watches left; SIGHUP still works then. */
+/**
+ * Watches the directory, because a file that is replaced gets a new inode. Returns null if the system has no watches
+ * left; SIGHUP still works then.
+ */
 function watchFolder(folder: string, onFile: (name: string | null) => void): FSWatcher | null {
   try {
     const watcher = watch(folder, { persistent: false }, (_event, name) => onFile(name));

@@ -3,7 +3,11 @@
 import { closeSync, fsyncSync, openSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
 
-/** Replaces a file atomically, so that a crash leaves either the old or the new content: writes a temporary file, fsyncs it, renames it, and fsyncs the directory. It is synchronous on purpose, because callers must not proceed before it is done and the files are small. */
+/**
+ * Replaces a file atomically, so that a crash leaves either the old or the new content: writes a temporary file, fsyncs
+ * it, renames it, and fsyncs the directory. It is synchronous on purpose, because callers must not proceed before it is
+ * done and the files are small.
+ */
 export function writeFileDurably(path: string, content: string, mode = 0o600): void {
   const tempPath = `${path}.new`;
   try {
@@ -21,7 +25,9 @@ export function writeFileDurably(path: string, content: string, mode = 0o600): v
   }
 }
 
-/** Creates the file with O_EXCL, because PostgreSQL's system account may be able to plant a symbolic link at that path. */
+/**
+ * Creates the file with O_EXCL, because PostgreSQL's system account may be able to plant a symbolic link at that path.
+ */
 function writeTempFile(tempPath: string, content: string, mode: number): void {
   rmSync(tempPath, { force: true, recursive: true });
   const fd = openSync(tempPath, 'wx', mode);

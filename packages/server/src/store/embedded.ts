@@ -2,8 +2,8 @@
 
 import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import {
-  type CompareAndSwapResult,
   type ClusterState,
+  type CompareAndSwapResult,
   decodeState,
   encodeState,
   type MemberReport,
@@ -13,10 +13,13 @@ import {
   type VersionedState,
 } from '@understudy/core/cluster';
 import { parseClusterState } from '@understudy/core/schemas';
+import { StoreCache } from './cache.ts';
 import { writeFileDurably } from './durable-file.ts';
-import { StoreCache } from './heard.ts';
 
-/** A store in a file that only the supervisor writes, with fsync. Compare-and-swap is trivial because every change goes through this object. Agents access it over IPC through `RemoteStore`. */
+/**
+ * A store in a file that only the supervisor writes, with fsync. Compare-and-swap is trivial because every change goes
+ * through this object. Agents access it over IPC through `RemoteStore`.
+ */
 export class EmbeddedStore implements Store {
   readonly #path: string;
   readonly #cache: StoreCache;
@@ -85,7 +88,10 @@ export class EmbeddedStore implements Store {
     writeFileDurably(this.#path, `${encodeState(now)}\n`);
   }
 
-  /** Keeps the previous state as an aid for manual repair. This is atomic but best-effort, and changes do not wait for it. */
+  /**
+   * Keeps the previous state as an aid for manual repair. This is atomic but best-effort, and changes do not wait for
+   * it.
+   */
   #savePrevious(before: VersionedState): void {
     if (this.#closed) return;
     const tempPath = `${this.#path}.previous.new`;
@@ -107,7 +113,8 @@ export function readStateFile(path: string): VersionedState {
     throw new UnderstudyError('state-corrupt', { path, why: (error as Error).message }, { cause: error });
   }
   const { revision, state } = (document ?? {}) as { revision?: unknown; state?: { schema?: unknown } };
-  if (typeof state?.schema === 'number' && state.schema > 1) throw new UnderstudyError('state-newer', { path, found: state.schema });
+  if (typeof state?.schema === 'number' && state.schema > 1)
+    throw new UnderstudyError('state-newer', { path, found: state.schema });
   if (typeof revision !== 'number' || !Number.isSafeInteger(revision) || revision < 1) {
     throw new UnderstudyError('state-corrupt', { path, why: 'it has no revision' });
   }

@@ -1,10 +1,14 @@
-// The IPC transport between a supervisor and its child processes, and the messages with which a child accesses the store.
+// The IPC transport between a supervisor and its child processes, and the messages with which a child accesses the
+// store.
 
-import type { CompareAndSwapResult, ClusterState, MemberReport, VersionedState } from '@understudy/core/cluster';
+import type { ClusterState, CompareAndSwapResult, MemberReport, VersionedState } from '@understudy/core/cluster';
 
 /** One end of an ordered, bidirectional channel for structured-clone values between two processes on one machine. */
 export interface IpcLink {
-  /** Sends a message. `onSent` is called once it has left this process; until then it is buffered in memory. It is never called on a closed link. */
+  /**
+   * Sends a message. `onSent` is called once it has left this process; until then it is buffered in memory. It is never
+   * called on a closed link.
+   */
   send(message: unknown, onSent?: () => void): void;
   onMessage(listener: (message: unknown) => void): void;
   onClose(listener: () => void): void;

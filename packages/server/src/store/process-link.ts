@@ -3,7 +3,10 @@
 import type { ChildProcess } from 'node:child_process';
 import type { IpcLink } from './link.ts';
 
-/** Returns the parent's end of the channel. Messages to a child that has exited are dropped, since its exit is handled separately. */
+/**
+ * Returns the parent's end of the channel. Messages to a child that has exited are dropped, since its exit is handled
+ * separately.
+ */
 export function linkToChild(child: ChildProcess): IpcLink {
   return {
     send: (message, onSent) => {

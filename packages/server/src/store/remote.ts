@@ -1,8 +1,15 @@
 // The client side of store access over IPC. `serveStore` is the other end.
 
-import type { CompareAndSwapResult, ClusterState, MemberReport, Store, StoreListener, VersionedState } from '@understudy/core/cluster';
+import type {
+  ClusterState,
+  CompareAndSwapResult,
+  MemberReport,
+  Store,
+  StoreListener,
+  VersionedState,
+} from '@understudy/core/cluster';
+import { StoreCache } from './cache.ts';
 import type { IpcLink, StoreMessage, StoreRequest } from './link.ts';
-import { StoreCache } from './heard.ts';
 
 /** Maximum number of requests in flight. An agent normally has only a few. */
 const PENDING_LIMIT = 256;
@@ -52,7 +59,8 @@ export class RemoteStore implements Store {
 
   #request<T>(request: RequestBody): Promise<T> {
     if (this.#closed) return Promise.reject(new Error('the link to the store is closed'));
-    if (this.#pending.size >= PENDING_LIMIT) return Promise.reject(new Error(`${PENDING_LIMIT} requests to the store are unanswered`));
+    if (this.#pending.size >= PENDING_LIMIT)
+      return Promise.reject(new Error(`${PENDING_LIMIT} requests to the store are unanswered`));
     const id = this.#nextId++;
     return new Promise<T>((resolve, reject) => {
       this.#pending.set(id, { resolve, reject });

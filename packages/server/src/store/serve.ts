@@ -18,7 +18,10 @@ export function serveStore(store: Store, link: IpcLink): () => void {
   return stopWatching;
 }
 
-/** Forwards updates with one batch in flight at a time. For a process that does not read, because it is stopped or too busy, only the latest state and one report per member are buffered. */
+/**
+ * Forwards updates with one batch in flight at a time. For a process that does not read, because it is stopped or too
+ * busy, only the latest state and one report per member are buffered.
+ */
 class UpdateForwarder implements StoreListener {
   readonly #link: IpcLink;
   readonly #reports = new Map<MemberId, MemberReport>();
@@ -55,7 +58,10 @@ class UpdateForwarder implements StoreListener {
   }
 }
 
-async function handleRequest(store: Store, request: StoreRequest): Promise<Extract<StoreMessage, { kind: 'answer' }>['value']> {
+async function handleRequest(
+  store: Store,
+  request: StoreRequest,
+): Promise<Extract<StoreMessage, { kind: 'answer' }>['value']> {
   switch (request.kind) {
     case 'read':
       return store.read();

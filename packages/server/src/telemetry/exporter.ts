@@ -9,7 +9,10 @@ const QUEUE_LIMIT = 2048;
 const INTERVAL_MS = 1000;
 const TIMEOUT_MS = 5000;
 
-/** Sends spans to an OTLP receiver over HTTP, one request at a time. Tracing must never delay anything, so spans that cannot be sent are dropped. */
+/**
+ * Sends spans to an OTLP receiver over HTTP, one request at a time. Tracing must never delay anything, so spans that
+ * cannot be sent are dropped.
+ */
 export class TraceExporter {
   readonly #settings: TraceSettings;
   readonly #version: string;

@@ -5,7 +5,11 @@ import type { Span, SpanKind } from './spans.ts';
 const KINDS: Readonly<Record<SpanKind, number>> = { internal: 1, client: 3 };
 
 /** Returns the body of an OTLP export request, with IDs in hex and 64-bit numbers as strings. */
-export function encodeOtlpRequest(spans: readonly Span[], resource: Readonly<Record<string, string>>, version: string): string {
+export function encodeOtlpRequest(
+  spans: readonly Span[],
+  resource: Readonly<Record<string, string>>,
+  version: string,
+): string {
   return JSON.stringify({
     resourceSpans: [
       {
@@ -38,6 +42,10 @@ function encodeAttributes(values: Readonly<Record<string, string | number>>): re
   return Object.entries(values).map(([key, value]) => ({
     key,
     value:
-      typeof value === 'string' ? { stringValue: value } : Number.isInteger(value) ? { intValue: String(value) } : { doubleValue: value },
+      typeof value === 'string'
+        ? { stringValue: value }
+        : Number.isInteger(value)
+          ? { intValue: String(value) }
+          : { doubleValue: value },
   }));
 }

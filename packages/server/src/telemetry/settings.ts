@@ -9,13 +9,19 @@ export interface TraceSettings {
 
 type Environment = Readonly<Record<string, string | undefined>>;
 
-/** Reads the variables as the OpenTelemetry specification defines them. Returns null if tracing is disabled or no endpoint is set. */
+/**
+ * Reads the variables as the OpenTelemetry specification defines them. Returns null if tracing is disabled or no
+ * endpoint is set.
+ */
 export function readTraceSettings(env: Environment): TraceSettings | null {
   if (env['OTEL_SDK_DISABLED']?.toLowerCase() === 'true' || env['OTEL_TRACES_EXPORTER'] === 'none') return null;
   const base = env['OTEL_EXPORTER_OTLP_ENDPOINT'];
   const endpoint = env['OTEL_EXPORTER_OTLP_TRACES_ENDPOINT'] || (base ? `${base.replace(/\/+$/, '')}/v1/traces` : '');
   if (endpoint === '' || !URL.canParse(endpoint)) return null;
-  const headers = { ...parseKeyValueList(env['OTEL_EXPORTER_OTLP_HEADERS']), ...parseKeyValueList(env['OTEL_EXPORTER_OTLP_TRACES_HEADERS']) };
+  const headers = {
+    ...parseKeyValueList(env['OTEL_EXPORTER_OTLP_HEADERS']),
+    ...parseKeyValueList(env['OTEL_EXPORTER_OTLP_TRACES_HEADERS']),
+  };
   const resource = { 'service.name': 'understudy', ...parseKeyValueList(env['OTEL_RESOURCE_ATTRIBUTES']) };
   const name = env['OTEL_SERVICE_NAME'];
   return { endpoint, headers, resource: name ? { ...resource, 'service.name': name } : resource };

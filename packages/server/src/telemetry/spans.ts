@@ -2,7 +2,7 @@
 
 import type { TermRecord } from '@understudy/core/cluster';
 import type { RoutedStatement, StatementSample } from '@understudy/core/routing';
-import { computePhaseDurations } from '../api/failover-meter.ts';
+import { computePhaseDurations } from '../api/metrics/failover-meter.ts';
 
 export type SpanKind = 'internal' | 'client';
 
@@ -23,7 +23,9 @@ export type TraceIdGenerator = (bytes: 8 | 16) => string;
 
 /** Returns a root span for a change of primary, and a child span for each phase. */
 export function buildFailoverSpans(record: TermRecord, newId: TraceIdGenerator): readonly Span[] {
-  const phases = Object.entries(computePhaseDurations(record)).flatMap(([name, ms]) => (ms === null ? [] : [[name, ms] as const]));
+  const phases = Object.entries(computePhaseDurations(record)).flatMap(([name, ms]) =>
+    ms === null ? [] : [[name, ms] as const],
+  );
   const root = {
     traceId: newId(16),
     spanId: newId(8),
@@ -49,7 +51,10 @@ export function buildFailoverSpans(record: TermRecord, newId: TraceIdGenerator):
   return [root, ...children];
 }
 
-/** Returns, for each sampled statement, a root span from its arrival to its response, with child spans for the wait (if any) and the execution. */
+/**
+ * Returns, for each sampled statement, a root span from its arrival to its response, with child spans for the wait (if
+ * any) and the execution.
+ */
 export function buildSampleSpans({ statements, seen }: StatementSample, newId: TraceIdGenerator): readonly Span[] {
   return statements.flatMap(statement => buildStatementSpans(statement, seen / statements.length, newId));
 }

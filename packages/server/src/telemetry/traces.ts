@@ -3,22 +3,29 @@
 import { randomBytes } from 'node:crypto';
 import type { MemberId, TermRecord } from '@understudy/core/cluster';
 import type { ClusterFacade } from '../api/facade.ts';
-import { CompletedTermTracker } from '../api/term-watch.ts';
+import { CompletedTermTracker } from '../api/metrics/completed-terms.ts';
 import { TraceExporter } from './exporter.ts';
 import type { TraceSettings } from './settings.ts';
-import { type TraceIdGenerator, buildSampleSpans, buildFailoverSpans } from './spans.ts';
+import { buildFailoverSpans, buildSampleSpans, type TraceIdGenerator } from './spans.ts';
 
 export interface TraceOptions {
   readonly settings: TraceSettings;
   readonly version: string;
-  /** The local member in a multi-machine cluster, where only the new primary exports a failover's trace. Null on a single machine. */
+  /**
+   * The local member in a multi-machine cluster, where only the new primary exports a failover's trace. Null on a
+   * single machine.
+   */
   readonly member: MemberId | null;
   readonly warn: (message: string) => void;
 }
 
 const newId: TraceIdGenerator = bytes => randomBytes(bytes).toString('hex');
 
-/** Exports a trace for every change of primary and for a representative sample of routed statements. The router samples only while there is a subscriber, so it has no overhead without tracing. Returns a function that flushes the remaining spans and stops. */
+/**
+ * Exports a trace for every change of primary and for a representative sample of routed statements. The router samples
+ * only while there is a subscriber, so it has no overhead without tracing. Returns a function that flushes the
+ * remaining spans and stops.
+ */
 export function startTracing(
   facade: Pick<ClusterFacade, 'state' | 'subscribe' | 'watchStatements'>,
   { settings, version, member, warn }: TraceOptions,
@@ -27,7 +34,8 @@ export function startTracing(
   const terms = new CompletedTermTracker(facade);
   const shouldExport = (record: TermRecord): boolean => member === null || record.primary === member;
   const unsubscribe = facade.subscribe(() => {
-    for (const record of terms.takeCompleted(facade.state().history)) if (shouldExport(record)) exporter.add(buildFailoverSpans(record, newId));
+    for (const record of terms.takeCompleted(facade.state().history))
+      if (shouldExport(record)) exporter.add(buildFailoverSpans(record, newId));
   });
   const unwatch = facade.watchStatements(sample => exporter.add(buildSampleSpans(sample, newId)));
   return async () => {

@@ -1,14 +1,20 @@
 // The tour's chapter that shows how asynchronous replication loses acknowledged writes in a failover.
 
-import { TrackedWriter, type WriterResult, whileWriting } from './ledger.ts';
+import { type ChapterContext, requirePrimary, requireReplicas, waitFor } from './chapter-context.ts';
 import { memberUrl, withClient } from './connections.ts';
-import { requirePrimary, requireReplicas, type ChapterContext, waitFor } from './stage.ts';
+import { TrackedWriter, type WriterResult, whileWriting } from './tracked-writer.ts';
 
 const TIMEOUT_MS = 120_000;
-/** The number of acknowledged writes to wait for in each phase: before the WAL stops, after it stops, and on the new primary. */
+/**
+ * The number of acknowledged writes to wait for in each phase: before the WAL stops, after it stops, and on the new
+ * primary.
+ */
 const WRITES = 20;
 
-/** Kills the primary while two clients write, one with synchronous commits and one without. Just before, the primary stops sending WAL, as if its machine had lost the network a moment before dying. */
+/**
+ * Kills the primary while two clients write, one with synchronous commits and one without. Just before, the primary
+ * stops sending WAL, as if its machine had lost the network a moment before dying.
+ */
 export async function runAsyncLossChapter({ facade, report }: ChapterContext): Promise<void> {
   const before = facade.status();
   requireReplicas(before, 1);
@@ -34,10 +40,19 @@ export async function runAsyncLossChapter({ facade, report }: ChapterContext): P
   });
 }
 
-/** Suspends the walsenders, runs `action`, and then kills the server along with them. If `action` fails, the walsenders are resumed. */
-async function isolateAndKill(url: string, postmasterPid: number | null, action: () => Promise<unknown>): Promise<void> {
+/**
+ * Suspends the walsenders, runs `action`, and then kills the server along with them. If `action` fails, the walsenders
+ * are resumed.
+ */
+async function isolateAndKill(
+  url: string,
+  postmasterPid: number | null,
+  action: () => Promise<unknown>,
+): Promise<void> {
   const senders = await withClient(url, async client => {
-    const { rows } = await client.query<{ pid: number }>("select pid from pg_stat_activity where backend_type = 'walsender'");
+    const { rows } = await client.query<{ pid: number }>(
+      "select pid from pg_stat_activity where backend_type = 'walsender'",
+    );
     return rows.map(row => row.pid);
   });
   const signal = (pid: number, name: NodeJS.Signals): void => {

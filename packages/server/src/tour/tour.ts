@@ -1,12 +1,13 @@
-// Runs the guided tour inside a single-machine cluster. The dashboard and `understudy demo` control it through the HTTP API.
+// Runs the guided tour inside a single-machine cluster. The dashboard and `understudy demo` control it through the HTTP
+// API.
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import { asUnderstudyError, toErrorResponse } from '../api/errors.ts';
 import type { ClusterFacade, TourController } from '../api/facade.ts';
 import type { TourChapter, TourDocument, TourMeasurement } from '../api/types.ts';
-import { CHAPTER_ACTIONS } from './acts.ts';
-import { BlogWorkload } from './blog.ts';
-import { CHAPTER_IDS, type ChapterId, CHAPTER_TEXTS } from './script.ts';
+import { BlogWorkload } from './blog-workload.ts';
+import { CHAPTER_ACTIONS } from './chapter-actions.ts';
+import { CHAPTER_IDS, CHAPTER_TEXTS, type ChapterId } from './chapter-texts.ts';
 
 /** A chapter reports about a dozen results. The limit keeps a faulty one from exhausting memory. */
 const MAX_FINDINGS = 100;
@@ -33,7 +34,11 @@ export class Tour implements TourController {
   }
 
   document(): TourDocument {
-    return { state: this.#state, workload: this.#blog?.workload ?? null, chapters: CHAPTER_IDS.map(id => this.#chapter(id)) };
+    return {
+      state: this.#state,
+      workload: this.#blog?.workload ?? null,
+      chapters: CHAPTER_IDS.map(id => this.#chapter(id)),
+    };
   }
 
   async start(): Promise<TourDocument> {

@@ -2,20 +2,25 @@
 
 import { availableParallelism } from 'node:os';
 import type pg from 'pg';
-import { TOUR_SCHEMA } from './blog.ts';
+import { TOUR_SCHEMA } from './blog-workload.ts';
+import { type ChapterContext, requireReplicas } from './chapter-context.ts';
 import { queryLastRoute, withClient } from './connections.ts';
-import { requireReplicas, type ChapterContext } from './stage.ts';
 
 const READERS = 8;
 const READS_PER_WRITE = 100;
-/** The warm-up is a count rather than a duration. On a busy machine, logins and cold caches would otherwise distort the first measurement. */
+/**
+ * The warm-up is a count rather than a duration. On a busy machine, logins and cold caches would otherwise distort the
+ * first measurement.
+ */
 const WARM_UP_READS = 100;
 const MEASURED_MS = 1000;
 
 const READ = `select title, body from ${TOUR_SCHEMA}.posts where id = 1`;
 const WRITE = `insert into ${TOUR_SCHEMA}.comments(post, words) values (1, 'Well said.')`;
 
-/** Measures the same load twice: with all reads on the primary, like a single server, and with reads on the replicas. */
+/**
+ * Measures the same load twice: with all reads on the primary, like a single server, and with reads on the replicas.
+ */
 export async function runViralPostChapter(context: ChapterContext): Promise<void> {
   const { facade, report } = context;
   const replicas = requireReplicas(facade.status(), 1);
@@ -46,9 +51,13 @@ interface Tally {
 }
 
 const perSecond = (count: number): number => Math.round((count * 1000) / MEASURED_MS);
-const formatRates = ({ reads, writes }: Tally): string => `${perSecond(reads)} reads and ${perSecond(writes)} writes a second`;
+const formatRates = ({ reads, writes }: Tally): string =>
+  `${perSecond(reads)} reads and ${perSecond(writes)} writes a second`;
 
-/** Counts the statements completed during the measurement. All clients have finished when the promise settles, even if one failed. */
+/**
+ * Counts the statements completed during the measurement. All clients have finished when the promise settles, even if
+ * one failed.
+ */
 async function measureCrowd(url: string, route: 'primary' | 'auto'): Promise<Tally> {
   const tally: Tally = { reads: 0, writes: 0, readsBy: new Map() };
   let coldClients = READERS;

@@ -2,11 +2,14 @@
 
 import { setTimeout as pause } from 'node:timers/promises';
 import type { ClusterFacade } from '../api/facade.ts';
-import { TrackedWriter, whileWriting } from './ledger.ts';
-import { waitFor } from './stage.ts';
+import { waitFor } from './chapter-context.ts';
+import { TrackedWriter, whileWriting } from './tracked-writer.ts';
 
 export const WRITER_COUNT = 4;
-/** New connections and a cold cache are slower. After the warm-up the best sample counts, since other load on the machine can only lower the rate. */
+/**
+ * New connections and a cold cache are slower. After the warm-up the best sample counts, since other load on the
+ * machine can only lower the rate.
+ */
 const WARM_UP_MS = 2000;
 const SAMPLES = 4;
 const MEASURED_MS = 1000;
@@ -17,7 +20,9 @@ export async function measureWritesPerSecond(facade: ClusterFacade): Promise<num
   const writers = Array.from({ length: WRITER_COUNT }, () => new TrackedWriter(facade.url('router')));
   const acknowledged = (): number => writers.reduce((sum, writer) => sum + writer.acknowledged, 0);
   return await whileWriting(writers, async () => {
-    await waitFor('a first write of each client', START_TIMEOUT_MS, () => (writers.every(writer => writer.acknowledged > 0) ? true : null));
+    await waitFor('a first write of each client', START_TIMEOUT_MS, () =>
+      writers.every(writer => writer.acknowledged > 0) ? true : null,
+    );
     await pause(WARM_UP_MS);
     let best = 0;
     for (let i = 0; i < SAMPLES; i++) {

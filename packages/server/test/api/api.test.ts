@@ -1,12 +1,12 @@
 import { EVENT_KINDS, UnderstudyError } from '@understudy/core/cluster';
-import { newHistogram, recordDuration, type RouterTraffic } from '@understudy/core/routing';
+import { newHistogram, type RouterTraffic, recordDuration } from '@understudy/core/routing';
 import { describe, expect, it } from 'vitest';
-import { createApi, serveApi, type StatusDocument } from '../../src/api/index.ts';
-import { METRICS } from '../../src/api/metrics-catalogue.ts';
+import { createApi, type StatusDocument, serveApi } from '../../src/api/index.ts';
+import { METRICS } from '../../src/api/metrics/catalogue.ts';
 import { RESPONSE_SCHEMAS } from '../../src/api/openapi.ts';
 import type { PlanResponse, TopologyResponse } from '../../src/api/types.ts';
-import { member, status } from '../support/status.ts';
 import { threeMembers } from '../store/fixture.ts';
+import { member, status } from '../support/status.ts';
 import { FakeClusterFacade } from './facade.ts';
 
 const TOKEN = { authorization: 'Bearer right-token' };
@@ -44,7 +44,9 @@ function setup(host = '127.0.0.1') {
   return { cluster, app, post };
 }
 
-async function readError(response: Response): Promise<{ status: number; code: string; message: string; action: string }> {
+async function readError(
+  response: Response,
+): Promise<{ status: number; code: string; message: string; action: string }> {
   const { error } = (await response.json()) as { error: { code: string; message: string; action: string } };
   return { ...error, status: response.status };
 }
@@ -62,17 +64,26 @@ describe('read-only routes', () => {
   it('returns the password only with the token', async () => {
     const { app } = setup();
     expect(await readError(await app.request('/url'))).toMatchObject({ status: 401, code: 'bad-token' });
-    expect(await readError(await app.request('/url', { headers: { authorization: 'Bearer wrong' } }))).toMatchObject({ status: 401 });
+    expect(await readError(await app.request('/url', { headers: { authorization: 'Bearer wrong' } }))).toMatchObject({
+      status: 401,
+    });
     expect(await (await app.request('/url?role=replica', { headers: TOKEN })).json()).toEqual({
       url: 'postgres://postgres:secret@127.0.0.1:5432/postgres?role=replica',
     });
-    expect(await readError(await app.request('/url?role=king', { headers: TOKEN }))).toMatchObject({ status: 400, code: 'bad-request' });
+    expect(await readError(await app.request('/url?role=king', { headers: TOKEN }))).toMatchObject({
+      status: 400,
+      code: 'bad-request',
+    });
   });
 
   it('returns the topology, and long-polls for the next change', async () => {
     const { app, cluster } = setup();
     const first = (await (await app.request('/topology')).json()) as TopologyResponse;
-    expect(first.topology).toMatchObject({ term: 1, primary: { kind: 'absent' }, history: [{ timeline: 1, endLsn: '0/3000060' }] });
+    expect(first.topology).toMatchObject({
+      term: 1,
+      primary: { kind: 'absent' },
+      history: [{ timeline: 1, endLsn: '0/3000060' }],
+    });
     const waiting = app.request(`/topology?wait=60000&after=${encodeURIComponent(first.version)}`);
     const server = { id: 'n2', host: '127.0.0.1', port: 5433, timeline: 2, weight: 100, zone: null };
     cluster.currentTopology = { ...cluster.currentTopology, term: 2, primary: { kind: 'open', server } };
@@ -126,7 +137,10 @@ describe('operations', () => {
   ])('POST %s %j', async (path, body, request, timeoutMs) => {
     const { cluster, post } = setup();
     const response = await post(path, body);
-    expect([response.status, await response.json()]).toEqual([path === '/replicas' ? 201 : 200, { message: 'Done.', member: null, term: 2 }]);
+    expect([response.status, await response.json()]).toEqual([
+      path === '/replicas' ? 201 : 200,
+      { message: 'Done.', member: null, term: 2 },
+    ]);
     expect(cluster.requests).toEqual([{ request, timeoutMs }]);
   });
 
@@ -174,7 +188,10 @@ describe('operations', () => {
       { authorization: 'Bearer right-toke' },
       { authorization: 'Basic right-token' },
     ]) {
-      expect(await readError(await post(path, {}, headers as Record<string, string>))).toMatchObject({ status: 401, code: 'bad-token' });
+      expect(await readError(await post(path, {}, headers as Record<string, string>))).toMatchObject({
+        status: 401,
+        code: 'bad-token',
+      });
     }
     expect(cluster.requests).toEqual([]);
   });
@@ -184,7 +201,9 @@ describe('the statement stream', () => {
   const sample = (seen: number) => ({
     atMs: 1,
     seen,
-    statements: [{ text: 'select ?', kind: 'read' as const, member: 'n2', reason: 'fresh', waitMs: 0, runMs: 1, endedAtMs: 5 }],
+    statements: [
+      { text: 'select ?', kind: 'read' as const, member: 'n2', reason: 'fresh', waitMs: 0, runMs: 1, endedAtMs: 5 },
+    ],
   });
 
   it('requires the token, and subscribes only while a client is reading', async () => {
@@ -216,9 +235,17 @@ describe('the tour', () => {
     const { app, post } = setup();
     expect(await (await app.request('/tour')).json()).toMatchObject({ state: 'off', chapters: [{ id: 'lag' }] });
     expect(await readError(await post('/tour', {}, {}))).toMatchObject({ status: 401 });
-    expect(await readError(await post('/tour/chapters/lag', {}, { ...TOKEN, origin: 'http://evil.example' }))).toMatchObject({ status: 403 });
-    expect(await (await post('/tour/chapters/lag', {})).json()).toMatchObject({ state: 'done', findings: [{ label: 'n2 is behind' }] });
-    expect(await readError(await post('/tour/chapters/love', {}))).toMatchObject({ status: 404, code: 'no-such-chapter' });
+    expect(
+      await readError(await post('/tour/chapters/lag', {}, { ...TOKEN, origin: 'http://evil.example' })),
+    ).toMatchObject({ status: 403 });
+    expect(await (await post('/tour/chapters/lag', {})).json()).toMatchObject({
+      state: 'done',
+      findings: [{ label: 'n2 is behind' }],
+    });
+    expect(await readError(await post('/tour/chapters/love', {}))).toMatchObject({
+      status: 404,
+      code: 'no-such-chapter',
+    });
   });
 });
 
@@ -231,16 +258,20 @@ describe('cross-site requests', () => {
     [{ origin: 'null' }],
   ])('are refused: %j', async headers => {
     const { cluster, post } = setup();
-    expect(await readError(await post('/pause', {}, { ...TOKEN, ...headers } as Record<string, string>))).toMatchObject({
-      status: 403,
-      code: 'cross-site',
-    });
+    expect(await readError(await post('/pause', {}, { ...TOKEN, ...headers } as Record<string, string>))).toMatchObject(
+      {
+        status: 403,
+        code: 'cross-site',
+      },
+    );
     expect(cluster.requests).toEqual([]);
   });
 
   it('do not include requests from the dashboard itself', async () => {
     const { post } = setup();
-    expect((await post('/pause', {}, { ...TOKEN, 'sec-fetch-site': 'same-origin', origin: 'http://127.0.0.1:8008' })).status).toBe(200);
+    expect(
+      (await post('/pause', {}, { ...TOKEN, 'sec-fetch-site': 'same-origin', origin: 'http://127.0.0.1:8008' })).status,
+    ).toBe(200);
   });
 
   it('cannot use DNS rebinding', async () => {
@@ -259,7 +290,9 @@ describe('events', () => {
     const { app, cluster } = setup();
     for (const kind of ['cluster-created', 'server-started', 'following'] as const) cluster.emit(kind);
     const read = async (query: string) =>
-      ((await (await app.request(`/events${query}`)).json()) as { events: { id: number }[] }).events.map(event => event.id);
+      ((await (await app.request(`/events${query}`)).json()) as { events: { id: number }[] }).events.map(
+        event => event.id,
+      );
     expect(await read('')).toEqual([1, 2, 3]);
     expect(await read('?limit=2')).toEqual([2, 3]);
     expect(await read('?after=2')).toEqual([3]);
@@ -287,7 +320,9 @@ describe('events', () => {
     const { app, cluster } = setup();
     for (let i = 0; i < 10; i++) cluster.emit('decision');
     cluster.events.splice(0, 6);
-    const reader = new EventReader(await app.request('/events', { headers: { accept: 'text/event-stream', 'last-event-id': '3' } }));
+    const reader = new EventReader(
+      await app.request('/events', { headers: { accept: 'text/event-stream', 'last-event-id': '3' } }),
+    );
     await reader.until(text => text.includes('event: gap\ndata: {"missed":3}\n\nid: 7\n'));
     await reader.cancel();
   });
@@ -305,7 +340,9 @@ describe('events', () => {
   it('end when the server closes', async () => {
     const { app } = setup();
     const server = await serveApi(app, { host: '127.0.0.1', port: 0 });
-    const response = await fetch(`http://127.0.0.1:${server.port}/events`, { headers: { accept: 'text/event-stream' } });
+    const response = await fetch(`http://127.0.0.1:${server.port}/events`, {
+      headers: { accept: 'text/event-stream' },
+    });
     const ended = response.text().catch(() => 'cut off');
     await server.close();
     await ended;
@@ -323,7 +360,9 @@ describe('events', () => {
 describe('metrics', () => {
   it('cover every member, the router and the phases of the last failover', async () => {
     const { app, cluster } = setup();
-    cluster.document = status({ members: [member('n1', { role: 'primary' }), member('n2', { lagBytes: 512, lagMs: 1500 })] });
+    cluster.document = status({
+      members: [member('n1', { role: 'primary' }), member('n2', { lagBytes: 512, lagMs: 1500 })],
+    });
     const text = await (await app.request('/metrics')).text();
     for (const line of [
       'understudy_info{cluster="main",version="1.2.3"} 1',
@@ -417,7 +456,10 @@ describe('metrics', () => {
     const lines = async (): Promise<string[]> => (await (await app.request('/metrics')).text()).split('\n');
     // Terms from before the API started are not counted.
     expect(await lines()).toEqual(
-      expect.arrayContaining(['understudy_failovers_total{trigger="primary-exited"} 0', 'understudy_events_total{kind="paused"} 0']),
+      expect.arrayContaining([
+        'understudy_failovers_total{trigger="primary-exited"} 0',
+        'understudy_events_total{kind="paused"} 0',
+      ]),
     );
     const under = { ...cluster.history.at(-1)!, term: 3, trigger: 'switchover', establishedAtMs: null } as const;
     cluster.history.push(under);
@@ -456,7 +498,8 @@ describe('restarts and moves', () => {
 
   it('builds the requests for pending, all and single restarts, upgrades and moves', async () => {
     const { app, cluster } = setup();
-    for (const body of [{}, { all: true }, { member: 'n2' }]) expect((await post(app, '/restart', body)).status).toBe(200);
+    for (const body of [{}, { all: true }, { member: 'n2' }])
+      expect((await post(app, '/restart', body)).status).toBe(200);
     await post(app, '/upgrade', {});
     await post(app, '/move', { from: 'n2', to: 'n4' });
     expect(cluster.requests.map(({ request }) => request)).toEqual([
@@ -488,8 +531,14 @@ describe('restarts and moves', () => {
     cluster.steps = [{ kind: 'restart', member: 'n2' }, { kind: 'switchover', from: 'n1', to: 'n2' }, { kind: 'done' }];
     expect((await plan('kind=restart')).steps).toHaveLength(3);
     cluster.steps = [{ kind: 'refused', why: 'too few' }];
-    expect(await plan('kind=restart&all=true')).toMatchObject({ allowed: false, refusal: { code: 'restart-refused', message: 'too few' } });
-    expect(await plan('kind=move&member=n2&to=n4')).toMatchObject({ allowed: false, refusal: { code: 'no-other-machine' } });
+    expect(await plan('kind=restart&all=true')).toMatchObject({
+      allowed: false,
+      refusal: { code: 'restart-refused', message: 'too few' },
+    });
+    expect(await plan('kind=move&member=n2&to=n4')).toMatchObject({
+      allowed: false,
+      refusal: { code: 'no-other-machine' },
+    });
     expect((await plan('kind=add-replica')).steps.join(' ')).toMatch(/follows n1, and its acknowledgement counts/);
     expect((await plan('kind=add-replica&applyDelayMs=3600000&follows=n2')).steps.join(' ')).toMatch(
       /data of n2 is copied [^]* follows n2, and applies each change 1 h later\. No commit waits for it/,
@@ -503,7 +552,10 @@ describe('restarts and moves', () => {
 
 describe('the OpenAPI document', () => {
   interface Document {
-    paths: Record<string, Record<string, { responses: Record<string, { content: Record<string, { schema: { $ref?: string } }> }> }>>;
+    paths: Record<
+      string,
+      Record<string, { responses: Record<string, { content: Record<string, { schema: { $ref?: string } }> }> }>
+    >;
   }
 
   it('matches every actual response', async () => {
@@ -514,11 +566,23 @@ describe('the OpenAPI document', () => {
     for (const [path, methods] of Object.entries(document.paths)) {
       for (const [method, operation] of Object.entries(methods)) {
         if (path === '/openapi.json') continue;
-        const url = path.replace('/chapters/{id}', '/chapters/lag').replace('{id}', 'n2').replace('/plan', '/plan?kind=switchover');
-        const content: Record<string, object> = { '/move': { from: 'n2', to: 'n4' }, '/demote': { standbyOf: 'host=a' } };
+        const url = path
+          .replace('/chapters/{id}', '/chapters/lag')
+          .replace('{id}', 'n2')
+          .replace('/plan', '/plan?kind=switchover');
+        const content: Record<string, object> = {
+          '/move': { from: 'n2', to: 'n4' },
+          '/demote': { standbyOf: 'host=a' },
+        };
         const body = content[path] ? { body: JSON.stringify(content[path]) } : {};
-        const response = await app.request(url, { method: method.toUpperCase(), headers: { ...TOKEN, host: 'localhost' }, ...body });
-        const described = operation.responses[response.status]?.content['application/json']?.schema.$ref?.split('/').at(-1);
+        const response = await app.request(url, {
+          method: method.toUpperCase(),
+          headers: { ...TOKEN, host: 'localhost' },
+          ...body,
+        });
+        const described = operation.responses[response.status]?.content['application/json']?.schema.$ref
+          ?.split('/')
+          .at(-1);
         asked.push(`${method} ${path} ${response.status}`);
         if (described === undefined) {
           expect(['/metrics', '/statements']).toContain(path);
@@ -527,7 +591,12 @@ describe('the OpenAPI document', () => {
       }
     }
     expect(asked).toEqual(
-      expect.arrayContaining(['get /status 200', 'post /replicas 201', 'get /asynchronous 503', 'delete /replicas/{id} 200']),
+      expect.arrayContaining([
+        'get /status 200',
+        'post /replicas 201',
+        'get /asynchronous 503',
+        'delete /replicas/{id} 200',
+      ]),
     );
   });
 
@@ -536,10 +605,14 @@ describe('the OpenAPI document', () => {
     const document = (await (await app.request('/openapi.json')).json()) as Document;
     const routes = app.routes.filter(route => ['GET', 'POST', 'DELETE'].includes(route.method) && route.path !== '/');
     const described = new Set(
-      Object.entries(document.paths).flatMap(([path, methods]) => Object.keys(methods).map(method => `${method} ${path}`)),
+      Object.entries(document.paths).flatMap(([path, methods]) =>
+        Object.keys(methods).map(method => `${method} ${path}`),
+      ),
     );
     expect(
-      routes.map(route => `${route.method.toLowerCase()} ${route.path.replace(':id', '{id}')}`).filter(route => !described.has(route)),
+      routes
+        .map(route => `${route.method.toLowerCase()} ${route.path.replace(':id', '{id}')}`)
+        .filter(route => !described.has(route)),
     ).toEqual([]);
   });
 });

@@ -1,12 +1,22 @@
 // A fake `ClusterFacade` for the tests of the HTTP API, the CLI and tracing.
 
-import { type ClusterEvent, type ClusterState, type EventKind, type TermRecord, UnderstudyError } from '@understudy/core/cluster';
+import {
+  type ClusterEvent,
+  type ClusterState,
+  type EventKind,
+  type TermRecord,
+  UnderstudyError,
+} from '@understudy/core/cluster';
 import type { PromotionCheck, RestartStep } from '@understudy/core/failover';
-import type { Topology } from '@understudy/core/routing';
-import type { ClusterFacade, OperationRequest, StatusDocument } from '../../src/api/index.ts';
-import type { StatementSample } from '@understudy/core/routing';
-import type { TourDocument, TourController } from '../../src/api/index.ts';
+import type { StatementSample, Topology } from '@understudy/core/routing';
 import type { ClusterLoad } from '../../src/api/facade.ts';
+import type {
+  ClusterFacade,
+  OperationRequest,
+  StatusDocument,
+  TourController,
+  TourDocument,
+} from '../../src/api/index.ts';
 import { toStatusSample } from '../../src/api/status-samples.ts';
 import type { StatusSample } from '../../src/api/types.ts';
 import { status } from '../support/status.ts';
@@ -126,7 +136,10 @@ export class FakeClusterFacade implements ClusterFacade {
 
   checkDemotion(): void {}
 
-  async perform(request: OperationRequest, timeoutMs: number): Promise<{ message: string; member: string | null; term: number | null }> {
+  async perform(
+    request: OperationRequest,
+    timeoutMs: number,
+  ): Promise<{ message: string; member: string | null; term: number | null }> {
     this.requests.push({ request, timeoutMs });
     if (this.refusal) throw this.refusal;
     return { message: 'Done.', member: null, term: 2 };
@@ -171,7 +184,15 @@ export class FakeClusterFacade implements ClusterFacade {
   }
 
   emit(kind: EventKind, message: string = kind): ClusterEvent {
-    const event = { id: (this.events.at(-1)?.id ?? 0) + 1, atMs: 1_700_000_000_000, kind, member: 'n1', term: 1, message, inputs: {} };
+    const event = {
+      id: (this.events.at(-1)?.id ?? 0) + 1,
+      atMs: 1_700_000_000_000,
+      kind,
+      member: 'n1',
+      term: 1,
+      message,
+      inputs: {},
+    };
     this.events.push(event);
     for (const listener of this.listeners) listener(event);
     return event;

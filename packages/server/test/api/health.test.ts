@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest';
-import { createApi, serveApi, type StatusDocument } from '../../src/api/index.ts';
+import { createApi, type StatusDocument, serveApi } from '../../src/api/index.ts';
 import { member, status } from '../support/status.ts';
 import { FakeClusterFacade } from './facade.ts';
 

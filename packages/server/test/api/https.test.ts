@@ -1,17 +1,17 @@
 import { X509Certificate } from 'node:crypto';
+import { once } from 'node:events';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { connect } from 'node:tls';
-import { once } from 'node:events';
 import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest';
+import { HttpsApiFixture } from '../../../../test/support/https-api.ts';
 import { createAuthority } from '../../src/certificates/authority.ts';
-import { createFetch } from '../../src/cli/https-fetch.ts';
+import { createFetch } from '../../src/cli/client/https-fetch.ts';
+import { createLocalClient } from '../../src/cli/client/target.ts';
 import { runCommandLine } from '../../src/cli/main.ts';
-import { createLocalClient } from '../../src/cli/target.ts';
-import { loadApiTls, watchApiCertificate } from '../../src/service/api-certificate.ts';
-import { clusterPaths } from '../../src/supervisor/paths.ts';
+import { clusterPaths } from '../../src/cluster-dir/paths.ts';
+import { loadApiTls, watchApiCertificate } from '../../src/node/api-certificate.ts';
 import { testDirectory } from '../store/fixture.ts';
-import { HttpsApiFixture } from '../support/https-api.ts';
 import { RecordedTerminal } from '../support/terminal.ts';
 
 let api: HttpsApiFixture;
@@ -21,9 +21,19 @@ beforeAll(async () => {
 });
 afterAll(() => api.close());
 
-async function understudy(args: readonly string[], env: Record<string, string> = {}): Promise<{ code: number; out: string; err: string }> {
+async function understudy(
+  args: readonly string[],
+  env: Record<string, string> = {},
+): Promise<{ code: number; out: string; err: string }> {
   const terminal = new RecordedTerminal();
-  const context = { terminal, env, cwd: '/', confirm: null, ask: null, trapInterrupts: () => new AbortController().signal };
+  const context = {
+    terminal,
+    env,
+    cwd: '/',
+    confirm: null,
+    ask: null,
+    trapInterrupts: () => new AbortController().signal,
+  };
   const code = await runCommandLine(args, context);
   return { code, out: terminal.outText, err: terminal.errText };
 }
@@ -46,7 +56,9 @@ describe('commands against an HTTPS API', () => {
     const asked = api.cluster.requests.length;
     expect((await understudy(['pause', '--json'], { ...env, UNDERSTUDY_TOKEN: 'right-token' })).code).toBe(0);
     expect(api.cluster.requests.slice(asked)).toMatchObject([{ request: { kind: 'pause' } }]);
-    expect((await understudy(['replica', 'remove', 'n3', '--json'], { ...env, UNDERSTUDY_TOKEN: 'right-token' })).err).toBe('');
+    expect(
+      (await understudy(['replica', 'remove', 'n3', '--json'], { ...env, UNDERSTUDY_TOKEN: 'right-token' })).err,
+    ).toBe('');
     expect(api.cluster.requests.slice(asked + 1)).toMatchObject([{ request: { kind: 'remove-replica', id: 'n3' } }]);
     const refused = await understudy(['pause', '--json'], { ...env, UNDERSTUDY_TOKEN: 'wrong-token' });
     expect(JSON.parse(refused.err)).toMatchObject({ error: { code: 'bad-token' } });
@@ -57,7 +69,9 @@ describe('commands against an HTTPS API', () => {
     writeFileSync(other, (await createAuthority('main', Date.now())).cert);
     const asked = api.cluster.requests.length;
     for (const trust of [['--ca', other], []]) {
-      const { code, err } = await understudy(['pause', '--url', api.url, ...trust], { UNDERSTUDY_TOKEN: 'right-token' });
+      const { code, err } = await understudy(['pause', '--url', api.url, ...trust], {
+        UNDERSTUDY_TOKEN: 'right-token',
+      });
       expect(code).toBe(1);
       expect(err).toContain(`The certificate of ${api.url} is not trusted`);
       expect(err).toContain('--ca FILE');

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import type { ClusterLoad } from '../../src/api/facade.ts';
 import { findResourceWarnings } from '../../src/api/warnings.ts';
-import type { ServerLoad } from '../../src/postgres/server-load.ts';
+import type { ServerLoad } from '../../src/postgres/instance/server-load.ts';
 
 const DAY_MS = 86_400_000;
 const NOW_MS = 1000 * DAY_MS;
@@ -28,7 +28,11 @@ const node = {
   trouble: null,
 } as const;
 
-function warningCodes(load: Partial<ClusterLoad>, server: Partial<ServerLoad> = {}, lastBackupAtMs: number | null = null): readonly string[] {
+function warningCodes(
+  load: Partial<ClusterLoad>,
+  server: Partial<ServerLoad> = {},
+  lastBackupAtMs: number | null = null,
+): readonly string[] {
   const clusterLoad: ClusterLoad = {
     members: new Map([['n1', { ...HEALTHY, ...server }]]),
     disk: { freeBytes: 50, sizeBytes: 100 },

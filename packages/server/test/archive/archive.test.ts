@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { Archive } from '../../src/archive/archive.ts';
-import { openArchiveStorage } from '../../src/archive/open-place.ts';
+import { openArchiveStorage } from '../../src/archive/storage/open.ts';
 import { WalWriter } from '../../src/archive/wal-writer.ts';
 
 const SEGMENT = 1024 * 1024;
@@ -42,7 +42,14 @@ describe('an archive that is written to while it is read', () => {
   });
 
   it('fails instead of returning less WAL than was listed', async () => {
-    const gone = { name: 'wal/00000002/000000020000000000000000.gz', timeline: 2, startLsn: 0n, endLsn: BigInt(SEGMENT) };
-    await expect(archive.readSegment({ name: 'x', startLsn: 0n, parts: [gone] })).rejects.toMatchObject({ code: 'archive-missing' });
+    const gone = {
+      name: 'wal/00000002/000000020000000000000000.gz',
+      timeline: 2,
+      startLsn: 0n,
+      endLsn: BigInt(SEGMENT),
+    };
+    await expect(archive.readSegment({ name: 'x', startLsn: 0n, parts: [gone] })).rejects.toMatchObject({
+      code: 'archive-missing',
+    });
   });
 });

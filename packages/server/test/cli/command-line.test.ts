@@ -21,7 +21,14 @@ interface Outcome {
 
 async function understudy(args: readonly string[], env: Record<string, string> = {}): Promise<Outcome> {
   const terminal = new RecordedTerminal();
-  const context = { terminal, env, cwd: directory, confirm: null, ask: null, trapInterrupts: () => new AbortController().signal };
+  const context = {
+    terminal,
+    env,
+    cwd: directory,
+    confirm: null,
+    ask: null,
+    trapInterrupts: () => new AbortController().signal,
+  };
   const code = await runCommandLine(args, context);
   return { code, out: terminal.outText, err: terminal.errText };
 }
@@ -37,15 +44,31 @@ describe('usage errors', () => {
     ],
     [['replica', 'remove'], "error: missing required argument 'id'.", 'understudy replica --help'],
     [['events', '--limit', 'x'], 'It must be a whole number from 1 to 2000.', 'understudy events --help'],
-    [['up', '--replicas', '0'], 'error: --replicas: must be a whole number from 1 to 15, not 0.', 'understudy up --help'],
-    [['up', '--replicas', '99'], 'error: --replicas: must be a whole number from 1 to 15, not 99.', 'understudy up --help'],
+    [
+      ['up', '--replicas', '0'],
+      'error: --replicas: must be a whole number from 1 to 15, not 0.',
+      'understudy up --help',
+    ],
+    [
+      ['up', '--replicas', '99'],
+      'error: --replicas: must be a whole number from 1 to 15, not 99.',
+      'understudy up --help',
+    ],
     [
       ['up', '--durability', 'qorum'],
       'error: --durability: must be one of quorum, async, not "qorum" (did you mean quorum?).',
       'understudy up --help',
     ],
-    [['up', '--port', '70000'], 'error: --port: must be a whole number from 1 to 65535, not 70000.', 'understudy up --help'],
-    [['up', '--url', 'http://localhost:1'], 'error: --url: `up` can only start a cluster on this machine.', 'understudy up --help'],
+    [
+      ['up', '--port', '70000'],
+      'error: --port: must be a whole number from 1 to 65535, not 70000.',
+      'understudy up --help',
+    ],
+    [
+      ['up', '--url', 'http://localhost:1'],
+      'error: --url: `up` can only start a cluster on this machine.',
+      'understudy up --help',
+    ],
     [['status', '--url', 'nonsense'], 'error: --url: nonsense is not a URL', 'understudy status --help'],
     [['completion', 'tcsh'], 'tcsh is not one of bash, zsh, fish', 'understudy completion --help'],
   ])('%j exits with 2 and suggests a fix', async (args, message, help) => {
@@ -96,7 +119,10 @@ describe('without a cluster', () => {
       ['destroy', '--yes'],
     ]) {
       const { code, err } = await understudy([...args, '--data', foreign]);
-      expect([code, err]).toEqual([1, expect.stringContaining('is not empty and does not contain an Understudy cluster')]);
+      expect([code, err]).toEqual([
+        1,
+        expect.stringContaining('is not empty and does not contain an Understudy cluster'),
+      ]);
     }
     expect(readdirSync(foreign)).toEqual(['precious']);
   });
@@ -122,7 +148,8 @@ describe('with a remote cluster', () => {
   });
   afterAll(() => server.close());
 
-  const withToken = (...args: string[]): Promise<Outcome> => understudy([...args, '--url', url], { UNDERSTUDY_TOKEN: 'right-token' });
+  const withToken = (...args: string[]): Promise<Outcome> =>
+    understudy([...args, '--url', url], { UNDERSTUDY_TOKEN: 'right-token' });
 
   it.each([
     ['healthy', 0],
@@ -145,7 +172,11 @@ describe('with a remote cluster', () => {
   });
 
   it('sends operations to the API', async () => {
-    expect(await withToken('switchover', '--to', 'n3')).toEqual({ code: 0, out: 'Done.\n', err: 'Switching over to n3…\n' });
+    expect(await withToken('switchover', '--to', 'n3')).toEqual({
+      code: 0,
+      out: 'Done.\n',
+      err: 'Switching over to n3…\n',
+    });
     expect(cluster.requests.at(-1)?.request).toEqual({ kind: 'switchover', to: 'n3' });
     expect(JSON.parse((await withToken('replica', 'remove', 'n2', '--json')).out)).toMatchObject({ message: 'Done.' });
     expect(cluster.requests.at(-1)?.request).toEqual({ kind: 'remove-replica', id: 'n2' });
@@ -173,8 +204,14 @@ describe('with a remote cluster', () => {
     const before = cluster.requests.length;
     const plan = await withToken(...args, '--dry-run');
     expect(plan).toEqual({ code: 0, out: expect.stringMatching(text), err: 'nothing was done (--dry-run)\n' });
-    const json = JSON.parse((await withToken(...args, '--dry-run', '--json')).out) as { allowed: boolean; steps: string[] };
-    expect([json.allowed, json.steps.join(' ')]).toEqual([true, expect.stringMatching(new RegExp(text.source.slice(5)))]);
+    const json = JSON.parse((await withToken(...args, '--dry-run', '--json')).out) as {
+      allowed: boolean;
+      steps: string[];
+    };
+    expect([json.allowed, json.steps.join(' ')]).toEqual([
+      true,
+      expect.stringMatching(new RegExp(text.source.slice(5))),
+    ]);
     expect(cluster.requests.length).toBe(before);
   });
 
@@ -184,7 +221,10 @@ describe('with a remote cluster', () => {
       const refused = await withToken(...args, '--dry-run');
       expect([args, refused.code, refused.err]).toEqual([args, 6, expect.stringContaining('The cluster is paused')]);
       const json = await withToken(...args, '--dry-run', '--json');
-      expect([json.code, JSON.parse(json.out)]).toMatchObject([6, { allowed: false, steps: [], refusal: { code: 'cluster-paused' } }]);
+      expect([json.code, JSON.parse(json.out)]).toMatchObject([
+        6,
+        { allowed: false, steps: [], refusal: { code: 'cluster-paused' } },
+      ]);
     }
     cluster.document = status();
     cluster.newMembers = 'elsewhere';
@@ -198,11 +238,17 @@ describe('with a remote cluster', () => {
     const lines = (await withToken('events', '--limit', '1')).out;
     expect(lines).toMatch(/^\d\d:\d\d:\d\d\.\d{3} {2}n1 {2}t1 +primary-elected +n2 leads\.\n$/);
     const json = (await withToken('events', '--json')).out.trimEnd().split('\n');
-    expect(json.map(line => (JSON.parse(line) as { kind: string }).kind)).toEqual(['cluster-created', 'primary-elected']);
+    expect(json.map(line => (JSON.parse(line) as { kind: string }).kind)).toEqual([
+      'cluster-created',
+      'primary-elected',
+    ]);
   });
 
   it('explains statements', async () => {
-    expect(JSON.parse((await withToken('explain', 'select 1', '--json')).out)).toMatchObject({ demand: 'replica', servers: ['n2', 'n3'] });
+    expect(JSON.parse((await withToken('explain', 'select 1', '--json')).out)).toMatchObject({
+      demand: 'replica',
+      servers: ['n2', 'n3'],
+    });
     expect((await withToken('explain', 'insert into t values (1)')).out).toContain('goes to   the primary (now: n1)');
   });
 });

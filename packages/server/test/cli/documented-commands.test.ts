@@ -2,8 +2,8 @@ import { readdirSync, readFileSync } from 'node:fs';
 import { fileURLToPath } from 'node:url';
 import { type Command, CommanderError } from 'commander';
 import { describe, expect, it } from 'vitest';
-import type { CommandContext } from '../../src/cli/context.ts';
-import { createProgram } from '../../src/cli/program.ts';
+import type { CommandContext } from '../../src/cli/context/command-context.ts';
+import { createProgram } from '../../src/cli/program/program.ts';
 
 const ROOT = fileURLToPath(new URL('../../../../', import.meta.url));
 
@@ -22,7 +22,9 @@ function findMentions(markdown: string): readonly Mention[] {
     .map(line => /^(?: {4})?\$?\s*(?:sudo )?(?:npx )?(?:understudy (.+)|npm start -- (.+))$/.exec(line.trimEnd()));
   const quoted = [...markdown.matchAll(/`(?:npx )?understudy ([^`…]+)`/g)];
   return [
-    ...typed.flatMap(match => (match ? [{ line: match[0].trim(), args: words(match[1] ?? `up ${match[2]}`), inProse: false }] : [])),
+    ...typed.flatMap(match =>
+      match ? [{ line: match[0].trim(), args: words(match[1] ?? `up ${match[2]}`), inProse: false }] : [],
+    ),
     ...quoted.map(match => ({ line: match[0], args: words(match[1]!), inProse: true })),
   ];
 }
@@ -60,7 +62,9 @@ function findParseError({ args, inProse }: Mention): string | null {
 const FOLDERS = ['docs', 'examples', 'packaging'];
 const files = [
   ...readdirSync(ROOT).filter(name => name.endsWith('.md')),
-  ...FOLDERS.flatMap(folder => readdirSync(`${ROOT}${folder}`, { recursive: true, encoding: 'utf8' }).map(name => `${folder}/${name}`)),
+  ...FOLDERS.flatMap(folder =>
+    readdirSync(`${ROOT}${folder}`, { recursive: true, encoding: 'utf8' }).map(name => `${folder}/${name}`),
+  ),
 ].filter(name => /\.(md|yaml)$/.test(name) && !name.includes('node_modules'));
 
 describe('every command in the documentation parses', () => {

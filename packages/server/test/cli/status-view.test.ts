@@ -1,7 +1,7 @@
 import { stripVTControlCharacters } from 'node:util';
 import pc from 'picocolors';
 import { describe, expect, it } from 'vitest';
-import { verdictExitCode, renderStatus } from '../../src/cli/status-view.ts';
+import { renderStatus, verdictExitCode } from '../../src/cli/output/status-view.ts';
 import { member, status } from '../support/status.ts';
 
 const plain = pc.createColors(false);
@@ -13,8 +13,20 @@ const troubled = status({
   term: 12,
   durability: { mode: 'quorum', acks: 1, cohort: ['n2'], protected: true },
   members: [
-    member('n1', { role: 'primary', inCohort: false, timeline: 12, receiveLsn: '1A/5F0012B8', replayLsn: '1A/5F0012B8' }),
-    member('n2', { timeline: 12, receiveLsn: '1A/5F0012B8', replayLsn: '1A/5E000000', lagBytes: 16_781_496, lagMs: 812 }),
+    member('n1', {
+      role: 'primary',
+      inCohort: false,
+      timeline: 12,
+      receiveLsn: '1A/5F0012B8',
+      replayLsn: '1A/5F0012B8',
+    }),
+    member('n2', {
+      timeline: 12,
+      receiveLsn: '1A/5F0012B8',
+      replayLsn: '1A/5E000000',
+      lagBytes: 16_781_496,
+      lagMs: 812,
+    }),
     member('n3', {
       role: 'none',
       state: 'cloning',
@@ -79,9 +91,13 @@ describe('verdictExitCode', () => {
 });
 
 describe('cascading replicas', () => {
-  const cascading = (id: string, upstream: string, from: string | null) => member(id, { inCohort: false, cascade: { upstream, from } });
+  const cascading = (id: string, upstream: string, from: string | null) =>
+    member(id, { inCohort: false, cascade: { upstream, from } });
   const tree = (...members: ReturnType<typeof member>[]) =>
-    renderStatus(status({ members: [member('n1', { role: 'primary', inCohort: false }), ...members] }), { columns: 140, colors: plain })
+    renderStatus(status({ members: [member('n1', { role: 'primary', inCohort: false }), ...members] }), {
+      columns: 140,
+      colors: plain,
+    })
       .split('\n')
       .flatMap(line => /^((?:[│├└─ ]+)?n\d+) .*?(running.*?)  /.exec(line)?.slice(1) ?? []);
 

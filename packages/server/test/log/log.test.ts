@@ -1,4 +1,4 @@
-import { type EventDraft, EVENT_KINDS, type EventKind, getEventLogLevel } from '@understudy/core/cluster';
+import { EVENT_KINDS, type EventDraft, type EventKind, getEventLogLevel } from '@understudy/core/cluster';
 import { describe, expect, it } from 'vitest';
 import { Logger, type LogOptions } from '../../src/log/log.ts';
 import { redactSecrets } from '../../src/log/redact.ts';
@@ -14,7 +14,11 @@ const draft = (kind: EventKind, message: string = kind): EventDraft => ({
 
 function logged(change: Partial<LogOptions>, isTty: boolean, writeLines: (log: Logger) => void): string {
   let text = '';
-  const sink = { isTty, write: (line: string) => void (text += line), formatEvent: ({ kind, message }: EventDraft) => `${kind}  ${message}` };
+  const sink = {
+    isTty,
+    write: (line: string) => void (text += line),
+    formatEvent: ({ kind, message }: EventDraft) => `${kind}  ${message}`,
+  };
   writeLines(new Logger({ level: 'info', format: 'auto', name: 'member n1', ...change }, sink));
   return text;
 }
@@ -28,7 +32,12 @@ describe('the log', () => {
   it('writes one JSON object per line when the output is not a terminal', () => {
     const lines = logged({}, false, writeLines).trimEnd().split('\n');
     expect(lines.map(line => JSON.parse(line) as object)).toEqual([
-      { time: expect.stringMatching(/^\d{4}-\d\d-\d\dT[\d:.]+Z$/), level: 'info', name: 'member n1', message: 'It runs.' },
+      {
+        time: expect.stringMatching(/^\d{4}-\d\d-\d\dT[\d:.]+Z$/),
+        level: 'info',
+        name: 'member n1',
+        message: 'It runs.',
+      },
       {
         time: '2023-11-14T22:13:20.123Z',
         level: 'warn',
@@ -65,7 +74,14 @@ describe('the log', () => {
 
   it('logs events at error level if they risk data or need an operator', () => {
     const errorKinds = (Object.keys(EVENT_KINDS) as EventKind[]).filter(kind => getEventLogLevel(kind) === 'error');
-    expect(errorKinds).toEqual(['protection-lost', 'data-lost', 'alarm', 'backup-unproven', 'archive-failing', 'archive-gap']);
+    expect(errorKinds).toEqual([
+      'protection-lost',
+      'data-lost',
+      'alarm',
+      'backup-unproven',
+      'archive-failing',
+      'archive-gap',
+    ]);
   });
 });
 

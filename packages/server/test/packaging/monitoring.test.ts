@@ -1,9 +1,10 @@
 import { readFileSync } from 'node:fs';
 import { describe, expect, test } from 'vitest';
 import { parse } from 'yaml';
-import { prefixedMetricName, type MetricName, METRICS, getMetricSpec } from '../../src/api/metrics-catalogue.ts';
+import { getMetricSpec, METRICS, type MetricName, prefixedMetricName } from '../../src/api/metrics/catalogue.ts';
 
-const read = (file: string): string => readFileSync(new URL(`../../../../docs/monitoring/${file}`, import.meta.url), 'utf8');
+const read = (file: string): string =>
+  readFileSync(new URL(`../../../../docs/monitoring/${file}`, import.meta.url), 'utf8');
 
 /** Labels that Prometheus adds when it scrapes. */
 const SCRAPED = ['job', 'instance'];
@@ -13,7 +14,11 @@ const SERIES = new Map(
     const { type, labels } = getMetricSpec(name);
     const full = prefixedMetricName(name);
     return type === 'histogram'
-      ? [[`${full}_bucket`, [...labels, 'le']] as const, [`${full}_sum`, labels] as const, [`${full}_count`, labels] as const]
+      ? [
+          [`${full}_bucket`, [...labels, 'le']] as const,
+          [`${full}_sum`, labels] as const,
+          [`${full}_count`, labels] as const,
+        ]
       : [[full, labels] as const];
   }),
 );
@@ -33,7 +38,9 @@ interface Rules {
 const dashboard = (JSON.parse(read('grafana.json')) as Dashboard).panels.flatMap(({ title, targets }) =>
   targets.map(({ expr }) => [title, expr] as const),
 );
-const alerts = (parse(read('alerts.yaml')) as Rules).groups.flatMap(({ rules }) => rules.map(({ alert, expr }) => [alert, expr] as const));
+const alerts = (parse(read('alerts.yaml')) as Rules).groups.flatMap(({ rules }) =>
+  rules.map(({ alert, expr }) => [alert, expr] as const),
+);
 
 describe('the monitoring files use only exported metrics and labels', () => {
   test.each([...dashboard, ...alerts])('%s: %s', (_name, expr) => {

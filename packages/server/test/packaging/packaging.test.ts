@@ -3,10 +3,10 @@ import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { describe, expect, test } from 'vitest';
 import { parse, parseAllDocuments } from 'yaml';
-import { createProgram } from '../../src/cli/program.ts';
-import type { CommandContext } from '../../src/cli/context.ts';
-import { loadServiceSettings } from '../../src/service/index.ts';
-import { generateConfigFiles } from '../../src/service/machine-files.ts';
+import type { CommandContext } from '../../src/cli/context/command-context.ts';
+import { createProgram } from '../../src/cli/program/program.ts';
+import { generateConfigFiles } from '../../src/machine/config-files.ts';
+import { loadServiceSettings } from '../../src/settings/service.ts';
 import { testDirectory } from '../store/fixture.ts';
 
 const PACKAGING = fileURLToPath(new URL('../../../../packaging/', import.meta.url));
@@ -25,7 +25,8 @@ describe('packaging files', () => {
     if (understudy !== undefined) expect(commands).toContain(understudy);
     const text = read(`systemd/${unit}`);
     expect(text).toMatch(/^WorkingDirectory=\/etc\/understudy$/m);
-    // The first machine starts before the others, so its units must retry indefinitely. PostgreSQL's account must be able to traverse the state directory.
+    // The first machine starts before the others, so its units must retry indefinitely. PostgreSQL's account must be
+    // able to traverse the state directory.
     expect(text).toMatch(/^Type=exec$/m);
     expect(text).toMatch(/^StartLimitIntervalSec=0$/m);
     // By default systemd waits for 90 s.
@@ -35,7 +36,14 @@ describe('packaging files', () => {
 
   test("the proxy's socket unit has the port that init writes, and the service requires it", () => {
     const socket = read('systemd/understudy-proxy.socket');
-    const layout = { cluster: 'main', etcd: [], members: [], proxies: ['10.0.0.1'], dataDirectory: '/d', provider: 'embedded' } as const;
+    const layout = {
+      cluster: 'main',
+      etcd: [],
+      members: [],
+      proxies: ['10.0.0.1'],
+      dataDirectory: '/d',
+      provider: 'embedded',
+    } as const;
     const { port } = parse(generateConfigFiles(layout, '10.0.0.1').get('proxy.yaml')!) as { port: number };
     expect(socket.match(/^ListenStream=.*$/gm)).toEqual([`ListenStream=${port}`]);
     const service = read('systemd/understudy-proxy.service');
@@ -48,7 +56,9 @@ describe('packaging files', () => {
     const bases = lines.filter(line => line.startsWith('FROM '));
     expect(bases.length).toBeGreaterThan(0);
     for (const base of bases) expect(base).toMatch(/^FROM [a-z./-]+:\d[\w.-]*( AS \w+)?$/);
-    expect(lines.findLastIndex(line => /^USER (?!root)/.test(line))).toBeGreaterThan(lines.findLastIndex(line => line.startsWith('FROM ')));
+    expect(lines.findLastIndex(line => /^USER (?!root)/.test(line))).toBeGreaterThan(
+      lines.findLastIndex(line => line.startsWith('FROM ')),
+    );
     expect(lines).toContain('ENTRYPOINT ["understudy"]');
   });
 
@@ -66,7 +76,16 @@ describe('packaging files', () => {
       services: Record<string, { image: string; command: string[]; volumes: string[] }>;
       volumes: Record<string, null>;
     };
-    expect(Object.keys(compose.services)).toEqual(['etcd1', 'etcd2', 'etcd3', 'member1', 'member2', 'member3', 'proxy1', 'proxy2']);
+    expect(Object.keys(compose.services)).toEqual([
+      'etcd1',
+      'etcd2',
+      'etcd3',
+      'member1',
+      'member2',
+      'member3',
+      'proxy1',
+      'proxy2',
+    ]);
     for (const [name, { image, command, volumes }] of Object.entries(compose.services)) {
       expect(image).toMatch(/^(understudy|quay\.io\/coreos\/etcd:v3\.\d+\.\d+)$/);
       if (image === 'understudy') expect(commands).toContain(command[0]);
@@ -78,10 +97,23 @@ describe('packaging files', () => {
   test('the Kubernetes manifests are consistent, and their configuration is valid', () => {
     const documents = parseAllDocuments(read('kubernetes/understudy.yaml')).map(document => {
       expect(document.errors).toEqual([]);
-      return document.toJS() as { kind: string; metadata: { name: string }; spec: Record<string, never>; data?: Record<string, string> };
+      return document.toJS() as {
+        kind: string;
+        metadata: { name: string };
+        spec: Record<string, never>;
+        data?: Record<string, string>;
+      };
     });
     const kinds = documents.map(({ kind }) => kind).toSorted();
-    expect(kinds).toEqual(['ConfigMap', 'PodDisruptionBudget', 'PodDisruptionBudget', 'Service', 'Service', 'StatefulSet', 'StatefulSet']);
+    expect(kinds).toEqual([
+      'ConfigMap',
+      'PodDisruptionBudget',
+      'PodDisruptionBudget',
+      'Service',
+      'Service',
+      'StatefulSet',
+      'StatefulSet',
+    ]);
     const services = documents.filter(({ kind }) => kind === 'Service').map(({ metadata }) => metadata.name);
     for (const set of documents.filter(({ kind }) => kind === 'StatefulSet')) {
       const { serviceName, selector, template } = set.spec as unknown as {
@@ -97,7 +129,8 @@ describe('packaging files', () => {
       expect(commands).toContain(/understudy (\w+) --config/.exec(template.spec.containers[0]!.args.join(' '))?.[1]);
     }
     const directory = testDirectory();
-    for (const name of ['ca.crt', 'understudy-member-0.crt', 'understudy-member-0.key']) writeFileSync(join(directory, name), 'PEM');
+    for (const name of ['ca.crt', 'understudy-member-0.crt', 'understudy-member-0.key'])
+      writeFileSync(join(directory, name), 'PEM');
     const config = documents.find(({ kind }) => kind === 'ConfigMap')!.data!;
     for (const [file, text] of Object.entries(config)) {
       writeFileSync(
@@ -116,7 +149,9 @@ describe('packaging files', () => {
       ]);
     }
     // Probes must use the scheme that the member's API serves.
-    const probes = [...read('kubernetes/understudy.yaml').matchAll(/httpGet: (\{.*\})/g)].map(([, probe]) => parse(probe!) as object);
+    const probes = [...read('kubernetes/understudy.yaml').matchAll(/httpGet: (\{.*\})/g)].map(
+      ([, probe]) => parse(probe!) as object,
+    );
     expect(probes).toHaveLength(2);
     for (const probe of probes) expect(probe).toMatchObject({ port: 'api', scheme: 'HTTPS' });
   });

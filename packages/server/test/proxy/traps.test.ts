@@ -2,13 +2,13 @@ import { readdirSync, readFileSync } from 'node:fs';
 import { fileURLToPath } from 'node:url';
 import { expect, test } from 'vitest';
 
-const integration = fileURLToPath(new URL('../integration/', import.meta.url));
+const packages = fileURLToPath(new URL('../../../', import.meta.url));
 const page = readFileSync(fileURLToPath(new URL('../../../../docs/compatibility.md', import.meta.url)), 'utf8');
 
-/** Returns the numbers of the traps that appear in the title of a proxy test. */
+/** Returns the numbers of the traps that appear in the title of a test of the router or the proxy. */
 function tested(): ReadonlySet<number> {
-  const files = readdirSync(integration).filter(name => /^proxy-.*\.test\.ts$/.test(name));
-  const titles = files.flatMap(name => [...readFileSync(integration + name, 'utf8').matchAll(/['"`]trap (\d+):/g)]);
+  const files = ['router/test/integration/', 'server/test/integration/proxy/'].flatMap(folder => readdirSync(packages + folder).filter(name => name.endsWith('.test.ts')).map(name => folder + name));
+  const titles = files.flatMap(name => [...readFileSync(packages + name, 'utf8').matchAll(/['"`]trap (\d+):/g)]);
   return new Set(titles.map(([, number]) => Number(number)));
 }
 

@@ -1,5 +1,5 @@
-import { parseSettings } from '@understudy/core/schemas';
 import type { Settings } from '@understudy/core/cluster';
+import { parseSettings } from '@understudy/core/schemas';
 import { describe, expect, it } from 'vitest';
 import { describeSettingsDiff, diffSettings } from '../../src/settings/changes.ts';
 
@@ -10,16 +10,20 @@ function settings(values: object): Settings {
 }
 
 describe('changed settings', () => {
-  const describeDiff = (before: object, after: object): string | null => describeSettingsDiff(diffSettings(settings(before), settings(after)));
+  const describeDiff = (before: object, after: object): string | null =>
+    describeSettingsDiff(diffSettings(settings(before), settings(after)));
 
   it('are not reported if nothing differs', () => {
     expect(describeDiff({ proxy: { poolSize: 50 }, routing: { allowFunctions: [] } }, {})).toBeNull();
   });
 
   it("apply immediately if they are the router's", () => {
-    expect(describeDiff({}, { proxy: { poolSize: 9 }, consistency: 'session', routing: { denyFunctions: ['f'] }, tls: { mode: 'require' } })).toBe(
-      'The router takes on consistency, routing.denyFunctions, tls.mode, proxy.poolSize.',
-    );
+    expect(
+      describeDiff(
+        {},
+        { proxy: { poolSize: 9 }, consistency: 'session', routing: { denyFunctions: ['f'] }, tls: { mode: 'require' } },
+      ),
+    ).toBe('The router takes on consistency, routing.denyFunctions, tls.mode, proxy.poolSize.');
   });
 
   it('need a restart otherwise, as does the number of workers', () => {

@@ -38,11 +38,21 @@ describe('loadSettings', () => {
     const loaded = loadSettings(
       input({
         cwd: directoryWith('port: 1111\nreplicas: 3\nhttpPort: 3333\nfailover:\n  leaseMs: 900\n'),
-        env: { UNDERSTUDY_PORT: '2222', UNDERSTUDY_HTTP_PORT: '4444', UNDERSTUDY_FAILOVER_HEARTBEAT_MS: '100', PATH: '/bin' },
+        env: {
+          UNDERSTUDY_PORT: '2222',
+          UNDERSTUDY_HTTP_PORT: '4444',
+          UNDERSTUDY_FAILOVER_HEARTBEAT_MS: '100',
+          PATH: '/bin',
+        },
         flags: { port: '5555', provider: undefined },
       }),
     );
-    expect(loaded.settings).toMatchObject({ port: 5555, httpPort: 4444, replicas: 3, failover: { leaseMs: 900, heartbeatMs: 100 } });
+    expect(loaded.settings).toMatchObject({
+      port: 5555,
+      httpPort: 4444,
+      replicas: 3,
+      failover: { leaseMs: 900, heartbeatMs: 100 },
+    });
     expect([loaded.sources.get('port'), loaded.sources.get('httpPort'), loaded.sources.get('replicas')]).toEqual([
       'flag',
       'environment',
@@ -58,7 +68,9 @@ describe('loadSettings', () => {
   });
 
   it('names the flag, the variable or the key of a bad value', () => {
-    expect(errorOf({ flags: { replicas: '0' } }).message).toBe('--replicas: must be a whole number from 1 to 15, not 0.');
+    expect(errorOf({ flags: { replicas: '0' } }).message).toBe(
+      '--replicas: must be a whole number from 1 to 15, not 0.',
+    );
     expect(errorOf({ env: { UNDERSTUDY_HTTP_PORT: 'x' } }).message).toContain('UNDERSTUDY_HTTP_PORT: must be');
     const inFile = errorOf({ cwd: directoryWith('durability: sync\n') });
     expect([inFile.code, inFile.exit]).toEqual(['bad-config', 2]);
@@ -69,7 +81,9 @@ describe('loadSettings', () => {
     const inFile = errorOf({ cwd: directoryWith('replica: 3\n') });
     expect([inFile.code, inFile.exit]).toEqual(['unknown-key', 2]);
     expect(inFile.message).toMatch(/Unknown setting replica in .*understudy\.yaml\. Did you mean replicas\?/);
-    expect(errorOf({ cwd: directoryWith('failover:\n  hangTimoutMs: 3\n') }).message).toContain('Did you mean failover.hangTimeoutMs?');
+    expect(errorOf({ cwd: directoryWith('failover:\n  hangTimoutMs: 3\n') }).message).toContain(
+      'Did you mean failover.hangTimeoutMs?',
+    );
     expect(errorOf({ env: { UNDERSTUDY_REPLICS: '3' } }).message).toContain('Did you mean UNDERSTUDY_REPLICAS?');
   });
 

@@ -116,7 +116,10 @@ export function testStoreContract(makeStore: () => Promise<Store> | Store): void
     const receivedCount = unsubscribed.states.length;
     const { now } = await store.change(revision, paused(state, 1));
     await store.report(makeReport('n1'));
-    await until(() => subscribed.reports.length === 1 && subscribed.states.at(-1)?.revision === now.revision, 'news for who stays');
+    await until(
+      () => subscribed.reports.length === 1 && subscribed.states.at(-1)?.revision === now.revision,
+      'news for who stays',
+    );
     expect(unsubscribed.states).toHaveLength(receivedCount);
     expect(unsubscribed.reports).toHaveLength(0);
   });
@@ -138,7 +141,10 @@ export function testStoreContract(makeStore: () => Promise<Store> | Store): void
     const { kind, now } = await store.change(revision, paused(state, 1));
     expect(kind).toBe('done');
     await store.report(makeReport('n1'));
-    await until(() => listener.reports.length === 1 && listener.states.at(-1)?.revision === now.revision, 'news for the other');
+    await until(
+      () => listener.reports.length === 1 && listener.states.at(-1)?.revision === now.revision,
+      'news for the other',
+    );
     expect(thrown).toBeGreaterThanOrEqual(2);
   });
 

@@ -1,10 +1,19 @@
-import { setImmediate } from 'node:timers/promises';
-import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync, symlinkSync, writeFileSync } from 'node:fs';
+import {
+  existsSync,
+  mkdirSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  statSync,
+  symlinkSync,
+  writeFileSync,
+} from 'node:fs';
 import { join } from 'node:path';
+import { setImmediate } from 'node:timers/promises';
 import { encodeState, UnderstudyError } from '@understudy/core/cluster';
 import { describe, expect, test } from 'vitest';
 import { EmbeddedStore } from '../../src/store/embedded.ts';
-import { testStoreContract, RecordingListener } from './contract.ts';
+import { RecordingListener, testStoreContract } from './contract.ts';
 import { makeReport, testDirectory, threeMembers } from './fixture.ts';
 
 const newStore = (): { readonly store: EmbeddedStore; readonly path: string } => {

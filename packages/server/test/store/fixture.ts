@@ -6,8 +6,8 @@ import { join } from 'node:path';
 import { MessageChannel, type MessagePort } from 'node:worker_threads';
 import type { ClusterState, MemberReport } from '@understudy/core/cluster';
 import { onTestFinished } from 'vitest';
+import { createInitialState, createMemberSpec } from '../../src/cluster-dir/members.ts';
 import type { IpcLink } from '../../src/store/link.ts';
-import { createInitialState, createMemberSpec } from '../../src/supervisor/members.ts';
 
 /** Creates a temporary directory that is removed when the test ends. */
 export function testDirectory(): string {
@@ -18,7 +18,13 @@ export function testDirectory(): string {
 
 export function threeMembers(): ClusterState {
   const members = ['n1', 'n2', 'n3'].map((id, i) => createMemberSpec(id, '127.0.0.1', 5433 + i));
-  return createInitialState('main', members, { mode: 'quorum', acks: 1, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 0 });
+  return createInitialState('main', members, {
+    mode: 'quorum',
+    acks: 1,
+    whenAlone: 'continue',
+    acksFrom: 'any-zone',
+    maxLossBytes: 0,
+  });
 }
 
 export function makeReport(id: string, change: Partial<MemberReport> = {}): MemberReport {
@@ -37,7 +43,9 @@ export function makeReport(id: string, change: Partial<MemberReport> = {}): Memb
   };
 }
 
-/** Returns both ends of a MessageChannel, which clones messages in the same way as the IPC channel between processes. */
+/**
+ * Returns both ends of a MessageChannel, which clones messages in the same way as the IPC channel between processes.
+ */
 export function createLinkPair(): readonly [IpcLink, IpcLink] & { close(): void } {
   const { port1, port2 } = new MessageChannel();
   const close = (): void => port1.close();

@@ -1,13 +1,13 @@
 import { fork } from 'node:child_process';
-import { join } from 'node:path';
 import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { describe, expect, onTestFinished, test } from 'vitest';
 import { EmbeddedStore } from '../../src/store/embedded.ts';
-import { openChannel, type IpcLink, type StoreRequest } from '../../src/store/link.ts';
+import { type IpcLink, openChannel, type StoreRequest } from '../../src/store/link.ts';
 import { linkToChild } from '../../src/store/process-link.ts';
 import { RemoteStore } from '../../src/store/remote.ts';
 import { serveStore } from '../../src/store/serve.ts';
-import { testStoreContract, RecordingListener } from './contract.ts';
+import { RecordingListener, testStoreContract } from './contract.ts';
 import { createLinkPair, makeReport, testDirectory, threeMembers, until } from './fixture.ts';
 
 const embedded = (): EmbeddedStore => EmbeddedStore.create(join(testDirectory(), 'state.json'), threeMembers());
@@ -56,7 +56,11 @@ describe('the remote store', () => {
 
   test('limits the number of pending requests', async () => {
     const sent: unknown[] = [];
-    const silent: IpcLink = { send: message => sent.push(message), onMessage: () => undefined, onClose: () => undefined };
+    const silent: IpcLink = {
+      send: message => sent.push(message),
+      onMessage: () => undefined,
+      onClose: () => undefined,
+    };
     const remote = new RemoteStore(silent);
     const all = Array.from({ length: 300 }, () => remote.report(makeReport('n1')));
     const refused = Promise.allSettled(all.slice(256));

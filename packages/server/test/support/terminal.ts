@@ -1,7 +1,7 @@
 // A fake terminal for tests of the command line.
 
 import pc from 'picocolors';
-import type { Terminal } from '../../src/cli/terminal.ts';
+import type { Terminal } from '../../src/cli/context/terminal.ts';
 
 /** A terminal that records its output. */
 export class RecordedTerminal implements Terminal {

@@ -65,10 +65,19 @@ async function tracing(member: string | null = null) {
   const receiver = new Receiver();
   receivers.push(receiver);
   const endpoint = await receiver.listen();
-  const env = { OTEL_EXPORTER_OTLP_ENDPOINT: `${endpoint}/`, OTEL_EXPORTER_OTLP_HEADERS: 'x-key=a%20b', OTEL_SERVICE_NAME: 'blog' };
+  const env = {
+    OTEL_EXPORTER_OTLP_ENDPOINT: `${endpoint}/`,
+    OTEL_EXPORTER_OTLP_HEADERS: 'x-key=a%20b',
+    OTEL_SERVICE_NAME: 'blog',
+  };
   const cluster = new FakeClusterFacade();
   const warnings: string[] = [];
-  const stop = startTracing(cluster, { settings: readTraceSettings(env)!, version: '1.2.3', member, warn: message => warnings.push(message) });
+  const stop = startTracing(cluster, {
+    settings: readTraceSettings(env)!,
+    version: '1.2.3',
+    member,
+    warn: message => warnings.push(message),
+  });
   return { receiver, cluster, warnings, stop };
 }
 
@@ -82,10 +91,17 @@ describe('traces', () => {
     cluster.emit('cohort-changed');
     await stop();
     const [root, ...phases] = receiver.spans;
-    expect(root).toMatchObject({ name: 'failover', kind: 1, startTimeUnixNano: '1988000000', endTimeUnixNano: '2180000000' });
+    expect(root).toMatchObject({
+      name: 'failover',
+      kind: 1,
+      startTimeUnixNano: '1988000000',
+      endTimeUnixNano: '2180000000',
+    });
     expect(root!.attributes).toContainEqual({ key: 'understudy.trigger', value: { stringValue: 'primary-exited' } });
     expect(root!.attributes).toContainEqual({ key: 'understudy.term', value: { intValue: '3' } });
-    expect(phases.map(({ name, startTimeUnixNano, endTimeUnixNano }) => [name, startTimeUnixNano, endTimeUnixNano])).toEqual([
+    expect(
+      phases.map(({ name, startTimeUnixNano, endTimeUnixNano }) => [name, startTimeUnixNano, endTimeUnixNano]),
+    ).toEqual([
       ['detect', '1988000000', '2000000000'],
       ['elect', '2000000000', '2050000000'],
       ['promote', '2050000000', '2150000000'],
@@ -94,7 +110,10 @@ describe('traces', () => {
     for (const phase of phases) expect([phase.parentSpanId, phase.traceId]).toEqual([root!.spanId, root!.traceId]);
     expect(root!.traceId).toMatch(/^[0-9a-f]{32}$/);
     expect(new Set(receiver.spans.map(({ spanId }) => spanId)).size).toBe(5);
-    expect(receiver.requests[0]).toMatchObject({ url: '/v1/traces', headers: { 'x-key': 'a b', 'content-type': 'application/json' } });
+    expect(receiver.requests[0]).toMatchObject({
+      url: '/v1/traces',
+      headers: { 'x-key': 'a b', 'content-type': 'application/json' },
+    });
     expect(receiver.bodies[0]!.resourceSpans[0]!.resource.attributes).toContainEqual({
       key: 'service.name',
       value: { stringValue: 'blog' },
@@ -103,11 +122,25 @@ describe('traces', () => {
 
   it('of statements have the route, the wait and the run', async () => {
     const { receiver, cluster, stop } = await tracing();
-    const statement = { text: 'select ?', kind: 'read', member: 'n2', reason: 'a read', waitMs: 5, runMs: 10, endedAtMs: 1015 } as const;
-    for (const watcher of cluster.statementWatchers) watcher({ atMs: 2000, seen: 8, statements: [statement, { ...statement, waitMs: 0 }] });
+    const statement = {
+      text: 'select ?',
+      kind: 'read',
+      member: 'n2',
+      reason: 'a read',
+      waitMs: 5,
+      runMs: 10,
+      endedAtMs: 1015,
+    } as const;
+    for (const watcher of cluster.statementWatchers)
+      watcher({ atMs: 2000, seen: 8, statements: [statement, { ...statement, waitMs: 0 }] });
     await stop();
     expect(
-      receiver.spans.map(({ name, kind, startTimeUnixNano, endTimeUnixNano }) => [name, kind, startTimeUnixNano, endTimeUnixNano]),
+      receiver.spans.map(({ name, kind, startTimeUnixNano, endTimeUnixNano }) => [
+        name,
+        kind,
+        startTimeUnixNano,
+        endTimeUnixNano,
+      ]),
     ).toEqual([
       ['route read', 1, '1000000000', '1015000000'],
       ['wait', 1, '1000000000', '1005000000'],

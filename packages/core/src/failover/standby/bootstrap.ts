@@ -1,13 +1,14 @@
-// Bootstraps a new standby cluster. One member claims the task in the store, clones the source, and becomes the standby leader. The other members then clone it.
+// Bootstraps a new standby cluster. One member claims the task in the store, clones the source, and becomes the standby
+// leader. The other members then clone it.
 
-import type { Decision } from '../action.ts';
-import { raiseAlarm } from '../alarms.ts';
-import { chooseBootstrapMember, listMembersWithData } from '../bootstrap.ts';
-import { getHighestTerm, updateClusterState, isRepairDue, getOwnReport } from '../facts.ts';
-import { alarmIfRepairFailing } from '../follow.ts';
-import type { AgentView } from '../view.ts';
+import { chooseBootstrapMember, listMembersWithData } from '../election/bootstrap.ts';
+import type { Decision } from '../model/action.ts';
+import { raiseAlarm } from '../model/alarms.ts';
+import { chooseSourceServer } from '../model/standby-source.ts';
+import type { AgentView } from '../model/view.ts';
+import { getHighestTerm, getOwnReport, isRepairDue, updateClusterState } from '../model/view-queries.ts';
+import { alarmIfRepairFailing } from '../replication/follow.ts';
 import { cloneSourceServer, raiseSourceAlarm } from './leader.ts';
-import { chooseSourceServer } from './source.ts';
 import { withStandbyLeader } from './succession.ts';
 
 /** Returns this member's next step while the standby cluster has no leader yet. */
@@ -16,10 +17,17 @@ export function bootstrapStandby(view: AgentView, nowMs: number): readonly Decis
   const { state, self } = view;
   if (report === null || nowMs - view.storeSyncedAtMs > view.config.leaseMs) return [];
   const owners = listMembersWithData(view, nowMs);
-  if (owners.length > 1 && owners.includes(self)) return [raiseAlarm('several-data-directories', { members: owners.join(', ') })];
+  if (owners.length > 1 && owners.includes(self))
+    return [raiseAlarm('several-data-directories', { members: owners.join(', ') })];
   if (chooseBootstrapMember(view, owners, nowMs) !== self) return [];
   if (state.proposal?.by !== self) {
-    const proposal = { term: getHighestTerm(state) + 1, by: self, trigger: 'bootstrap', atMs: view.wallMs, noticedMs: 0 } as const;
+    const proposal = {
+      term: getHighestTerm(state) + 1,
+      by: self,
+      trigger: 'bootstrap',
+      atMs: view.wallMs,
+      noticedMs: 0,
+    } as const;
     return [updateClusterState({ ...state, proposal }, `The standby cluster is new: ${self} will copy the source.`)];
   }
   const observation = view.local.source ?? null;
@@ -29,11 +37,20 @@ export function bootstrapStandby(view: AgentView, nowMs: number): readonly Decis
     if (source === null || observation.systemId === null) return [raiseSourceAlarm(observation)];
     if (state.systemId === null)
       return [
-        updateClusterState({ ...state, systemId: observation.systemId }, 'The source reported its system identifier.', { systemId: observation.systemId }),
+        updateClusterState({ ...state, systemId: observation.systemId }, 'The source reported its system identifier.', {
+          systemId: observation.systemId,
+        }),
       ];
-    return [cloneSourceServer(view, source, null, 'The first member of the standby cluster.'), ...alarmIfRepairFailing(view)];
+    return [
+      cloneSourceServer(view, source, null, 'The first member of the standby cluster.'),
+      ...alarmIfRepairFailing(view),
+    ];
   }
   if (report.server.kind !== 'stopped' || report.systemId === null || report.systemId !== state.systemId) return [];
   const reason = `${self} is the standby leader: it has the copy of the source.`;
-  return [updateClusterState(withStandbyLeader(state, self, 'bootstrap', reason, view.wallMs), reason, { systemId: report.systemId })];
+  return [
+    updateClusterState(withStandbyLeader(state, self, 'bootstrap', reason, view.wallMs), reason, {
+      systemId: report.systemId,
+    }),
+  ];
 }

@@ -1,20 +1,34 @@
-// The decisions of a member of a standby cluster. The rule's primary is the standby leader, which streams from the source, and the other members stream from it.
+// The decisions of a member of a standby cluster. The rule's primary is the standby leader, which streams from the
+// source, and the other members stream from it.
 //
 // No server is promoted here. Promoting the cluster removes `standby` from the state, and an ordinary election follows.
 
 import type { MemberReport, ReplicationRule, ServerReport } from '../../cluster/index.ts';
-import type { Decision } from '../action.ts';
-import { raiseAlarm } from '../alarms.ts';
-import { getHighestTerm, createDecision, isDiskFull, isMemberLive, hasStaggerDelayElapsed, isRepairDue, getMemberReport, getOwnReport, msSinceLastReport } from '../facts.ts';
-import { dropIntent } from '../intents.ts';
-import { removeDepartedMember } from '../lead.ts';
-import { reconcileSlots } from '../slots.ts';
-import type { AgentView } from '../view.ts';
+import type { Decision } from '../model/action.ts';
+import { raiseAlarm } from '../model/alarms.ts';
+import type { AgentView } from '../model/view.ts';
+import {
+  createDecision,
+  getHighestTerm,
+  getMemberReport,
+  getOwnReport,
+  hasStaggerDelayElapsed,
+  isDiskFull,
+  isMemberLive,
+  isRepairDue,
+  msSinceLastReport,
+} from '../model/view-queries.ts';
+import { dropIntent } from '../operations/intents.ts';
+import { removeDepartedMember } from '../primary/running-primary.ts';
+import { reconcileSlots } from '../replication/slots.ts';
 import { followStandbyLeader } from './follower.ts';
 import { followSourceCluster } from './leader.ts';
 import { changeStandbyLeader, chooseNextStandbyLeader } from './succession.ts';
 
-/** A standby leader that receives nothing from the source for this many replica timeouts is replaced if another member can reach the source. */
+/**
+ * A standby leader that receives nothing from the source for this many replica timeouts is replaced if another member
+ * can reach the source.
+ */
 const SOURCE_UNREACHABLE_TIMEOUTS = 3;
 
 /** Returns what a member of a standby cluster should do next. `decide` delegates to it. */
@@ -23,7 +37,8 @@ export function decideStandby(view: AgentView, rule: ReplicationRule, nowMs: num
   if (view.local.busy || safetyActions.length > 0) return safetyActions;
   const { intent } = view.state;
   const isLeader = rule.primary === view.self;
-  if (intent !== null && isLeader) return [dropIntent(view, `The ${intent.kind} is refused: this is a standby cluster.`)];
+  if (intent !== null && isLeader)
+    return [dropIntent(view, `The ${intent.kind} is refused: this is a standby cluster.`)];
   if (!isLeader && view.state.members[view.self]?.lifecycle === 'leaving')
     return [createDecision({ kind: 'leave' }, 'It was asked to leave, and does not lead.')];
   const diskAlarms = isDiskFull(getOwnReport(view)) ? [raiseAlarm('replica-disk-full')] : [];
@@ -34,7 +49,12 @@ function decideStandbySafetyActions(view: AgentView, rule: ReplicationRule): rea
   const highestTerm = getHighestTerm(view.state);
   const decisions: Decision[] = [];
   if (highestTerm > view.local.promisedTerm)
-    decisions.push(createDecision({ kind: 'promise', term: highestTerm }, `Term ${highestTerm} was proposed: promise to reject WAL from older terms.`));
+    decisions.push(
+      createDecision(
+        { kind: 'promise', term: highestTerm },
+        `Term ${highestTerm} was proposed: promise to reject WAL from older terms.`,
+      ),
+    );
   const server = getOwnReport(view)?.server;
   const reason = server === undefined ? null : findFenceReason(view, server);
   if (reason !== null) decisions.push(createDecision({ kind: 'fence' }, reason, { ruleTerm: rule.term }));
@@ -49,9 +69,11 @@ function decideStandbySafetyActions(view: AgentView, rule: ReplicationRule): rea
 }
 
 function findFenceReason({ config }: AgentView, server: ServerReport): string | null {
-  if (server.kind === 'failing' && server.was === 'primary') return 'This cluster became a standby, and the disk of its primary fails.';
+  if (server.kind === 'failing' && server.was === 'primary')
+    return 'This cluster became a standby, and the disk of its primary fails.';
   if (server.kind !== 'unresponsive') return null;
-  const timeoutMs = server.was === 'primary' ? config.hangTimeoutMs : Math.max(config.hangTimeoutMs, config.replicaTimeoutMs);
+  const timeoutMs =
+    server.was === 'primary' ? config.hangTimeoutMs : Math.max(config.hangTimeoutMs, config.replicaTimeoutMs);
   return server.forMs >= timeoutMs ? `This server has not answered for ${Math.round(server.forMs)} ms.` : null;
 }
 
@@ -60,8 +82,13 @@ function decideAsLeader(view: AgentView, rule: ReplicationRule, nowMs: number): 
   const { server } = report;
   const problem = describeLeaderProblem(report);
   const successor = problem === null ? null : chooseNextStandbyLeader(view, rule, nowMs);
-  if (successor !== null) return [changeStandbyLeader(view, successor, `${successor} is the standby leader: ${view.self} ${problem}.`)];
-  return [...followSourceCluster(view, rule, server, nowMs), ...removeDepartedMember(view, rule), ...reconcileSlots(view, rule, nowMs)];
+  if (successor !== null)
+    return [changeStandbyLeader(view, successor, `${successor} is the standby leader: ${view.self} ${problem}.`)];
+  return [
+    ...followSourceCluster(view, rule, server, nowMs),
+    ...removeDepartedMember(view, rule),
+    ...reconcileSlots(view, rule, nowMs),
+  ];
 }
 
 function describeLeaderProblem(report: MemberReport): string | null {
@@ -86,7 +113,11 @@ function describeLeaderProblem(report: MemberReport): string | null {
 }
 
 function decideAsFollower(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
-  return [...replaceLeader(view, rule, nowMs), ...followStandbyLeader(view, rule, nowMs), ...reconcileSlots(view, rule, nowMs)];
+  return [
+    ...replaceLeader(view, rule, nowMs),
+    ...followStandbyLeader(view, rule, nowMs),
+    ...reconcileSlots(view, rule, nowMs),
+  ];
 }
 
 /** Replaces a standby leader that is lost, or that has failed without stepping down, with the most advanced replica. */
@@ -94,23 +125,37 @@ function replaceLeader(view: AgentView, rule: ReplicationRule, nowMs: number): r
   const failure = detectLeaderFailure(view, rule, nowMs);
   if (failure === null) return [];
   const successor = chooseNextStandbyLeader(view, rule, nowMs);
-  if (successor === null) return isMemberLive(view, rule.primary, nowMs) ? [] : [raiseAlarm('standby-leader-missing', { leader: rule.primary })];
+  if (successor === null)
+    return isMemberLive(view, rule.primary, nowMs)
+      ? []
+      : [raiseAlarm('standby-leader-missing', { leader: rule.primary })];
   if (!hasStaggerDelayElapsed(view, failure.sinceMs, nowMs, successor)) return [];
   return [changeStandbyLeader(view, successor, `${successor} is the standby leader: ${failure.reason}.`)];
 }
 
-function detectLeaderFailure(view: AgentView, rule: ReplicationRule, nowMs: number): { readonly sinceMs: number; readonly reason: string } | null {
+function detectLeaderFailure(
+  view: AgentView,
+  rule: ReplicationRule,
+  nowMs: number,
+): { readonly sinceMs: number; readonly reason: string } | null {
   const { config, local } = view;
   const leader = rule.primary;
   const silentMs = msSinceLastReport(view, leader);
   if (silentMs > config.leaseMs)
-    return { sinceMs: view.storeSyncedAtMs - silentMs + config.leaseMs, reason: `${leader} has been silent for ${Math.round(silentMs)} ms` };
+    return {
+      sinceMs: view.storeSyncedAtMs - silentMs + config.leaseMs,
+      reason: `${leader} has been silent for ${Math.round(silentMs)} ms`,
+    };
   const termSeenAtMs = Math.max(local.seen.ruleAtMs, local.startedAtMs);
   const report = getMemberReport(view, leader);
-  if (view.state.members[leader]?.lifecycle !== 'member') return { sinceMs: termSeenAtMs, reason: `${leader} is to leave` };
+  if (view.state.members[leader]?.lifecycle !== 'member')
+    return { sinceMs: termSeenAtMs, reason: `${leader} is to leave` };
   const downMs = nowMs - Math.max(local.seen.leadingAtMs, termSeenAtMs);
   if (report?.server.kind !== 'replica' && downMs >= config.electionTimeoutMs)
-    return { sinceMs: nowMs - downMs + config.electionTimeoutMs, reason: `${leader} has not run for ${Math.round(downMs)} ms` };
+    return {
+      sinceMs: nowMs - downMs + config.electionTimeoutMs,
+      reason: `${leader} has not run for ${Math.round(downMs)} ms`,
+    };
   const withoutWalMs = nowMs - Math.max(local.streamedAtMs[leader] ?? 0, termSeenAtMs);
   const isCutOff = report?.source?.servers.length === 0 && (local.source?.servers.length ?? 0) > 0;
   const timeoutMs = SOURCE_UNREACHABLE_TIMEOUTS * config.replicaTimeoutMs;

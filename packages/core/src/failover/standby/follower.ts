@@ -1,18 +1,40 @@
-// Keeps the other members of a standby cluster streaming from the standby leader, and rewinds or clones them when necessary.
+// Keeps the other members of a standby cluster streaming from the standby leader, and rewinds or clones them when
+// necessary.
 
-import { formatCascadeStreamName, formatLsn, type ReplicaServer, type ReplicationRule, type WalPosition } from '../../cluster/index.ts';
-import type { Decision } from '../action.ts';
-import { raiseAlarm } from '../alarms.ts';
-import { createDecision, isDelayingReplay, isMemberLive, isRepairDue, getMemberReport, getOwnReport } from '../facts.ts';
-import { cloneFromMember, followMember, alarmIfRepairFailing, walStarvedSinceMs, WAL_STARVATION_TIMEOUTS } from '../follow.ts';
-import type { AgentView } from '../view.ts';
-import { findForkPoint } from './source.ts';
+import {
+  formatCascadeStreamName,
+  formatLsn,
+  type ReplicaServer,
+  type ReplicationRule,
+  type WalPosition,
+} from '../../cluster/index.ts';
+import type { Decision } from '../model/action.ts';
+import { raiseAlarm } from '../model/alarms.ts';
+import { findForkPoint } from '../model/standby-source.ts';
+import type { AgentView } from '../model/view.ts';
+import {
+  createDecision,
+  getMemberReport,
+  getOwnReport,
+  isDelayingReplay,
+  isMemberLive,
+  isRepairDue,
+} from '../model/view-queries.ts';
+import {
+  alarmIfRepairFailing,
+  cloneFromMember,
+  followMember,
+  WAL_STARVATION_TIMEOUTS,
+  walStarvedSinceMs,
+} from '../replication/follow.ts';
 import { getReplicaPosition } from './succession.ts';
 
 /** Returns the next steps that make this member stream from the standby leader. */
 export function followStandbyLeader(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
   const server = getOwnReport(view)?.server;
-  const leader = isMemberLive(view, rule.primary, nowMs) ? getReplicaPosition(getMemberReport(view, rule.primary)) : null;
+  const leader = isMemberLive(view, rule.primary, nowMs)
+    ? getReplicaPosition(getMemberReport(view, rule.primary))
+    : null;
   switch (server?.kind) {
     case 'absent':
       return leader !== null && isRepairDue(view, nowMs)
@@ -34,19 +56,39 @@ export function followStandbyLeader(view: AgentView, rule: ReplicationRule, nowM
   }
 }
 
-function startFollower(view: AgentView, rule: ReplicationRule, leader: WalPosition | null, nowMs: number): readonly Decision[] {
+function startFollower(
+  view: AgentView,
+  rule: ReplicationRule,
+  leader: WalPosition | null,
+  nowMs: number,
+): readonly Decision[] {
   const { attempts, fault } = view.local.repair;
   if (!isRepairDue(view, nowMs)) return alarmIfRepairFailing(view);
   if (attempts >= 3 && leader !== null && fault === 'unknown')
-    return [cloneFromMember(view, rule.primary, `It failed to start ${attempts} times.`), ...alarmIfRepairFailing(view)];
-  return [createDecision({ kind: 'start-isolated' }, 'Start as a replica to see where its WAL ends.', { attempts }), ...alarmIfRepairFailing(view)];
+    return [
+      cloneFromMember(view, rule.primary, `It failed to start ${attempts} times.`),
+      ...alarmIfRepairFailing(view),
+    ];
+  return [
+    createDecision({ kind: 'start-isolated' }, 'Start as a replica to see where its WAL ends.', { attempts }),
+    ...alarmIfRepairFailing(view),
+  ];
 }
 
-function streamFromLeader(view: AgentView, rule: ReplicationRule, server: ReplicaServer, leader: WalPosition | null, nowMs: number): readonly Decision[] {
+function streamFromLeader(
+  view: AgentView,
+  rule: ReplicationRule,
+  server: ReplicaServer,
+  leader: WalPosition | null,
+  nowMs: number,
+): readonly Decision[] {
   const applicationName = formatCascadeStreamName(view.self, rule.term, rule.primary);
   if (server.followsAs !== null && server.followsAs !== applicationName)
     return [
-      createDecision({ kind: 'isolate' }, `It streams as ${server.followsAs}, and ${rule.primary} is the standby leader of term ${rule.term}.`),
+      createDecision(
+        { kind: 'isolate' },
+        `It streams as ${server.followsAs}, and ${rule.primary} is the standby leader of term ${rule.term}.`,
+      ),
     ];
   if (server.receiver?.streaming || leader === null) return [];
   const source = { id: rule.primary, applicationName };
@@ -54,26 +96,61 @@ function streamFromLeader(view: AgentView, rule: ReplicationRule, server: Replic
   const end = server.walEnd;
   const reason = `Follow ${rule.primary}, the standby leader of term ${rule.term}.`;
   if (end === null)
-    return hasUpstream || !isDelayingReplay(view.state.members[view.self], server) ? [] : followMember(view, rule, source, null, reason);
+    return hasUpstream || !isDelayingReplay(view.state.members[view.self], server)
+      ? []
+      : followMember(view, rule, source, null, reason);
   const forkLsn = findForkPoint(end, leader);
   if (forkLsn !== null) return rejoinLeader(view, rule, end, forkLsn, nowMs);
   return hasUpstream ? recloneIfStarved(view, rule, end, leader, nowMs) : followMember(view, rule, source, end, reason);
 }
 
-/** Rewinds or clones a diverged replica. The leader was just seen to have the source's history, and WAL after the fork point is not part of it. */
-function rejoinLeader(view: AgentView, rule: ReplicationRule, end: WalPosition, fromLsn: bigint, nowMs: number): readonly Decision[] {
+/**
+ * Rewinds or clones a diverged replica. The leader was just seen to have the source's history, and WAL after the fork
+ * point is not part of it.
+ */
+function rejoinLeader(
+  view: AgentView,
+  rule: ReplicationRule,
+  end: WalPosition,
+  fromLsn: bigint,
+  nowMs: number,
+): readonly Decision[] {
   const spec = view.state.members[rule.primary];
   if (spec === undefined || !isRepairDue(view, nowMs)) return alarmIfRepairFailing(view);
-  const action = { kind: 'rejoin', primary: rule.primary, host: spec.host, port: spec.port, fromLsn, toLsn: end.lsn } as const;
+  const action = {
+    kind: 'rejoin',
+    primary: rule.primary,
+    host: spec.host,
+    port: spec.port,
+    fromLsn,
+    toLsn: end.lsn,
+  } as const;
   const reason = `Its WAL went past ${formatLsn(fromLsn)}, where the history of the source forked off: save that WAL, then rewind or clone.`;
-  return [createDecision(action, reason, { fromLsn: formatLsn(fromLsn), walEnd: formatLsn(end.lsn) }), ...alarmIfRepairFailing(view)];
+  return [
+    createDecision(action, reason, { fromLsn: formatLsn(fromLsn), walEnd: formatLsn(end.lsn) }),
+    ...alarmIfRepairFailing(view),
+  ];
 }
 
-/** Clones the replica again if the leader is ahead but sends nothing for a long time. That happens when the leader was itself cloned again and lacks the WAL that the replica needs. */
-function recloneIfStarved(view: AgentView, rule: ReplicationRule, end: WalPosition, leader: WalPosition, nowMs: number): readonly Decision[] {
+/**
+ * Clones the replica again if the leader is ahead but sends nothing for a long time. That happens when the leader was
+ * itself cloned again and lacks the WAL that the replica needs.
+ */
+function recloneIfStarved(
+  view: AgentView,
+  rule: ReplicationRule,
+  end: WalPosition,
+  leader: WalPosition,
+  nowMs: number,
+): readonly Decision[] {
   const sinceMs = walStarvedSinceMs(view);
   const isBehind = leader.timeline > end.timeline || leader.lsn > end.lsn;
-  if (!isBehind || nowMs - sinceMs < WAL_STARVATION_TIMEOUTS * view.config.replicaTimeoutMs || !isRepairDue(view, nowMs)) return alarmIfRepairFailing(view);
+  if (
+    !isBehind ||
+    nowMs - sinceMs < WAL_STARVATION_TIMEOUTS * view.config.replicaTimeoutMs ||
+    !isRepairDue(view, nowMs)
+  )
+    return alarmIfRepairFailing(view);
   const why = `Nothing was streamed for ${Math.round(nowMs - sinceMs)} ms: the standby leader no longer has the WAL that it needs.`;
   return [cloneFromMember(view, rule.primary, why), ...alarmIfRepairFailing(view)];
 }

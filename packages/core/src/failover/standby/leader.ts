@@ -1,23 +1,35 @@
-// Keeps the standby leader streaming from the best server of the source cluster, and clones the source again when streaming cannot continue.
+// Keeps the standby leader streaming from the best server of the source cluster, and clones the source again when
+// streaming cannot continue.
 
 import {
-  formatSourceAddress,
   formatLsn,
+  formatSourceAddress,
+  formatStandbyStreamName,
   type ReplicaServer,
   type ReplicationRule,
   type ServerReport,
   standbySlotName,
-  formatStandbyStreamName,
 } from '../../cluster/index.ts';
-import type { Decision } from '../action.ts';
-import { raiseAlarm } from '../alarms.ts';
-import { createDecision, getIsolatedWalEnd, isRepairDue } from '../facts.ts';
-import { alarmIfRepairFailing, walStarvedSinceMs, WAL_STARVATION_TIMEOUTS } from '../follow.ts';
-import type { AgentView } from '../view.ts';
-import { chooseSourceServer, findForkPoint, isSameAddress, type ObservedSourceServer, type ObservedSourceCluster } from './source.ts';
+import type { Decision } from '../model/action.ts';
+import { raiseAlarm } from '../model/alarms.ts';
+import {
+  chooseSourceServer,
+  findForkPoint,
+  isSameAddress,
+  type ObservedSourceCluster,
+  type ObservedSourceServer,
+} from '../model/standby-source.ts';
+import type { AgentView } from '../model/view.ts';
+import { createDecision, getIsolatedWalEnd, isRepairDue } from '../model/view-queries.ts';
+import { alarmIfRepairFailing, WAL_STARVATION_TIMEOUTS, walStarvedSinceMs } from '../replication/follow.ts';
 
 /** Returns the least disruptive steps that make the standby leader stream from the source. */
-export function followSourceCluster(view: AgentView, rule: ReplicationRule, server: ServerReport, nowMs: number): readonly Decision[] {
+export function followSourceCluster(
+  view: AgentView,
+  rule: ReplicationRule,
+  server: ServerReport,
+  nowMs: number,
+): readonly Decision[] {
   switch (server.kind) {
     case 'absent':
       return cloneSourceOrAlarm(view, null, 'It has no data yet.', nowMs);
@@ -39,29 +51,54 @@ export function followSourceCluster(view: AgentView, rule: ReplicationRule, serv
 function startLeader(view: AgentView, nowMs: number): readonly Decision[] {
   const { attempts, fault } = view.local.repair;
   if (!isRepairDue(view, nowMs)) return alarmIfRepairFailing(view);
-  if (attempts >= 3 && fault === 'unknown') return cloneSourceOrAlarm(view, null, `It failed to start ${attempts} times.`, nowMs);
-  return [createDecision({ kind: 'start-isolated' }, 'Start as a replica to see where its WAL ends.', { attempts }), ...alarmIfRepairFailing(view)];
+  if (attempts >= 3 && fault === 'unknown')
+    return cloneSourceOrAlarm(view, null, `It failed to start ${attempts} times.`, nowMs);
+  return [
+    createDecision({ kind: 'start-isolated' }, 'Start as a replica to see where its WAL ends.', { attempts }),
+    ...alarmIfRepairFailing(view),
+  ];
 }
 
-function streamFromSource(view: AgentView, rule: ReplicationRule, server: ReplicaServer, nowMs: number): readonly Decision[] {
+function streamFromSource(
+  view: AgentView,
+  rule: ReplicationRule,
+  server: ReplicaServer,
+  nowMs: number,
+): readonly Decision[] {
   const observation = view.local.source ?? null;
   const applicationName = formatStandbyStreamName(view.self, rule.term);
   if (server.followsAs !== null && server.followsAs !== applicationName)
-    return [createDecision({ kind: 'isolate' }, `It streams as ${server.followsAs}, and leads the standby cluster in term ${rule.term}.`)];
+    return [
+      createDecision(
+        { kind: 'isolate' },
+        `It streams as ${server.followsAs}, and leads the standby cluster in term ${rule.term}.`,
+      ),
+    ];
   if (observation === null) return [];
   const source = chooseSourceServer(observation.servers, server.followsAt ?? null);
   if (source === null) return server.receiver?.streaming ? [] : [raiseSourceAlarm(observation)];
-  // Do not switch to a replica of the source while still streaming. A primary that is shutting down refuses new connections but still sends its last record, and its replica may stop before passing that on.
+  // Do not switch to a replica of the source while still streaming. A primary that is shutting down refuses new
+  // connections but still sends its last record, and its replica may stop before passing that on.
   if (server.receiver?.streaming && source.role === 'replica' && source.timeline <= server.timeline) return [];
   const address = formatSourceAddress(source);
   if (server.followsAs !== null && !(server.followsAt && isSameAddress(server.followsAt, source)))
-    return [createDecision({ kind: 'isolate' }, `Switch to the source at ${address}, a ${source.role} on timeline ${source.timeline}.`)];
+    return [
+      createDecision(
+        { kind: 'isolate' },
+        `Switch to the source at ${address}, a ${source.role} on timeline ${source.timeline}.`,
+      ),
+    ];
   if (server.receiver?.streaming) return [];
   const end = server.walEnd;
   if (end === null) return [];
   const forkLsn = findForkPoint(end, source);
   if (forkLsn !== null)
-    return cloneSourceOrAlarm(view, forkLsn, `Its WAL went past ${formatLsn(forkLsn)}, where the history of the source forked off.`, nowMs);
+    return cloneSourceOrAlarm(
+      view,
+      forkLsn,
+      `Its WAL went past ${formatLsn(forkLsn)}, where the history of the source forked off.`,
+      nowMs,
+    );
   if (server.followsAs !== null) return handleSilentSource(view, server, source, nowMs);
   if (getIsolatedWalEnd(server) === null) return [];
   const inputs = { from: address, role: source.role, walEnd: formatLsn(end.lsn), timeline: end.timeline };
@@ -73,19 +110,34 @@ function streamFromSource(view: AgentView, rule: ReplicationRule, server: Replic
     applicationName,
     slot: standbySlotName(view.state.name),
   } as const;
-  return [createDecision(action, `Follow the source at ${address}, a ${source.role} on timeline ${source.timeline}.`, inputs)];
+  return [
+    createDecision(action, `Follow the source at ${address}, a ${source.role} on timeline ${source.timeline}.`, inputs),
+  ];
 }
 
-/** Handles a source that is reachable and ahead, but sends no WAL. A new clone helps only if the slot shows that the needed WAL has been removed. */
-function handleSilentSource(view: AgentView, server: ReplicaServer, source: ObservedSourceServer, nowMs: number): readonly Decision[] {
+/**
+ * Handles a source that is reachable and ahead, but sends no WAL. A new clone helps only if the slot shows that the
+ * needed WAL has been removed.
+ */
+function handleSilentSource(
+  view: AgentView,
+  server: ReplicaServer,
+  source: ObservedSourceServer,
+  nowMs: number,
+): readonly Decision[] {
   const sinceMs = walStarvedSinceMs(view);
   const end = server.walEnd;
-  if (end === null || source.lsn <= end.lsn || nowMs - sinceMs < WAL_STARVATION_TIMEOUTS * view.config.replicaTimeoutMs) return alarmIfRepairFailing(view);
-  if (source.slotLsn === null || source.slotLsn <= end.lsn) return [raiseAlarm('source-silent', { source: formatSourceAddress(source) })];
+  if (end === null || source.lsn <= end.lsn || nowMs - sinceMs < WAL_STARVATION_TIMEOUTS * view.config.replicaTimeoutMs)
+    return alarmIfRepairFailing(view);
+  if (source.slotLsn === null || source.slotLsn <= end.lsn)
+    return [raiseAlarm('source-silent', { source: formatSourceAddress(source) })];
   return cloneSourceOrAlarm(view, null, `The source no longer has the WAL after ${formatLsn(end.lsn)}.`, nowMs);
 }
 
-/** Clones the source again, or raises an alarm if none of its servers is usable. The existing data is kept until the clone is complete, and the other members keep running with theirs. */
+/**
+ * Clones the source again, or raises an alarm if none of its servers is usable. The existing data is kept until the
+ * clone is complete, and the other members keep running with theirs.
+ */
 function cloneSourceOrAlarm(view: AgentView, forkLsn: bigint | null, why: string, nowMs: number): readonly Decision[] {
   const observation = view.local.source ?? null;
   const source = observation === null ? null : chooseSourceServer(observation.servers, null);
@@ -95,7 +147,12 @@ function cloneSourceOrAlarm(view: AgentView, forkLsn: bigint | null, why: string
 }
 
 /** Returns the decision to clone a server of the source. WAL after `forkLsn`, if given, is saved first. */
-export function cloneSourceServer(view: AgentView, source: ObservedSourceServer, forkLsn: bigint | null, why: string): Decision {
+export function cloneSourceServer(
+  view: AgentView,
+  source: ObservedSourceServer,
+  forkLsn: bigint | null,
+  why: string,
+): Decision {
   const action = {
     kind: 'copy-source',
     host: source.host,
@@ -111,9 +168,15 @@ export function cloneSourceServer(view: AgentView, source: ObservedSourceServer,
   });
 }
 
-/** Returns the alarm that explains why no server of the source is usable. An incompatible server takes precedence over an unreachable one, because only an operator can fix it. */
+/**
+ * Returns the alarm that explains why no server of the source is usable. An incompatible server takes precedence over
+ * an unreachable one, because only an operator can fix it.
+ */
 export function raiseSourceAlarm({ faults }: ObservedSourceCluster): Decision {
   const misconfigured = faults.find(({ code }) => code !== 'unreachable');
   const why = misconfigured ?? faults[0];
-  return raiseAlarm(misconfigured ? 'source-unfit' : 'source-unreachable', { server: why ? formatSourceAddress(why) : null, why: why?.why ?? null });
+  return raiseAlarm(misconfigured ? 'source-unfit' : 'source-unreachable', {
+    server: why ? formatSourceAddress(why) : null,
+    why: why?.why ?? null,
+  });
 }

@@ -1,9 +1,10 @@
-// Promotes a standby cluster to a writable cluster, and demotes a writable cluster to a standby. Each is a single change of the cluster state. Before a promotion, `checkPromotion` guards against data loss and split brain.
+// Promotes a standby cluster to a writable cluster, and demotes a writable cluster to a standby. Each is a single
+// change of the cluster state. Before a promotion, `checkPromotion` guards against data loss and split brain.
 
 import {
-  formatSourceAddress,
   type ClusterState,
   formatLsn,
+  formatSourceAddress,
   lagBytes,
   type MemberId,
   type MemberReport,
@@ -12,11 +13,15 @@ import {
   type SourceServer,
   type SourceSpec,
 } from '../../cluster/index.ts';
-import { getHighestTerm } from '../facts.ts';
-import type { LiveReports } from '../restart-view.ts';
+import { getHighestTerm } from '../model/view-queries.ts';
+import type { LiveReports } from '../operations/restart-view.ts';
 import { getReplicaPosition, withStandbyLeader } from './succession.ts';
 
-/** How far the promoted cluster's timeline is above the newest known timeline of the source. An unfenced source may keep failing over and use the next numbers. If both used the same number, their histories would be indistinguishable when the source returns. */
+/**
+ * How far the promoted cluster's timeline is above the newest known timeline of the source. An unfenced source may keep
+ * failing over and use the next numbers. If both used the same number, their histories would be indistinguishable when
+ * the source returns.
+ */
 const TIMELINE_GAP = 10;
 
 /** An observation of the source that is older than this cannot justify a promotion. */
@@ -40,7 +45,10 @@ export interface PromotionOptions {
 /** How far a standby cluster is known to lag behind its source. */
 export interface SourceLag {
   readonly leader: MemberId;
-  /** Bytes of WAL that the source is known to have beyond the standby leader, or null if the source's position is unknown. */
+  /**
+   * Bytes of WAL that the source is known to have beyond the standby leader, or null if the source's position is
+   * unknown.
+   */
   readonly behindBytes: number | null;
   /** Age of the source's known position in milliseconds, or null if there is none. */
   readonly knownMs: number | null;
@@ -49,7 +57,9 @@ export interface SourceLag {
 }
 
 export type PromotionCheck =
-  /** The promotion may proceed. `nothing-lost` means that the source was shut down cleanly and all its WAL has arrived. */
+  /**
+   * The promotion may proceed. `nothing-lost` means that the source was shut down cleanly and all its WAL has arrived.
+   */
   | { readonly kind: 'ready'; readonly gap: SourceLag; readonly loss: 'nothing-lost' | 'unknown' | 'split' }
   /** The promotion cannot proceed yet, but the obstacle may clear by itself. */
   | { readonly kind: 'wait'; readonly why: string }
@@ -60,34 +70,52 @@ export function checkPromotion(state: ClusterState, reports: LiveReports, option
   const refused = (why: string, remedy: string): PromotionCheck => ({ kind: 'refused', why, remedy });
   const { rule, standby } = state;
   if (!standby)
-    return refused('This is not a standby cluster: it already takes writes.', 'To change its primary, run `understudy switchover`.');
+    return refused(
+      'This is not a standby cluster: it already takes writes.',
+      'To change its primary, run `understudy switchover`.',
+    );
   if (!rule) return { kind: 'wait', why: 'the standby cluster has no data yet' };
   const leader = reports.get(rule.primary);
   const position = getReplicaPosition(leader ?? null);
   const source = leader?.source ?? null;
   if (!leader || position === null) return { kind: 'wait', why: `the standby leader ${rule.primary} is not running` };
-  if (source === null || source.ageMs === null || source.ageMs > MAX_OBSERVATION_AGE_MS) return { kind: 'wait', why: 'the source is being checked' };
+  if (source === null || source.ageMs === null || source.ageMs > MAX_OBSERVATION_AGE_MS)
+    return { kind: 'wait', why: 'the source is being checked' };
   const gap = computeSourceLag(rule.primary, leader, reports);
   const primary = source.servers.find(({ role }) => role === 'primary');
   if (primary) return checkWithWritableSource(primary, gap, options);
-  const primarySeenAgoMs = Math.min(...[...reports.values()].map(report => report.source?.primarySeenMs ?? Number.POSITIVE_INFINITY));
-  if (primarySeenAgoMs < SOURCE_FAILOVER_GRACE_MS) return { kind: 'wait', why: 'the source had a primary a moment ago, and may be electing another one' };
+  const primarySeenAgoMs = Math.min(
+    ...[...reports.values()].map(report => report.source?.primarySeenMs ?? Number.POSITIVE_INFINITY),
+  );
+  if (primarySeenAgoMs < SOURCE_FAILOVER_GRACE_MS)
+    return { kind: 'wait', why: 'the source had a primary a moment ago, and may be electing another one' };
   if (source.endsWithShutdown) return { kind: 'ready', gap, loss: 'nothing-lost' };
   const ahead = source.servers.find(server => server.lsn > position.lsn);
   if (ahead && !options.acceptDataLoss)
-    return { kind: 'wait', why: `${formatSourceAddress(ahead)} has WAL up to ${formatLsn(ahead.lsn)}, and not all of it is here` };
+    return {
+      kind: 'wait',
+      why: `${formatSourceAddress(ahead)} has WAL up to ${formatLsn(ahead.lsn)}, and not all of it is here`,
+    };
   if (options.acceptDataLoss) return { kind: 'ready', gap, loss: 'unknown' };
-  const why = 'the source has no primary that answers, and it was not shut down cleanly: its last writes may be missing here';
-  const isCertain = source.endsWithShutdown === false && leader.server.kind === 'replica' && !leader.server.receiver?.streaming;
+  const why =
+    'the source has no primary that answers, and it was not shut down cleanly: its last writes may be missing here';
+  const isCertain =
+    source.endsWithShutdown === false && leader.server.kind === 'replica' && !leader.server.receiver?.streaming;
   return isCertain ? refused(why, LOST_SOURCE_REMEDY) : { kind: 'wait', why };
 }
 
 /**
- * Returns true if the standby leader has observed the source since the operator's request, `requestAgeMs` ago. An earlier observation may show a primary that has since been shut down for this promotion.
+ * Returns true if the standby leader has observed the source since the operator's request, `requestAgeMs` ago. An
+ * earlier observation may show a primary that has since been shut down for this promotion.
  *
  * @param before The reports at the time of the request.
  */
-export function hasObservedSourceSince({ rule }: ClusterState, before: LiveReports, reports: LiveReports, requestAgeMs: number): boolean {
+export function hasObservedSourceSince(
+  { rule }: ClusterState,
+  before: LiveReports,
+  reports: LiveReports,
+  requestAgeMs: number,
+): boolean {
   const leader = rule ? reports.get(rule.primary) : undefined;
   if (!rule || !leader?.source) return true;
   return leader !== before.get(rule.primary) && leader.source.ageMs !== null && leader.source.ageMs <= requestAgeMs;
@@ -119,10 +147,17 @@ export function computeSourceLag(leader: MemberId, report: MemberReport, reports
 /** Returns the furthest source position that any member has seen, with its age. Returns null if there is none. */
 export function findNewestSourcePosition(reports: LiveReports): NonNullable<SourceReport['newest']> | null {
   const known = [...reports.values()].flatMap(({ source }) => (source?.newest ? [source.newest] : []));
-  return known.toSorted((a, b) => b.timeline - a.timeline || (b.lsn > a.lsn ? 1 : b.lsn < a.lsn ? -1 : a.ageMs - b.ageMs))[0] ?? null;
+  return (
+    known.toSorted(
+      (a, b) => b.timeline - a.timeline || (b.lsn > a.lsn ? 1 : b.lsn < a.lsn ? -1 : a.ageMs - b.ageMs),
+    )[0] ?? null
+  );
 }
 
-/** Returns the state that starts a promotion: an ordinary cluster with an election in progress. Its rule has `acks` 0, so the election needs the standby leader's vote unless the operator accepts data loss. */
+/**
+ * Returns the state that starts a promotion: an ordinary cluster with an election in progress. Its rule has `acks` 0,
+ * so the election needs the standby leader's vote unless the operator accepts data loss.
+ */
 export function createPromotedState(state: ClusterState, reports: LiveReports, wallMs: number): ClusterState {
   const { rule } = state;
   if (!rule) return state;
@@ -132,13 +167,17 @@ export function createPromotedState(state: ClusterState, reports: LiveReports, w
     'timeline' in server ? server.timeline : 0,
   ]);
   const timeline = Math.max(rule.timeline, ...timelines) + TIMELINE_GAP;
-  // The changed rule gets its own term, in which no member is ever the primary, so that the rule of the standby leader's term stays unchanged.
+  // The changed rule gets its own term, in which no member is ever the primary, so that the rule of the standby
+  // leader's term stays unchanged.
   const term = getHighestTerm(state) + 1;
   const proposal = { term: term + 1, by: rule.primary, trigger: 'promotion', atMs: wallMs, noticedMs: 0 } as const;
   return { ...state, standby: null, intent: null, rule: { ...rule, term, timeline }, proposal };
 }
 
-/** Returns the state in which a writable cluster has become a standby of `source`. Its primary becomes the standby leader. */
+/**
+ * Returns the state in which a writable cluster has become a standby of `source`. Its primary becomes the standby
+ * leader.
+ */
 export function createDemotedState(state: ClusterState, source: SourceSpec, wallMs: number): ClusterState {
   const { rule } = state;
   const standby = { source, sinceMs: wallMs };

@@ -3,18 +3,26 @@
 import {
   type ClusterState,
   compareWalPositions,
+  type ElectionTrigger,
   MAX_TERM_HISTORY,
   type MemberId,
   type MemberReport,
   maxLsn,
   type ReplicationRule,
   type TermRecord,
-  type ElectionTrigger,
   type WalPosition,
 } from '../../cluster/index.ts';
-import type { Decision } from '../action.ts';
-import { getHighestTerm, updateClusterState, hasForeignSystemId, isDiskFull, isMemberLive, canBecomePrimary, getMemberReport } from '../facts.ts';
-import type { AgentView } from '../view.ts';
+import type { Decision } from '../model/action.ts';
+import type { AgentView } from '../model/view.ts';
+import {
+  canBecomePrimary,
+  getHighestTerm,
+  getMemberReport,
+  hasForeignSystemId,
+  isDiskFull,
+  isMemberLive,
+  updateClusterState,
+} from '../model/view-queries.ts';
 
 /** Returns the WAL position that a replica reports having received, or null if the server is not a replica. */
 export function getReplicaPosition(report: MemberReport | null): WalPosition | null {
@@ -25,30 +33,60 @@ export function getReplicaPosition(report: MemberReport | null): WalPosition | n
   return { timeline, history, lsn: maxLsn(receiveLsn ?? 0n, replayLsn ?? 0n) };
 }
 
-/** Returns the member that should replace the standby leader, or null if there is none. It is the live replica with the most advanced WAL, so that the others can follow it. */
+/**
+ * Returns the member that should replace the standby leader, or null if there is none. It is the live replica with the
+ * most advanced WAL, so that the others can follow it.
+ */
 export function chooseNextStandbyLeader(view: AgentView, rule: ReplicationRule, nowMs: number): MemberId | null {
   const candidates = Object.values(view.state.members).flatMap(spec => {
     const report = getMemberReport(view, spec.id);
-    if (spec.id === rule.primary || !canBecomePrimary(spec) || !isMemberLive(view, spec.id, nowMs) || isDiskFull(report)) return [];
-    const end = report === null || hasForeignSystemId(view.state, report) || report.operation !== null ? null : getReplicaPosition(report);
+    if (
+      spec.id === rule.primary ||
+      !canBecomePrimary(spec) ||
+      !isMemberLive(view, spec.id, nowMs) ||
+      isDiskFull(report)
+    )
+      return [];
+    const end =
+      report === null || hasForeignSystemId(view.state, report) || report.operation !== null
+        ? null
+        : getReplicaPosition(report);
     return end === null ? [] : [{ spec, end }];
   });
   const best = candidates.toSorted(
-    (a, b) => compareWalPositions(b.end, a.end) || b.spec.priority - a.spec.priority || (a.spec.id < b.spec.id ? -1 : 1),
+    (a, b) =>
+      compareWalPositions(b.end, a.end) || b.spec.priority - a.spec.priority || (a.spec.id < b.spec.id ? -1 : 1),
   )[0];
   return best?.spec.id ?? null;
 }
 
-/** Returns the decision to make `to` the standby leader. No promises are needed: two members that stream from the source at once are simply two of its replicas. Compare-and-swap alone decides which one the others follow. */
+/**
+ * Returns the decision to make `to` the standby leader. No promises are needed: two members that stream from the source
+ * at once are simply two of its replicas. Compare-and-swap alone decides which one the others follow.
+ */
 export function changeStandbyLeader(view: AgentView, to: MemberId, reason: string): Decision {
   const next = withStandbyLeader(view.state, to, 'standby-leader-lost', reason, view.wallMs);
   return updateClusterState(next, reason, { term: next.rule?.term ?? null, leader: to });
 }
 
 /** Returns the state in which `primary` is the standby leader of a new term. */
-export function withStandbyLeader(state: ClusterState, primary: MemberId, trigger: ElectionTrigger, reason: string, wallMs: number): ClusterState {
+export function withStandbyLeader(
+  state: ClusterState,
+  primary: MemberId,
+  trigger: ElectionTrigger,
+  reason: string,
+  wallMs: number,
+): ClusterState {
   const timeline = Math.max(1, state.rule?.timeline ?? 1);
-  const rule: ReplicationRule = { term: getHighestTerm(state) + 1, primary, cohort: [], acks: 0, timeline, established: true, before: [] };
+  const rule: ReplicationRule = {
+    term: getHighestTerm(state) + 1,
+    primary,
+    cohort: [],
+    acks: 0,
+    timeline,
+    established: true,
+    before: [],
+  };
   const record: TermRecord = {
     term: rule.term,
     primary,

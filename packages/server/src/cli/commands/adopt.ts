@@ -3,13 +3,14 @@
 import { resolve } from 'node:path';
 import type { AdoptionCheck } from '@understudy/core/adoption';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import { type AdoptionReport, type AdoptRequest, adopt, adoptLocally } from '../../service/index.ts';
-import { clusterPaths } from '../../supervisor/paths.ts';
-import type { CommandContext } from '../context.ts';
-import { resolveClusterDirectory } from '../data-dir.ts';
-import { type ServiceOptions, loadServiceConfig } from '../service-options.ts';
-import { startDetached } from '../up-detached.ts';
-import { type UpOptions, loadUpSettings } from '../up-settings.ts';
+import { clusterPaths } from '../../cluster-dir/paths.ts';
+import { type AdoptionReport, type AdoptRequest, adopt } from '../../provision/adopt.ts';
+import { adoptLocally } from '../../provision/adopt-locally.ts';
+import type { CommandContext } from '../context/command-context.ts';
+import { resolveClusterDirectory } from '../options/data-dir.ts';
+import { loadServiceConfig, type ServiceOptions } from '../options/service.ts';
+import { loadUpSettings, type UpOptions } from '../options/up.ts';
+import { startDetached } from '../up/detached.ts';
 
 /** Flags for a single-machine cluster. With --config, the file provides these settings. */
 const LOCAL_FLAGS = ['replicas', 'port', 'httpPort', 'binDir'] as const;
@@ -20,7 +21,10 @@ export interface AdoptOptions extends ServiceOptions, Pick<UpOptions, (typeof LO
   readonly dryRun?: boolean;
 }
 
-/** Adopts a running server as this machine's member, or as the primary of a new single-machine cluster. Exits with 6 if a check refuses the adoption. */
+/**
+ * Adopts a running server as this machine's member, or as the primary of a new single-machine cluster. Exits with 6 if
+ * a check refuses the adoption.
+ */
 export async function run(context: CommandContext, options: AdoptOptions): Promise<ExitCode> {
   const { terminal } = context;
   const request: AdoptRequest = {
@@ -47,7 +51,11 @@ export async function run(context: CommandContext, options: AdoptOptions): Promi
 }
 
 /** Finishes like `up --detach`: with --json, a successful adoption prints only the status. */
-async function adoptOnOneMachine(context: CommandContext, options: AdoptOptions, request: AdoptRequest): Promise<ExitCode> {
+async function adoptOnOneMachine(
+  context: CommandContext,
+  options: AdoptOptions,
+  request: AdoptRequest,
+): Promise<ExitCode> {
   const loaded = loadUpSettings(context, options);
   const { path } = await resolveClusterDirectory(loaded, context.cwd);
   const report = await adoptLocally(loaded, clusterPaths(path), request);

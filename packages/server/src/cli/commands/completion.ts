@@ -75,12 +75,18 @@ function fishScript(commands: readonly CompletionEntry[]): string {
   const descriptions = new Map(commands.map(({ path, description }) => [path, description]));
   const lines = commands.flatMap(({ path, words, flags }) => {
     const names = path.split(' ').filter(Boolean);
-    const condition = names.length === 0 ? '__fish_use_subcommand' : names.map(name => `__fish_seen_subcommand_from ${name}`).join('; and ');
+    const condition =
+      names.length === 0
+        ? '__fish_use_subcommand'
+        : names.map(name => `__fish_seen_subcommand_from ${name}`).join('; and ');
     return [
       ...words.map(
-        word => `complete -c understudy -f -n ${quote(condition)} -a ${word} -d ${quote(descriptions.get([...names, word].join(' ')) ?? '')}`,
+        word =>
+          `complete -c understudy -f -n ${quote(condition)} -a ${word} -d ${quote(descriptions.get([...names, word].join(' ')) ?? '')}`,
       ),
-      ...flags.map(flag => `complete -c understudy -n ${quote(condition)} -l ${flag.name.slice(2)} -d ${quote(flag.description)}`),
+      ...flags.map(
+        flag => `complete -c understudy -n ${quote(condition)} -l ${flag.name.slice(2)} -d ${quote(flag.description)}`,
+      ),
     ];
   });
   return `# fish completion for understudy: understudy completion fish | source\n${lines.join('\n')}\n`;

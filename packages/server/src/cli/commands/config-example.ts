@@ -1,8 +1,8 @@
 // `understudy config example`: prints a commented configuration file.
 
 import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
-import { exampleConfigFile } from '../../service/index.ts';
-import type { CommandContext, TargetOptions } from '../context.ts';
+import { exampleConfigFile } from '../../settings/example.ts';
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
 
 export async function run(
   context: CommandContext,

@@ -1,12 +1,20 @@
-// `understudy demo`: runs the guided tour in a terminal. The chapters execute in the cluster's process; this command prints them and asks their quiz questions.
+// `understudy demo`: runs the guided tour in a terminal. The chapters execute in the cluster's process; this command
+// prints them and asks their quiz questions.
 
 import { spawn } from 'node:child_process';
-import { EXIT_CODES, type ExitCode, splitAtGlossaryTerms, UnderstudyError, type GlossaryKey, GLOSSARY } from '@understudy/core/cluster';
+import {
+  EXIT_CODES,
+  type ExitCode,
+  GLOSSARY,
+  type GlossaryKey,
+  splitAtGlossaryTerms,
+  UnderstudyError,
+} from '@understudy/core/cluster';
 import type { TourChapter } from '../../api/types.ts';
-import type { ApiClient } from '../api-client.ts';
-import type { CommandContext, TargetOptions } from '../context.ts';
-import { wrapText } from '../table.ts';
-import { connectToApi } from '../target.ts';
+import type { ApiClient } from '../client/api-client.ts';
+import { connectToApi } from '../client/target.ts';
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import { wrapText } from '../output/table.ts';
 
 export interface DemoOptions extends TargetOptions {
   readonly chapter?: readonly string[];
@@ -37,7 +45,9 @@ export async function run(context: CommandContext, options: DemoOptions): Promis
   }
   const given = answers.filter(answer => answer === 'right' || answer === 'wrong');
   if (given.length > 0)
-    context.terminal.out(`\nYou answered ${given.filter(answer => answer === 'right').length} of ${given.length} questions right.\n`);
+    context.terminal.out(
+      `\nYou answered ${given.filter(answer => answer === 'right').length} of ${given.length} questions right.\n`,
+    );
   if (!options.json)
     context.terminal.err(
       `The blog was removed.${chosen.some(({ id }) => id === 'add-replica') ? ' A replica that the tour added stays; remove it with `understudy replica remove ID`.' : ''}\n`,
@@ -61,23 +71,28 @@ async function connectOrStart(context: CommandContext, options: DemoOptions): Pr
 async function startCluster(options: DemoOptions): Promise<void> {
   const data = options.data === undefined ? [] : ['--data', options.data];
   const code = await new Promise<number | null>((resolve, reject) => {
-    const child = spawn(process.execPath, [process.argv[1]!, 'up', '--detach', ...data], { stdio: ['ignore', 'ignore', 'inherit'] });
+    const child = spawn(process.execPath, [process.argv[1]!, 'up', '--detach', ...data], {
+      stdio: ['ignore', 'ignore', 'inherit'],
+    });
     child.once('error', reject);
     child.once('exit', resolve);
   });
-  if (code !== 0) throw new UnderstudyError('supervisor-failed', { why: `understudy up ended with ${code}`, log: 'the lines above' });
+  if (code !== 0)
+    throw new UnderstudyError('supervisor-failed', { why: `understudy up ended with ${code}`, log: 'the lines above' });
 }
 
 function findChapter(chapters: readonly TourChapter[], id: string): TourChapter {
   const found = chapters.find(chapter => chapter.id === id);
-  if (!found) throw new UnderstudyError('no-such-chapter', { id, chapters: chapters.map(chapter => chapter.id).join(', ') });
+  if (!found)
+    throw new UnderstudyError('no-such-chapter', { id, chapters: chapters.map(chapter => chapter.id).join(', ') });
   return found;
 }
 
 function listChapters({ terminal }: CommandContext, options: DemoOptions, chapters: readonly TourChapter[]): ExitCode {
   const lines = chapters.map(({ id, title }) => `${id.padEnd(18)} ${title}\n`).join('');
   terminal.out(options.json ? `${JSON.stringify({ chapters })}\n` : lines);
-  if (!options.json) terminal.err('Nothing was played. Run the tour in a terminal, or play all of it with `understudy demo --yes`.\n');
+  if (!options.json)
+    terminal.err('Nothing was played. Run the tour in a terminal, or play all of it with `understudy demo --yes`.\n');
   return EXIT_CODES.ok;
 }
 
@@ -117,7 +132,11 @@ async function playChapter(
   if (given === null) return 'quit';
   const isRight = Number(given) === played.right + 1;
   const verdict =
-    given === undefined || given === '' ? `It is ${played.right + 1}.` : isRight ? 'Right.' : `Not quite, it is ${played.right + 1}.`;
+    given === undefined || given === ''
+      ? `It is ${played.right + 1}.`
+      : isRight
+        ? 'Right.'
+        : `Not quite, it is ${played.right + 1}.`;
   print(paragraph(`${verdict} ${played.answer}`));
   return given === undefined || given === '' ? 'none' : isRight ? 'right' : 'wrong';
 }

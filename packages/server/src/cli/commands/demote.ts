@@ -1,17 +1,20 @@
 // `understudy demote`: turns a cluster into a standby of another cluster.
 
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import type { CommandContext } from '../context.ts';
-import { findClusterDirectory } from '../data-dir.ts';
-import { type OperationOptions, runOperation } from '../operate.ts';
-import { inspectLocalCluster } from '../target.ts';
 import { loadSettings } from '../../settings/load.ts';
+import { type OperationOptions, runOperation } from '../client/run-operation.ts';
+import { inspectLocalCluster } from '../client/target.ts';
+import type { CommandContext } from '../context/command-context.ts';
+import { findClusterDirectory } from '../options/data-dir.ts';
 
 export interface DemoteOptions extends OperationOptions {
   readonly standbyOf?: string;
 }
 
-/** Demotes a running cluster through its API. A stopped local cluster is demoted in its state file, so that it accepts no write when it next starts. */
+/**
+ * Demotes a running cluster through its API. A stopped local cluster is demoted in its state file, so that it accepts
+ * no write when it next starts.
+ */
 export async function run(context: CommandContext, options: DemoteOptions): Promise<ExitCode> {
   const { standbyOf } = options;
   if (standbyOf === undefined)
@@ -20,7 +23,13 @@ export async function run(context: CommandContext, options: DemoteOptions): Prom
       help: 'understudy demote --help',
     });
   if (options.url === undefined && !options.dryRun) {
-    const loaded = loadSettings({ flags: { data: options.data }, env: context.env, cwd: context.cwd, command: 'demote', configPath: null });
+    const loaded = loadSettings({
+      flags: { data: options.data },
+      env: context.env,
+      cwd: context.cwd,
+      command: 'demote',
+      configPath: null,
+    });
     const path = await findClusterDirectory(loaded, context.cwd);
     if (inspectLocalCluster(path).supervisorPid === null) return await demoteStopped(context, options, path, standbyOf);
   }
@@ -34,11 +43,16 @@ export async function run(context: CommandContext, options: DemoteOptions): Prom
   });
 }
 
-async function demoteStopped(context: CommandContext, options: DemoteOptions, path: string, standbyOf: string): Promise<ExitCode> {
+async function demoteStopped(
+  context: CommandContext,
+  options: DemoteOptions,
+  path: string,
+  standbyOf: string,
+): Promise<ExitCode> {
   const question = `The cluster in ${path} is not running. It will start as a standby next time. Continue?`;
   if (!options.yes && !options.json && context.confirm !== null && !(await context.confirm(question)))
     throw new UnderstudyError('not-confirmed', { what: '`understudy demote`' });
-  const { demoteDirectory } = await import('../../supervisor/demote-directory.ts');
+  const { demoteDirectory } = await import('../../operations/demote-offline.ts');
   const message = await demoteDirectory(path, standbyOf);
   context.terminal.out(options.json ? `${JSON.stringify({ message })}\n` : `${message}\n`);
   return EXIT_CODES.ok;

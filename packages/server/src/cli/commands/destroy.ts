@@ -3,14 +3,14 @@
 import { existsSync, readdirSync, rmdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import { errnoOf } from '../../postgres/errors.ts';
-import { protectAdoptedServer } from '../../supervisor/adopted-server.ts';
-import { inspectDirectory } from '../../supervisor/directory.ts';
-import type { ClusterPaths } from '../../supervisor/paths.ts';
-import type { CommandContext, TargetOptions } from '../context.ts';
-import { printPlan } from '../operate.ts';
-import { planStop, stopCluster } from '../stop-cluster.ts';
-import { findLocalCluster } from '../target.ts';
+import { protectAdoptedServer } from '../../cluster-dir/adopted-server.ts';
+import { inspectDirectory } from '../../cluster-dir/directory.ts';
+import type { ClusterPaths } from '../../cluster-dir/paths.ts';
+import { errnoOf } from '../../postgres/os/errors.ts';
+import { printPlan } from '../client/run-operation.ts';
+import { planStop, stopCluster } from '../client/stop-cluster.ts';
+import { findLocalCluster } from '../client/target.ts';
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
 
 export interface DestroyOptions extends TargetOptions {
   readonly yes?: boolean;
@@ -36,7 +36,11 @@ export async function run(context: CommandContext, options: DestroyOptions): Pro
       : await context.confirm(`All data in ${paths.root} will be permanently deleted. Continue?`);
   if (confirmed === false) throw new UnderstudyError('not-confirmed', { what: '`understudy destroy`' });
   if (!options.yes && !confirmed)
-    throw new UnderstudyError('needs-yes', { what: '`understudy destroy`', effect: 'deletes all data', path: paths.root });
+    throw new UnderstudyError('needs-yes', {
+      what: '`understudy destroy`',
+      effect: 'deletes all data',
+      path: paths.root,
+    });
   await stopCluster(cluster, text => {
     if (!options.json) context.terminal.err(`${text}\n`);
   });
@@ -61,11 +65,33 @@ function removeFolder(path: string): void {
   }
 }
 
-/** Removes the cluster's files and returns the first few foreign files that remain. The marker is removed last, so that an interrupted `destroy` can be run again. */
+/**
+ * Removes the cluster's files and returns the first few foreign files that remain. The marker is removed last, so that
+ * an interrupted `destroy` can be run again.
+ */
 export function removeClusterFiles(paths: ClusterPaths): readonly string[] {
-  const { members, preRestore, restoreStaging, restoreVerification, tls, run, log, events, secrets, state, adopted, marker } = paths;
-  const files = [state, secrets, events, adopted].flatMap(path => [path, `${path}.previous`, `${path}.1`, `${path}.new`]);
-  for (const path of [members, preRestore, restoreStaging, restoreVerification, tls, run, log, ...files, marker]) rmSync(path, { recursive: true, force: true });
+  const {
+    members,
+    preRestore,
+    restoreStaging,
+    restoreVerification,
+    tls,
+    run,
+    log,
+    events,
+    secrets,
+    state,
+    adopted,
+    marker,
+  } = paths;
+  const files = [state, secrets, events, adopted].flatMap(path => [
+    path,
+    `${path}.previous`,
+    `${path}.1`,
+    `${path}.new`,
+  ]);
+  for (const path of [members, preRestore, restoreStaging, restoreVerification, tls, run, log, ...files, marker])
+    rmSync(path, { recursive: true, force: true });
   const left = readdirSync(paths.root);
   if (left.length === 0) removeFolder(paths.root);
   return left.slice(0, MAX_LISTED_FILES).map(name => join(paths.root, name));

@@ -2,13 +2,27 @@
 
 import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
 import { loadSettings } from '../../settings/load.ts';
-import type { CommandContext, TargetOptions } from '../context.ts';
+import { findLocalCluster } from '../client/target.ts';
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import type { Terminal } from '../context/terminal.ts';
 import { checkArchive } from '../doctor/archive.ts';
 import type { DoctorCheck, DoctorResult } from '../doctor/check.ts';
-import { checkClock, checkLibc, checkDiskSpace, checkNodeVersion, checkOpenFiles, checkSharedMemory } from '../doctor/machine.ts';
-import { checkAccount, checkDirectory, checkHttpPort, checkBinaries, checkPsql, checkRouterPort } from '../doctor/postgresql.ts';
-import { findLocalCluster } from '../target.ts';
-import type { Terminal } from '../terminal.ts';
+import {
+  checkClock,
+  checkDiskSpace,
+  checkLibc,
+  checkNodeVersion,
+  checkOpenFiles,
+  checkSharedMemory,
+} from '../doctor/machine.ts';
+import {
+  checkAccount,
+  checkBinaries,
+  checkDirectory,
+  checkHttpPort,
+  checkPsql,
+  checkRouterPort,
+} from '../doctor/postgresql.ts';
 
 const CHECKS: readonly DoctorCheck[] = [
   checkNodeVersion,
@@ -28,7 +42,13 @@ const CHECKS: readonly DoctorCheck[] = [
 
 /** Exits with 1 if any check found a problem that would prevent a cluster from running. */
 export async function run(context: CommandContext, options: TargetOptions): Promise<ExitCode> {
-  const loaded = loadSettings({ flags: { data: options.data }, env: context.env, cwd: context.cwd, command: 'doctor', configPath: null });
+  const loaded = loadSettings({
+    flags: { data: options.data },
+    env: context.env,
+    cwd: context.cwd,
+    command: 'doctor',
+    configPath: null,
+  });
   const subject = { loaded, cluster: await findLocalCluster(context, options, 'doctor') };
   const results: DoctorResult[] = [];
   for (const check of CHECKS) {

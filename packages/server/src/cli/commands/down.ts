@@ -2,10 +2,10 @@
 
 import { existsSync } from 'node:fs';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import type { CommandContext, TargetOptions } from '../context.ts';
-import { printPlan } from '../operate.ts';
-import { planStop, stopCluster } from '../stop-cluster.ts';
-import { findLocalCluster } from '../target.ts';
+import { printPlan } from '../client/run-operation.ts';
+import { planStop, stopCluster } from '../client/stop-cluster.ts';
+import { findLocalCluster } from '../client/target.ts';
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
 
 export interface DownOptions extends TargetOptions {
   readonly dryRun?: boolean;

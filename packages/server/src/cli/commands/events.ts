@@ -1,12 +1,12 @@
 // `understudy events`: prints the cluster's events, and optionally follows new ones.
 
 import { type ClusterEvent, EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import type { ApiClient } from '../api-client.ts';
-import type { CommandContext, TargetOptions } from '../context.ts';
-import { formatEventJson, formatEventLine } from '../event-view.ts';
-import { readSseMessages } from '../sse.ts';
-import { connectToApi } from '../target.ts';
 import { sleep } from '../../waiting.ts';
+import type { ApiClient } from '../client/api-client.ts';
+import { readSseMessages } from '../client/sse.ts';
+import { connectToApi } from '../client/target.ts';
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import { formatEventJson, formatEventLine } from '../output/event-view.ts';
 
 export interface EventsOptions extends TargetOptions {
   readonly follow?: boolean;
@@ -29,8 +29,16 @@ export async function run(context: CommandContext, options: EventsOptions): Prom
   return EXIT_CODES.ok;
 }
 
-/** Prints events as they arrive, and resumes after the last one when the connection breaks. Throws `api-unreachable` if the API stays unreachable. */
-async function follow(client: ApiClient, context: CommandContext, afterId: number, print: (event: ClusterEvent) => void): Promise<void> {
+/**
+ * Prints events as they arrive, and resumes after the last one when the connection breaks. Throws `api-unreachable` if
+ * the API stays unreachable.
+ */
+async function follow(
+  client: ApiClient,
+  context: CommandContext,
+  afterId: number,
+  print: (event: ClusterEvent) => void,
+): Promise<void> {
   const stop = context.trapInterrupts();
   let lastId = afterId;
   let disconnectedAtMs: number | null = null;

@@ -1,13 +1,21 @@
 // `understudy explain`: shows where the router would send a statement, and why, without running it.
 
 import { EXIT_CODES, type ExitCode, type MemberId } from '@understudy/core/cluster';
-import { CatalogSnapshot, type RouteDemand, describeReason, CurrentDatabaseFacts, readCatalog, SqlClassifier, type ParsedQuery } from '@understudy/core/sql';
+import {
+  CatalogSnapshot,
+  CurrentDatabaseFacts,
+  describeReason,
+  type ParsedQuery,
+  type RouteDemand,
+  readCatalog,
+  SqlClassifier,
+} from '@understudy/core/sql';
+import { loadSqlParser } from '@understudy/router';
 import pg from 'pg';
 import type { StatusDocument } from '../../api/types.ts';
-import { loadSqlParser } from '@understudy/router/statements/sql-parser';
-import type { ApiClient } from '../api-client.ts';
-import type { CommandContext, TargetOptions } from '../context.ts';
-import { connectToApi } from '../target.ts';
+import type { ApiClient } from '../client/api-client.ts';
+import { connectToApi } from '../client/target.ts';
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
 
 /** Timeout for connecting to the database and for each catalog query. */
 const CATALOG_TIMEOUT_MS = 5000;
@@ -20,7 +28,9 @@ export interface ExplainOptions extends TargetOptions {
 
 export interface RouteExplanation {
   readonly demand: RouteDemand;
-  /** Members that could run the statement now, outside a transaction. Empty if the statement needs no particular server. */
+  /**
+   * Members that could run the statement now, outside a transaction. Empty if the statement needs no particular server.
+   */
   readonly servers: readonly MemberId[];
   readonly reason: string;
   /** Functions that are unknown to the router, which therefore assumes that they write. */
@@ -41,12 +51,19 @@ export async function run(context: CommandContext, options: ExplainOptions): Pro
   return EXIT_CODES.ok;
 }
 
-/** Loads the database's catalog as the router does. If that fails the catalog stays empty, and statements on its relations are routed to the primary. */
+/**
+ * Loads the database's catalog as the router does. If that fails the catalog stays empty, and statements on its
+ * relations are routed to the primary.
+ */
 async function loadCatalog(api: ApiClient, facts: CurrentDatabaseFacts, database: string | null): Promise<void> {
   try {
     const url = new URL(await api.connectionUrl('router'));
     if (database !== null) url.pathname = `/${encodeURIComponent(database)}`;
-    const client = new pg.Client({ connectionString: url.href, connectionTimeoutMillis: CATALOG_TIMEOUT_MS, query_timeout: CATALOG_TIMEOUT_MS });
+    const client = new pg.Client({
+      connectionString: url.href,
+      connectionTimeoutMillis: CATALOG_TIMEOUT_MS,
+      query_timeout: CATALOG_TIMEOUT_MS,
+    });
     client.on('error', () => undefined);
     await client.connect();
     try {
@@ -107,7 +124,8 @@ const DESTINATIONS: Readonly<Record<RouteDemand, string>> = {
 };
 
 function formatExplanation({ demand, servers, reason, unknownFunctions, elsewhere }: RouteExplanation): string {
-  const noServer = elsewhere === null ? 'nobody, so it waits' : `nobody, so it fails: this is a standby of ${elsewhere}`;
+  const noServer =
+    elsewhere === null ? 'nobody, so it waits' : `nobody, so it fails: this is a standby of ${elsewhere}`;
   const now = demand === 'primary' || demand === 'replica' ? ` (now: ${servers.join(', ') || noServer})` : '';
   const unknown =
     unknownFunctions.length === 0

@@ -4,14 +4,14 @@ import { existsSync, readdirSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { formatRecoveryTarget } from '@understudy/core/archive';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import { choosePort } from '../../supervisor/ports.ts';
-import { planRestoreToLatest, planRestore } from '../../supervisor/set-back.ts';
-import type { CommandContext, TargetOptions } from '../context.ts';
-import { parseTargetOption } from '../moment.ts';
-import { reportFailure } from '../failure.ts';
-import { findLocalCluster, inspectLocalCluster } from '../target.ts';
-import { contextForCluster } from '../telling-commands.ts';
-import { startDetached } from '../up-detached.ts';
+import { choosePort } from '../../cluster-dir/ports.ts';
+import { planRestore, planRestoreToLatest } from '../../provision/restore.ts';
+import { findLocalCluster, inspectLocalCluster } from '../client/target.ts';
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import { contextForCluster } from '../context/hint-terminal.ts';
+import { parseTargetOption } from '../options/recovery-target.ts';
+import { reportFailure } from '../output/failure.ts';
+import { startDetached } from '../up/detached.ts';
 import { removeClusterFiles } from './destroy.ts';
 
 export interface ForkOptions extends TargetOptions {
@@ -28,7 +28,8 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
   const target = parseTargetOption(options.at, '--at', 'fork');
   const { state } = target.kind === 'newest' ? await planRestoreToLatest(paths) : await planRestore(paths, target);
   const directory = options.into === undefined ? findUnusedForkPath(paths.root) : resolve(context.cwd, options.into);
-  if (existsSync(directory) && readdirSync(directory).length > 0) throw new UnderstudyError('restore-into-existing', { path: directory });
+  if (existsSync(directory) && readdirSync(directory).length > 0)
+    throw new UnderstudyError('restore-into-existing', { path: directory });
   const taken = new Set<number>();
   const nextPort = async (): Promise<string> => {
     const chosen = await choosePort(HOST, { port: FIRST_PORT, explicit: false, flag: '--port' }, taken);

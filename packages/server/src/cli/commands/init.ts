@@ -3,10 +3,11 @@
 import { resolve } from 'node:path';
 import { formatRecoveryTargetTime } from '@understudy/core/archive';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import { type ClusterLayout, readLastLayout, prepareMachines } from '../../service/index.ts';
-import { ROLE_NAME_PATTERN } from '../../supervisor/secrets.ts';
-import type { CommandContext, TargetOptions } from '../context.ts';
-import { parseTargetOption, resolveArchiveLocation } from '../moment.ts';
+import { ROLE_NAME_PATTERN } from '../../cluster-dir/secrets.ts';
+import { type ClusterLayout } from '../../machine/config-files.ts';
+import { prepareMachines, readLastLayout } from '../../machine/prepare-machines.ts';
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import { parseTargetOption, resolveArchiveLocation } from '../options/recovery-target.ts';
 
 export interface InitOptions extends TargetOptions {
   readonly machines?: string;
@@ -43,19 +44,29 @@ export async function run(context: CommandContext, options: InitOptions): Promis
       ? `${JSON.stringify({ directory, addresses, kept })}\n`
       : `${addresses.map(address => `${directory}/${address}/  goes to /etc/understudy/ on ${address}`).join('\n')}\n` +
           `${directory}/ca/  stays where it is safe: whoever has ca.key can make members\n` +
-          kept.map(name => `${directory}/${name}  was edited and stays; ${name}.new is what would have been written\n`).join(''),
+          kept
+            .map(name => `${directory}/${name}  was edited and stays; ${name}.new is what would have been written\n`)
+            .join(''),
   );
   if (mode === 'rotate' || mode === 'rotate-all') context.terminal.err(`${SUPERUSER_NOTICES[mode]}\n`);
   return EXIT_CODES.ok;
 }
 
-/** Parses --from and --at. The archive need not be reachable from this machine. A relative or local time is resolved now, in this machine's time zone. */
+/**
+ * Parses --from and --at. The archive need not be reachable from this machine. A relative or local time is resolved
+ * now, in this machine's time zone.
+ */
 function parseRestoreOptions({ from, at }: InitOptions, cwd: string): Pick<ClusterLayout, 'restore'> {
   if (from === undefined && at !== undefined)
     throw new UnderstudyError('bad-option', { option: '--at', why: 'needs --from', command: 'init' });
   if (from === undefined) return {};
   const target = parseTargetOption(at ?? 'latest', '--at', 'init');
-  return { restore: { from: resolveArchiveLocation(from, cwd), at: target.kind === 'time' ? `${formatRecoveryTargetTime(target)}:00` : (at ?? 'latest') } };
+  return {
+    restore: {
+      from: resolveArchiveLocation(from, cwd),
+      at: target.kind === 'time' ? `${formatRecoveryTargetTime(target)}:00` : (at ?? 'latest'),
+    },
+  };
 }
 
 function parseLayout(options: InitOptions, last: ClusterLayout | null): ClusterLayout {
@@ -78,9 +89,13 @@ function parseLayout(options: InitOptions, last: ClusterLayout | null): ClusterL
   if (!/^[a-z][a-z0-9_-]{0,31}$/.test(layout.cluster))
     refuse('--cluster', `${layout.cluster} is not a name of lower-case letters, digits, - and _`);
   if (layout.etcd.length === 0 || layout.members.length === 0) refuse('--machines', 'no addresses are given');
-  const invalid = [...layout.etcd, ...layout.members, ...layout.proxies].find(each => !/^[A-Za-z0-9][A-Za-z0-9.:-]{0,252}$/.test(each));
+  const invalid = [...layout.etcd, ...layout.members, ...layout.proxies].find(
+    each => !/^[A-Za-z0-9][A-Za-z0-9.:-]{0,252}$/.test(each),
+  );
   if (invalid !== undefined) refuse('--machines', `${invalid} is no address or host name`);
-  if (!ROLE_NAME_PATTERN.test(options.superuser)) refuse('--superuser', `${options.superuser} is not a name of lower-case letters, digits and _`);
-  if (layout.provider !== 'embedded' && layout.provider !== 'system') refuse('--provider', 'must be embedded or system');
+  if (!ROLE_NAME_PATTERN.test(options.superuser))
+    refuse('--superuser', `${options.superuser} is not a name of lower-case letters, digits and _`);
+  if (layout.provider !== 'embedded' && layout.provider !== 'system')
+    refuse('--provider', 'must be embedded or system');
   return layout as ClusterLayout;
 }

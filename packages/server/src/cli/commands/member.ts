@@ -1,9 +1,10 @@
 // `understudy member`: runs one member of a multi-machine cluster until it is stopped.
 
 import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
-import { runMember, type ServiceSettings } from '../../service/index.ts';
-import type { CommandContext } from '../context.ts';
-import { type ServiceOptions, createServiceContext, loadServiceConfig } from '../service-options.ts';
+import { runMember } from '../../node/run-member.ts';
+import { type ServiceSettings } from '../../settings/service.ts';
+import type { CommandContext } from '../context/command-context.ts';
+import { createServiceContext, loadServiceConfig, type ServiceOptions } from '../options/service.ts';
 
 export async function run(context: CommandContext, options: ServiceOptions): Promise<ExitCode> {
   const load = (): ServiceSettings => loadServiceConfig(context, options, 'member');

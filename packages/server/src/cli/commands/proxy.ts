@@ -1,22 +1,21 @@
 // `understudy proxy`: runs a proxy for a multi-machine cluster, or for external PostgreSQL servers.
 
 import { EXIT_CODES, type ExitCode, type Settings, UnderstudyError } from '@understudy/core/cluster';
-import type { ServerSource } from '@understudy/router/topology/asked-topology';
-import {
-  type ActivatedSocket,
-  runProxy,
-  runExternalProxy,
-  type ExternalProxyConfig,
-  type ServiceSettings,
-  ROUTER_SETUP_SQL,
-  takeActivatedSocket,
-} from '../../service/index.ts';
-import { choosePort } from '../../supervisor/ports.ts';
-import type { CommandContext } from '../context.ts';
-import { type ProxyCommandOptions, parseServerSource, loadExternalProxyConfig } from '../servers-options.ts';
-import { createServiceContext, loadServiceConfig } from '../service-options.ts';
+import type { ServerSource } from '@understudy/router';
+import { choosePort } from '../../cluster-dir/ports.ts';
+import { ROUTER_SETUP_SQL } from '../../machine/setup-sql.ts';
+import { type ExternalProxyConfig, runExternalProxy } from '../../node/external-proxy.ts';
+import { runProxy } from '../../node/proxy-service.ts';
+import { type ActivatedSocket, takeActivatedSocket } from '../../node/socket-activation.ts';
+import { type ServiceSettings } from '../../settings/service.ts';
+import type { CommandContext } from '../context/command-context.ts';
+import { loadExternalProxyConfig, type ProxyCommandOptions, parseServerSource } from '../options/external-proxy.ts';
+import { createServiceContext, loadServiceConfig } from '../options/service.ts';
 
-/** Runs the proxy until it is stopped. With --servers or --patroni it serves external servers; otherwise it reads its configuration file and uses etcd. */
+/**
+ * Runs the proxy until it is stopped. With --servers or --patroni it serves external servers; otherwise it reads its
+ * configuration file and uses etcd.
+ */
 export async function run(context: CommandContext, options: ProxyCommandOptions): Promise<ExitCode> {
   if (options.setupSql) {
     context.terminal.out(ROUTER_SETUP_SQL);
@@ -37,7 +36,11 @@ export async function run(context: CommandContext, options: ProxyCommandOptions)
   return EXIT_CODES.ok;
 }
 
-async function runForExternalServers(source: ServerSource, context: CommandContext, options: ProxyCommandOptions): Promise<ExitCode> {
+async function runForExternalServers(
+  source: ServerSource,
+  context: CommandContext,
+  options: ProxyCommandOptions,
+): Promise<ExitCode> {
   const { config, loaded } = loadExternalProxyConfig(context, options, source);
   const socket = takeActivatedSocket(process.env, process.pid);
   const { host, port } = await chooseListenAddress(socket, config.settings, loaded.sources.has('port'));
@@ -47,11 +50,18 @@ async function runForExternalServers(source: ServerSource, context: CommandConte
     settings: { ...next.settings, host, port },
   });
   const reload = (): ExternalProxyConfig => withAddress(loadExternalProxyConfig(context, options, source).config);
-  await runExternalProxy(withAddress(config), createServiceContext(context, { settings: config.settings, name: `${host}:${port}` }, 'proxy'), reload);
+  await runExternalProxy(
+    withAddress(config),
+    createServiceContext(context, { settings: config.settings, name: `${host}:${port}` }, 'proxy'),
+    reload,
+  );
   return EXIT_CODES.ok;
 }
 
-/** Returns the address to listen on. A socket passed by systemd determines the address. Throws `port-taken`, `no-free-port` or `bad-option`. */
+/**
+ * Returns the address to listen on. A socket passed by systemd determines the address. Throws `port-taken`,
+ * `no-free-port` or `bad-option`.
+ */
 async function chooseListenAddress(
   socket: ActivatedSocket | null,
   { host, port }: Pick<Settings, 'host' | 'port'>,

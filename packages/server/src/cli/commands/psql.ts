@@ -4,9 +4,9 @@ import { spawn } from 'node:child_process';
 import { existsSync, readdirSync } from 'node:fs';
 import { delimiter, join } from 'node:path';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import type { UrlRole } from '../api-client.ts';
-import type { CommandContext, TargetOptions } from '../context.ts';
-import { connectToApi } from '../target.ts';
+import type { UrlRole } from '../client/api-client.ts';
+import { connectToApi } from '../client/target.ts';
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
 
 export interface PsqlOptions extends TargetOptions {
   readonly role: UrlRole;
@@ -19,18 +19,27 @@ const VERSIONED_DIRECTORIES = ['/usr/lib/postgresql', '/opt/homebrew/opt', '/usr
 export async function run(context: CommandContext, options: PsqlOptions): Promise<ExitCode> {
   const url = new URL(await (await connectToApi(context, options, 'psql')).connectionUrl(options.role));
   const program = findPsql(context.env);
-  if (program === null) return await (await import('../psql-commands.ts')).runWithoutPsql(url.href, options.args, context.terminal);
+  if (program === null)
+    return await (await import('./psql-fallback.ts')).runWithoutPsql(url.href, options.args, context.terminal);
   // Leave Ctrl-C to psql, which uses it to cancel a statement.
   context.trapInterrupts();
-  const child = spawn(program, [...options.args], { stdio: 'inherit', env: { ...context.env, ...connectionEnvironment(url) } });
+  const child = spawn(program, [...options.args], {
+    stdio: 'inherit',
+    env: { ...context.env, ...connectionEnvironment(url) },
+  });
   return await new Promise<ExitCode>((resolve, reject) => {
-    child.once('error', error => reject(new UnderstudyError('missing-program', { program, hint: error.message }, { cause: error })));
+    child.once('error', error =>
+      reject(new UnderstudyError('missing-program', { program, hint: error.message }, { cause: error })),
+    );
     // Pass on psql's exit code: 0 success, 1 fatal error, 2 connection lost, 3 script failed.
     child.once('exit', code => resolve((code ?? EXIT_CODES.error) as ExitCode));
   });
 }
 
-/** Passes the connection parameters in the environment, because every account on the machine can read a process's arguments. Flags given to psql take precedence. */
+/**
+ * Passes the connection parameters in the environment, because every account on the machine can read a process's
+ * arguments. Flags given to psql take precedence.
+ */
 function connectionEnvironment(url: URL): Readonly<Record<string, string>> {
   return {
     PGHOST: url.hostname.replaceAll(/[[\]]/g, ''),

@@ -3,12 +3,12 @@
 import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { EXIT_CODES, type ExitCode, formatBytes } from '@understudy/core/cluster';
-import { clusterPaths } from '../../supervisor/paths.ts';
-import { readSecrets } from '../../supervisor/secrets.ts';
-import type { CommandContext, TargetOptions } from '../context.ts';
-import { errorMessage } from '../failure.ts';
+import { clusterPaths } from '../../cluster-dir/paths.ts';
+import { readSecrets } from '../../cluster-dir/secrets.ts';
+import { connectToApi, findLocalCluster } from '../client/target.ts';
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import { errorMessage } from '../output/failure.ts';
 import { packageVersion } from '../package-version.ts';
-import { connectToApi, findLocalCluster } from '../target.ts';
 
 export interface ReportOptions extends TargetOptions {
   readonly to?: string;
@@ -18,10 +18,19 @@ export interface ReportOptions extends TargetOptions {
 const LOG_TAIL_BYTES = 64 * 1024;
 const EVENTS_LIMIT = 2000;
 
-/** Collects whatever is available, whether or not the cluster is running. An item that cannot be read is replaced by its error message. */
+/**
+ * Collects whatever is available, whether or not the cluster is running. An item that cannot be read is replaced by its
+ * error message.
+ */
 export async function run(context: CommandContext, options: ReportOptions): Promise<ExitCode> {
-  const text = redactSecrets(`${JSON.stringify(await gather(context, options), null, 2)}\n`, await collectSecrets(context, options));
-  const file = resolve(context.cwd, options.to ?? `understudy-report-${new Date().toISOString().replaceAll(/[-:]|[.]\d+/g, '')}.json`);
+  const text = redactSecrets(
+    `${JSON.stringify(await gather(context, options), null, 2)}\n`,
+    await collectSecrets(context, options),
+  );
+  const file = resolve(
+    context.cwd,
+    options.to ?? `understudy-report-${new Date().toISOString().replaceAll(/[-:]|[.]\d+/g, '')}.json`,
+  );
   writeFileSync(file, text, { mode: 0o600 });
   const message = `${file}\n${formatBytes(Buffer.byteLength(text))}. Passwords and tokens were removed. Read through the file before you share it.\n`;
   context.terminal.out(options.json ? `${JSON.stringify({ file, bytes: Buffer.byteLength(text) })}\n` : message);
@@ -33,7 +42,12 @@ async function gather(context: CommandContext, options: ReportOptions): Promise<
   const tryQuery = async (query: (c: Exclude<typeof client, string>) => Promise<unknown>): Promise<unknown> =>
     typeof client === 'string' ? client : await query(client).catch((error: unknown) => errorMessage(error));
   return {
-    report: { version: packageVersion(), atMs: Date.now(), node: process.versions.node, platform: `${process.platform}-${process.arch}` },
+    report: {
+      version: packageVersion(),
+      atMs: Date.now(),
+      node: process.versions.node,
+      platform: `${process.platform}-${process.arch}`,
+    },
     status: await tryQuery(c => c.status()),
     events: await tryQuery(c => c.events(0, EVENTS_LIMIT)),
     ...(options.url === undefined ? await readLocalFiles(context, options) : {}),
@@ -83,10 +97,14 @@ async function collectSecrets(context: CommandContext, options: ReportOptions): 
   }
 }
 
-/** Redacts the cluster's own secrets by value, and other passwords where they appear in a URL, an SQL statement or a SCRAM verifier. */
+/**
+ * Redacts the cluster's own secrets by value, and other passwords where they appear in a URL, an SQL statement or a
+ * SCRAM verifier.
+ */
 export function redactSecrets(text: string, secrets: readonly string[]): string {
   let clean = text;
-  for (const secret of secrets) clean = clean.replaceAll(secret, REMOVED).replaceAll(encodeURIComponent(secret), REMOVED);
+  for (const secret of secrets)
+    clean = clean.replaceAll(secret, REMOVED).replaceAll(encodeURIComponent(secret), REMOVED);
   return clean
     .replaceAll(/(postgres(?:ql)?:\/\/[^:@/\s"]+:)[^@\s"]+@/g, `$1${REMOVED}@`)
     .replaceAll(/(password\s*(?:=|:)?\s*(?:\\?['"]))[^'"\\]+/gi, `$1${REMOVED}`)

@@ -2,31 +2,31 @@
 
 import { existsSync } from 'node:fs';
 import { type ExitCode, formatBytes, UnderstudyError } from '@understudy/core/cluster';
-import { loadSettings } from '../../settings/load.ts';
-import { protectAdoptedServer } from '../../supervisor/adopted-server.ts';
-import { stageRestoreBeforeDrop, parseDropTable } from '../../supervisor/before-drop.ts';
-import { describeRecoveryTarget, describeRecoveredData } from '../../supervisor/origin.ts';
-import type { ClusterPaths } from '../../supervisor/paths.ts';
-import type { ProgressEvent } from '../../supervisor/progress.ts';
+import { protectAdoptedServer } from '../../cluster-dir/adopted-server.ts';
+import type { ClusterPaths } from '../../cluster-dir/paths.ts';
+import type { ProgressEvent } from '../../cluster-dir/progress.ts';
+import { describeRecoveredData, describeRecoveryTarget } from '../../provision/origin.ts';
 import {
-  type StageRestoreOptions,
-  type StagedRestore,
-  stageRestore,
-  removeStagedRestore,
   lockRestore,
-  planRestoreToLatest,
   planRestore,
-  type RestorePlan,
-  swapInRestore,
+  planRestoreToLatest,
   preflightSwap,
-} from '../../supervisor/set-back.ts';
-import type { CommandContext, TargetOptions } from '../context.ts';
-import { parseTargetOption } from '../moment.ts';
-import { printPlan } from '../operate.ts';
-import { createProgressView } from '../progress-view.ts';
-import { waitForRestart } from '../started-again.ts';
-import { stopForRestore } from '../stop-cluster.ts';
-import { findLocalCluster, type LocalCluster, inspectLocalCluster } from '../target.ts';
+  type RestorePlan,
+  removeStagedRestore,
+  type StagedRestore,
+  type StageRestoreOptions,
+  stageRestore,
+  swapInRestore,
+} from '../../provision/restore.ts';
+import { parseDropTable, stageRestoreBeforeDrop } from '../../provision/restore-before-drop.ts';
+import { loadSettings } from '../../settings/load.ts';
+import { printPlan } from '../client/run-operation.ts';
+import { stopForRestore } from '../client/stop-cluster.ts';
+import { findLocalCluster, inspectLocalCluster, type LocalCluster } from '../client/target.ts';
+import { waitForRestart } from '../client/wait-for-restart.ts';
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import { parseTargetOption } from '../options/recovery-target.ts';
+import { createProgressView } from '../output/progress-view.ts';
 
 export interface RestoreCommandOptions extends TargetOptions {
   readonly to?: string;
@@ -36,7 +36,10 @@ export interface RestoreCommandOptions extends TargetOptions {
   readonly dryRun?: boolean;
 }
 
-/** Stages the earlier data next to the running cluster, shows what would be undone, asks for confirmation, and only then swaps the data in. */
+/**
+ * Stages the earlier data next to the running cluster, shows what would be undone, asks for confirmation, and only then
+ * swaps the data in.
+ */
 export async function run(context: CommandContext, options: RestoreCommandOptions): Promise<ExitCode> {
   let cluster = await findLocalCluster(context, options, 'restore');
   const { paths } = cluster;
@@ -48,21 +51,32 @@ export async function run(context: CommandContext, options: RestoreCommandOption
     return printPlan(context, options, { allowed: true, member: null, steps: describeSteps(plan), refusal: null });
   }
   if (!options.yes && !options.dryRun && !options.json && context.confirm === null)
-    throw new UnderstudyError('needs-yes', { what: '`understudy restore`', effect: 'undoes what was committed later', path: paths.root });
+    throw new UnderstudyError('needs-yes', {
+      what: '`understudy restore`',
+      effect: 'undoes what was committed later',
+      path: paths.root,
+    });
   if (!existsSync(paths.marker)) throw new UnderstudyError('no-cluster', { path: paths.root });
   const lock = lockRestore(paths);
   const signal = context.trapInterrupts();
   try {
     const result = await stage(context, options, { paths, signal });
     if (options.dryRun)
-      return printPlan(context, options, { allowed: true, member: null, steps: [result.description, ...describeSteps(result.plan)], refusal: null });
+      return printPlan(context, options, {
+        allowed: true,
+        member: null,
+        steps: [result.description, ...describeSteps(result.plan)],
+        refusal: null,
+      });
     await confirmRestore(context, options, result);
     signal.throwIfAborted();
     // The cluster may have been stopped or started in the meantime.
     cluster = inspectLocalCluster(paths.root);
     await swapData(cluster, result, context, options);
   } catch (error) {
-    throw signal.aborted ? new UnderstudyError('interrupted', { what: '`understudy restore`' }, { cause: error }) : error;
+    throw signal.aborted
+      ? new UnderstudyError('interrupted', { what: '`understudy restore`' }, { cause: error })
+      : error;
   } finally {
     await removeStagedRestore(paths);
     // The supervisor waits for this lock to be released before it restarts the cluster.
@@ -76,7 +90,13 @@ async function stage(
   { to, before, json }: RestoreCommandOptions,
   { paths, signal }: { readonly paths: ClusterPaths; readonly signal: AbortSignal },
 ): Promise<Staged> {
-  const { settings } = loadSettings({ flags: {}, env: context.env, cwd: context.cwd, command: 'restore', configPath: null });
+  const { settings } = loadSettings({
+    flags: {},
+    env: context.env,
+    cwd: context.cwd,
+    command: 'restore',
+    configPath: null,
+  });
   const view = createProgressView(context.terminal);
   const stageOptions = { settings, signal, progress: (event: ProgressEvent) => (json ? undefined : view.show(event)) };
   try {
@@ -89,7 +109,11 @@ async function stage(
 }
 
 /** Asks the user to confirm, unless --yes or --json was given. Throws `not-confirmed`. */
-async function confirmRestore(context: CommandContext, { yes, json }: RestoreCommandOptions, { description, plan, staged }: Staged): Promise<void> {
+async function confirmRestore(
+  context: CommandContext,
+  { yes, json }: RestoreCommandOptions,
+  { description, plan, staged }: Staged,
+): Promise<void> {
   if (!json) context.terminal.err(`${description}\n`);
   if (!yes && !json && !(await context.confirm!(formatConfirmation(plan, staged))))
     throw new UnderstudyError('not-confirmed', { what: '`understudy restore`' });
@@ -106,11 +130,14 @@ async function swapData(
   await preflightSwap(plan, staged);
   await stopForRestore(cluster, print);
   const kept = await swapInRestore(plan, staged);
-  print(`The cluster is as it was at ${describeRecoveryTarget(plan.origin.target)}: ${describeRecoveredData(staged.recovered)}.`);
+  print(
+    `The cluster is as it was at ${describeRecoveryTarget(plan.origin.target)}: ${describeRecoveredData(staged.recovered)}.`,
+  );
   print(`The data from before the restore is in ${kept}. Delete that directory when you no longer need it.`);
 }
 
-const badOption = (option: string, why: string): UnderstudyError => new UnderstudyError('bad-option', { option, why, command: 'restore' });
+const badOption = (option: string, why: string): UnderstudyError =>
+  new UnderstudyError('bad-option', { option, why, command: 'restore' });
 
 interface Staged {
   readonly plan: RestorePlan;
@@ -120,14 +147,28 @@ interface Staged {
 }
 
 async function stageToTarget(plan: RestorePlan, stageOptions: StageRestoreOptions): Promise<Staged> {
-  return { plan, staged: await stageRestore(plan, stageOptions), description: `The data of ${describeRecoveryTarget(plan.origin.target)} is ready.` };
+  return {
+    plan,
+    staged: await stageRestore(plan, stageOptions),
+    description: `The data of ${describeRecoveryTarget(plan.origin.target)} is ready.`,
+  };
 }
 
-/** Waits until the newest commits are archived, since the mistake may have just happened, and stages the data from before the drop. A stopped cluster has nothing more to archive. */
-async function stageBeforeStatement(paths: ClusterPaths, statement: string, stageOptions: StageRestoreOptions): Promise<Staged> {
+/**
+ * Waits until the newest commits are archived, since the mistake may have just happened, and stages the data from
+ * before the drop. A stopped cluster has nothing more to archive.
+ */
+async function stageBeforeStatement(
+  paths: ClusterPaths,
+  statement: string,
+  stageOptions: StageRestoreOptions,
+): Promise<Staged> {
   const table = parseDropTable(statement);
   if (table === null)
-    throw badOption('--before', 'only works with `drop table NAME`; use `understudy fork --at TIME` to look at any other moment');
+    throw badOption(
+      '--before',
+      'only works with `drop table NAME`; use `understudy fork --at TIME` to look at any other moment',
+    );
   const now = await planRestoreToLatest(paths);
   const { plan, staged, removal } = await stageRestoreBeforeDrop(now, table, stageOptions);
   const when = new Date(removal.atMs).toISOString().replace('T', ' ').replace('Z', ' UTC');
@@ -150,7 +191,10 @@ function describeSteps({ origin, paths }: RestorePlan): readonly string[] {
 
 function formatConfirmation({ origin, paths }: RestorePlan, { recovered, undoneBytes }: StagedRestore): string {
   const { stoppedBefore } = recovered;
-  const first = stoppedBefore === null ? '' : `, starting with transaction ${stoppedBefore.transaction} of ${stoppedBefore.committed}`;
+  const first =
+    stoppedBefore === null
+      ? ''
+      : `, starting with transaction ${stoppedBefore.transaction} of ${stoppedBefore.committed}`;
   return [
     `The cluster in ${paths.root} will go back to ${describeRecoveryTarget(origin.target)}.`,
     `Everything committed after that will be undone${first}: ${formatBytes(undoneBytes)} of changes so far.`,

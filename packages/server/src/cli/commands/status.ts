@@ -1,14 +1,14 @@
 // `understudy status`: prints the state of the cluster, once or continuously.
 
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import type { StatusDocument, ResourceWarning } from '../../api/types.ts';
-import type { ApiClient } from '../api-client.ts';
-import type { CommandContext, TargetOptions } from '../context.ts';
-import { verdictExitCode, renderStatus } from '../status-view.ts';
-import { connectToApi } from '../target.ts';
-import { rewriteCommandHints } from '../hints.ts';
-import type { Terminal } from '../terminal.ts';
+import type { ResourceWarning, StatusDocument } from '../../api/types.ts';
 import { sleep } from '../../waiting.ts';
+import type { ApiClient } from '../client/api-client.ts';
+import { connectToApi } from '../client/target.ts';
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import { rewriteCommandHints } from '../context/command-hints.ts';
+import type { Terminal } from '../context/terminal.ts';
+import { renderStatus, verdictExitCode } from '../output/status-view.ts';
 
 export interface StatusOptions extends TargetOptions {
   readonly watch?: boolean;
@@ -37,7 +37,10 @@ function render(status: StatusDocument, terminal: Terminal, warnings: readonly R
   });
 }
 
-/** On a terminal, redraws the status in place. In a pipe or with --json, prints a new document whenever the status changes. */
+/**
+ * On a terminal, redraws the status in place. In a pipe or with --json, prints a new document whenever the status
+ * changes.
+ */
 async function watch(client: ApiClient, context: CommandContext, json: boolean): Promise<ExitCode> {
   const { terminal } = context;
   const stop = context.trapInterrupts();
@@ -48,7 +51,9 @@ async function watch(client: ApiClient, context: CommandContext, json: boolean):
     while (!stop.aborted) {
       const text = await fetchFrame(client, terminal, json);
       if (live)
-        terminal.out(`${CURSOR_HOME}${text.replaceAll('\n', `${CLEAR_LINE_END}\n`)}\n${terminal.outColors.dim('Ctrl-C ends')}${CLEAR_BELOW}`);
+        terminal.out(
+          `${CURSOR_HOME}${text.replaceAll('\n', `${CLEAR_LINE_END}\n`)}\n${terminal.outColors.dim('Ctrl-C ends')}${CLEAR_BELOW}`,
+        );
       else if (text !== last) terminal.out(text);
       last = text;
       await sleep(WATCH_INTERVAL_MS, stop);

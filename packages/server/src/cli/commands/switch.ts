@@ -2,13 +2,13 @@
 
 import { existsSync } from 'node:fs';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import type { CommandContext, TargetOptions } from '../context.ts';
-import { printPlan } from '../operate.ts';
-import { readFollowFile, requestSwitch } from '../../supervisor/following-file.ts';
-import { verdictExitCode } from '../status-view.ts';
-import { createLocalClient, findLocalCluster, inspectLocalCluster } from '../target.ts';
-import { printConnectionInfo, fetchConnectionInfo } from '../up-result.ts';
+import { readFollowFile, requestSwitch } from '../../cluster-dir/follow-file.ts';
 import { poll } from '../../waiting.ts';
+import { fetchConnectionInfo, printConnectionInfo } from '../client/connection-info.ts';
+import { printPlan } from '../client/run-operation.ts';
+import { createLocalClient, findLocalCluster, inspectLocalCluster } from '../client/target.ts';
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import { verdictExitCode } from '../output/status-view.ts';
 
 export interface SwitchOptions extends TargetOptions {
   readonly dryRun?: boolean;
@@ -19,12 +19,19 @@ export interface SwitchOptions extends TargetOptions {
 const HEALTHY_TIMEOUT_MS = 3_600_000;
 const POLL_MS = 100;
 
-/** Asks the import to stop following its source server, then waits until the cluster is healthy. Throws `not-following`, `switch-refused`, `supervisor-failed` or `timed-out`. */
+/**
+ * Asks the import to stop following its source server, then waits until the cluster is healthy. Throws `not-following`,
+ * `switch-refused`, `supervisor-failed` or `timed-out`.
+ */
 export async function run(context: CommandContext, options: SwitchOptions): Promise<ExitCode> {
   const { paths, supervisorPid } = await findLocalCluster(context, options, 'switch');
-  if (supervisorPid === null || !existsSync(paths.following)) throw new UnderstudyError('not-following', { path: paths.root });
+  if (supervisorPid === null || !existsSync(paths.following))
+    throw new UnderstudyError('not-following', { path: paths.root });
   const title = readFollowFile(paths).server;
-  const steps = [`The cluster waits until it has everything that was written to ${title} by now.`, 'It stops following, and starts.'];
+  const steps = [
+    `The cluster waits until it has everything that was written to ${title} by now.`,
+    'It stops following, and starts.',
+  ];
   if (options.dryRun) return printPlan(context, options, { allowed: true, member: null, steps, refusal: null });
   if (!options.json) context.terminal.err(`Taking over from ${title}…\n`);
   requestSwitch(paths, options.acceptDataLoss ? 'force-switch' : 'switch');
@@ -32,7 +39,10 @@ export async function run(context: CommandContext, options: SwitchOptions): Prom
     async () => {
       const cluster = inspectLocalCluster(paths.root);
       if (cluster.supervisorPid !== supervisorPid)
-        throw new UnderstudyError('supervisor-failed', { why: 'it ended before the cluster was ready', log: paths.log });
+        throw new UnderstudyError('supervisor-failed', {
+          why: 'it ended before the cluster was ready',
+          log: paths.log,
+        });
       if (existsSync(paths.following)) throw new UnderstudyError('switch-refused', readFollowFile(paths));
       if (cluster.runtime === null) return null;
       const info = await fetchConnectionInfo(createLocalClient(cluster), cluster.runtime.token, 'detached');
@@ -41,7 +51,8 @@ export async function run(context: CommandContext, options: SwitchOptions): Prom
     HEALTHY_TIMEOUT_MS,
     POLL_MS,
   );
-  if (ready === null) throw new UnderstudyError('timed-out', { what: 'A healthy cluster', limitMs: HEALTHY_TIMEOUT_MS });
+  if (ready === null)
+    throw new UnderstudyError('timed-out', { what: 'A healthy cluster', limitMs: HEALTHY_TIMEOUT_MS });
   printConnectionInfo(ready, context, options.json ?? false);
   return verdictExitCode(ready.status.verdict);
 }

@@ -3,24 +3,32 @@
 import { resolve } from 'node:path';
 import { formatRecoveryTarget } from '@understudy/core/archive';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import type { CommandContext } from '../context.ts';
-import { resolveClusterDirectory } from '../data-dir.ts';
-import { parseTargetOption, resolveArchiveLocation } from '../moment.ts';
 import { removeUrlPassword } from '../../api/redact.ts';
-import { hasCluster } from '../../supervisor/directory.ts';
-import { clusterPaths } from '../../supervisor/paths.ts';
-import type { DataOrigin } from '../../supervisor/index.ts';
-import { parseServerUrl, isServerUrl } from '../server-url.ts';
-import { inspectLocalCluster } from '../target.ts';
-import { type UpOptions, loadUpSettings } from '../up-settings.ts';
+import { hasCluster } from '../../cluster-dir/directory.ts';
+import { clusterPaths } from '../../cluster-dir/paths.ts';
+import type { DataOrigin } from '../../provision/origin.ts';
+import { inspectLocalCluster } from '../client/target.ts';
+import type { CommandContext } from '../context/command-context.ts';
+import { resolveClusterDirectory } from '../options/data-dir.ts';
+import { parseTargetOption, resolveArchiveLocation } from '../options/recovery-target.ts';
+import { isServerUrl, parseServerUrl } from '../options/server-url.ts';
+import { loadUpSettings, type UpOptions } from '../options/up.ts';
 
-/** Creates or resumes the cluster, in this process or a detached one. A cluster that is already running is not restarted. */
+/**
+ * Creates or resumes the cluster, in this process or a detached one. A cluster that is already running is not
+ * restarted.
+ */
 export async function run(context: CommandContext, options: UpOptions): Promise<ExitCode> {
   if (options.url !== undefined)
-    throw new UnderstudyError('bad-option', { option: '--url', why: '`up` can only start a cluster on this machine', command: 'up' });
+    throw new UnderstudyError('bad-option', {
+      option: '--url',
+      why: '`up` can only start a cluster on this machine',
+      command: 'up',
+    });
   const loaded = loadUpSettings(context, options);
   const { path, movedBecause } = await resolveClusterDirectory(loaded, context.cwd);
-  if (movedBecause !== null && !options.background) context.terminal.err(`The data goes to ${path}, because ${movedBecause}.\n`);
+  if (movedBecause !== null && !options.background)
+    context.terminal.err(`The data goes to ${path}, because ${movedBecause}.\n`);
   const json = options.json ?? false;
   let origin = parseOrigin(context, options);
   if (origin !== null && hasCluster(clusterPaths(path))) {
@@ -31,17 +39,19 @@ export async function run(context: CommandContext, options: UpOptions): Promise<
   const existing = inspectLocalCluster(path);
   if (existing.supervisorPid !== null && !options.background) {
     if (origin !== null) throw new UnderstudyError('restore-into-existing', { path });
-    return await (await import('../up-running.ts')).attachToRunning(path, loaded, context, options);
+    return await (await import('../up/already-running.ts')).attachToRunning(path, loaded, context, options);
   }
   if (options.detach) {
-    const { startDetached } = await import('../up-detached.ts');
-    return await startDetached(path, context, json, buildSupervisorArgs(options, origin)).catch(async (error: unknown) => {
-      // Another process started the cluster first, possibly the restart script of a supervisor that was just killed.
-      if (!(error instanceof UnderstudyError && error.code === 'already-running')) throw error;
-      return await (await import('../up-running.ts')).attachToRunning(path, loaded, context, options);
-    });
+    const { startDetached } = await import('../up/detached.ts');
+    return await startDetached(path, context, json, buildSupervisorArgs(options, origin)).catch(
+      async (error: unknown) => {
+        // Another process started the cluster first, possibly the restart script of a supervisor that was just killed.
+        if (!(error instanceof UnderstudyError && error.code === 'already-running')) throw error;
+        return await (await import('../up/already-running.ts')).attachToRunning(path, loaded, context, options);
+      },
+    );
   }
-  await (await import('../up-foreground.ts')).runForeground(loaded, path, context, {
+  await (await import('../up/foreground.ts')).runForeground(loaded, path, context, {
     json,
     background: options.background ?? false,
     origin,
@@ -50,7 +60,10 @@ export async function run(context: CommandContext, options: UpOptions): Promise<
   return EXIT_CODES.ok;
 }
 
-/** Builds the detached supervisor's command line. The supervisor parses it later, and again after each restart, so a relative time such as `10m-ago` is replaced by an absolute one. */
+/**
+ * Builds the detached supervisor's command line. The supervisor parses it later, and again after each restart, so a
+ * relative time such as `10m-ago` is replaced by an absolute one.
+ */
 function buildSupervisorArgs(options: UpOptions, origin: DataOrigin | null): readonly string[] {
   const args = movePasswordToEnvironment(process.argv.slice(2), options);
   const { at } = options;
@@ -59,7 +72,10 @@ function buildSupervisorArgs(options: UpOptions, origin: DataOrigin | null): rea
   return args.map(each => (each === at ? exact : each === `--at=${at}` ? `--at=${exact}` : each));
 }
 
-/** Every account can read a long-running process's arguments, so the password in the --from URL is passed in PGPASSWORD instead. */
+/**
+ * Every account can read a long-running process's arguments, so the password in the --from URL is passed in PGPASSWORD
+ * instead.
+ */
 function movePasswordToEnvironment(args: readonly string[], { from }: UpOptions): readonly string[] {
   if (from === undefined || !isServerUrl(from)) return args;
   const { password } = parseServerUrl(from, process.env['PGPASSWORD']);
@@ -69,7 +85,8 @@ function movePasswordToEnvironment(args: readonly string[], { from }: UpOptions)
 
 /** Returns the source of a new cluster's initial data, or null for an empty cluster. Throws `bad-option`. */
 function parseOrigin({ cwd, env }: CommandContext, { fromBackup, from, at, follow }: UpOptions): DataOrigin | null {
-  const refuse = (option: string, why: string): UnderstudyError => new UnderstudyError('bad-option', { option, why, command: 'up' });
+  const refuse = (option: string, why: string): UnderstudyError =>
+    new UnderstudyError('bad-option', { option, why, command: 'up' });
   if (follow && !isServerUrl(from ?? '')) throw refuse('--follow', 'needs --from with the URL of a running server');
   if (from === undefined) {
     if (at !== undefined) throw refuse('--at', 'needs --from, which names the archive');
@@ -80,5 +97,9 @@ function parseOrigin({ cwd, env }: CommandContext, { fromBackup, from, at, follo
     if (at !== undefined) throw refuse('--at', 'needs an archive: a server can only be copied as it is now');
     return { kind: 'server', endpoint: parseServerUrl(from, env['PGPASSWORD'], cwd), isFollowed: follow ?? false };
   }
-  return { kind: 'archive', from: resolveArchiveLocation(from, cwd), target: parseTargetOption(at ?? 'latest', '--at', 'up') };
+  return {
+    kind: 'archive',
+    from: resolveArchiveLocation(from, cwd),
+    target: parseTargetOption(at ?? 'latest', '--at', 'up'),
+  };
 }

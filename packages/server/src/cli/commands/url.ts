@@ -1,12 +1,16 @@
 // `understudy url`: prints the connection string of the router or of a member.
 
 import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
-import type { UrlRole } from '../api-client.ts';
-import type { CommandContext, TargetOptions } from '../context.ts';
-import { connectToApi } from '../target.ts';
+import type { UrlRole } from '../client/api-client.ts';
+import { connectToApi } from '../client/target.ts';
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
 
-/** Printed when a DBA has changed the superuser's password. Understudy does not need the new one, because it logs in with its own role. */
-export const PASSWORD_CHANGED_NOTICE = 'The password of this role was changed. Put the new one into the URL, PGPASSWORD or ~/.pgpass.\n';
+/**
+ * Printed when a DBA has changed the superuser's password. Understudy does not need the new one, because it logs in
+ * with its own role.
+ */
+export const PASSWORD_CHANGED_NOTICE =
+  'The password of this role was changed. Put the new one into the URL, PGPASSWORD or ~/.pgpass.\n';
 
 export interface UrlOptions extends TargetOptions {
   readonly role: UrlRole;

@@ -1,14 +1,19 @@
 // The `doctor` check of the WAL archive's storage.
 
-import { existsSync } from 'node:fs';
 import { randomBytes } from 'node:crypto';
-import { openArchiveStorage } from '../../archive/open-place.ts';
+import { existsSync } from 'node:fs';
+import { openArchiveStorage } from '../../archive/storage/open.ts';
 import { EmbeddedStore } from '../../store/embedded.ts';
 import { type DoctorCheck, failed, passed } from './check.ts';
 
-/** Writes a test object to the archive and removes it, which reveals a full disk, missing bucket permissions or a wrong address. */
+/**
+ * Writes a test object to the archive and removes it, which reveals a full disk, missing bucket permissions or a wrong
+ * address.
+ */
 export const checkArchive: DoctorCheck = async ({ loaded, cluster }) => {
-  const storedLocation = existsSync(cluster.paths.state) ? EmbeddedStore.open(cluster.paths.state).current.state.archive?.to : null;
+  const storedLocation = existsSync(cluster.paths.state)
+    ? EmbeddedStore.open(cluster.paths.state).current.state.archive?.to
+    : null;
   const to = loaded.settings.backups.to ?? storedLocation ?? null;
   if (to === null || to === 'none') return passed('archive', 'none; with --backups-to you can go back to any moment');
   try {

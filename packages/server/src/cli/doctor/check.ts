@@ -1,7 +1,7 @@
 // The types of `doctor` checks, and constructors for their results.
 
-import type { LocalCluster } from '../target.ts';
 import type { LoadedSettings } from '../../settings/load.ts';
+import type { LocalCluster } from '../client/target.ts';
 
 /** The result of a check. `warn` means that a cluster can run, but with limitations. */
 export interface DoctorResult {

@@ -15,7 +15,8 @@ const OPEN_FILES_MIN = 4096;
 /** A file that is this much newer than the current time shows that the clock was set back. */
 const CLOCK_TOLERANCE_MS = 60_000;
 
-export const checkNodeVersion: DoctorCheck = () => passed('node', `Node.js ${process.versions.node} on ${process.platform}-${process.arch}`);
+export const checkNodeVersion: DoctorCheck = () =>
+  passed('node', `Node.js ${process.versions.node} on ${process.platform}-${process.arch}`);
 
 interface ProcessReport {
   readonly header: { readonly glibcVersionRuntime?: string };
@@ -30,7 +31,11 @@ export const checkLibc: DoctorCheck = ({ loaded }) => {
   const action = 'Install PostgreSQL 14 to 19 and use --provider system, or use an image with glibc (Debian).';
   return loaded.settings.provider === 'system'
     ? passed('libc', 'no glibc, but it is not needed')
-    : failed('libc', `no glibc (musl?): PostgreSQL of the provider ${loaded.settings.provider} cannot run here`, action);
+    : failed(
+        'libc',
+        `no glibc (musl?): PostgreSQL of the provider ${loaded.settings.provider} cannot run here`,
+        action,
+      );
 };
 
 export const checkOpenFiles: DoctorCheck = () => {
@@ -47,7 +52,11 @@ export const checkSharedMemory: DoctorCheck = () => {
   if (!existsSync('/dev/shm')) return passed('shared memory', 'no /dev/shm: PostgreSQL uses another type');
   const free = freeBytesAt('/dev/shm');
   if (free >= SHARED_MEMORY_MIN_BYTES) return passed('shared memory', `${formatBytes(free)} free in /dev/shm`);
-  return warning('shared memory', `only ${formatBytes(free)} free in /dev/shm`, 'Parallel queries may fail; in Docker use --shm-size=256m.');
+  return warning(
+    'shared memory',
+    `only ${formatBytes(free)} free in /dev/shm`,
+    'Parallel queries may fail; in Docker use --shm-size=256m.',
+  );
 };
 
 function listMemberDirectories(directory: string): readonly string[] {
@@ -63,7 +72,10 @@ export const checkDiskSpace: DoctorCheck = ({ cluster }) => {
   let root = cluster.paths.root;
   while (!existsSync(root)) root = dirname(root);
   // Each member directory may be on a separate disk.
-  const volumes = [root, ...listMemberDirectories(cluster.paths.members)].map(path => ({ path, free: freeBytesAt(path) }));
+  const volumes = [root, ...listMemberDirectories(cluster.paths.members)].map(path => ({
+    path,
+    free: freeBytesAt(path),
+  }));
   const { path, free } = volumes.reduce((least, volume) => (volume.free < least.free ? volume : least));
   if (free >= DISK_MIN_BYTES) return passed('disk', `${formatBytes(free)} free at ${path}`);
   return failed(

@@ -2,32 +2,47 @@
 
 import { existsSync } from 'node:fs';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { inspectDirectory } from '../../cluster-dir/directory.ts';
+import { formatHostPort, isPortFree } from '../../cluster-dir/ports.ts';
 import { chooseAccount } from '../../postgres/index.ts';
-import { inspectDirectory } from '../../supervisor/directory.ts';
-import { formatHostPort, isPortFree } from '../../supervisor/ports.ts';
-import { findInstallation, findMissingCondaInstall, withClusterBinaries } from '../../supervisor/programs.ts';
-import { errorMessage } from '../failure.ts';
-import { type DoctorCheck, type DoctorResult, failed, passed, type DoctorContext, warning } from './check.ts';
+import { findInstallation, findMissingCondaInstall, withClusterBinaries } from '../../provision/binaries.ts';
+import { errorMessage } from '../output/failure.ts';
+import { type DoctorCheck, type DoctorContext, type DoctorResult, failed, passed, warning } from './check.ts';
 
 const INSTALL_HINT = 'Install PostgreSQL 14 to 19 and use --provider system.';
 
 export const checkAccount: DoctorCheck = async () => {
   try {
     const chosen = await chooseAccount();
-    return passed('account', chosen ? `PostgreSQL runs as ${chosen.name}, because you are root` : 'PostgreSQL runs as this user');
+    return passed(
+      'account',
+      chosen ? `PostgreSQL runs as ${chosen.name}, because you are root` : 'PostgreSQL runs as this user',
+    );
   } catch (error) {
-    return failed('account', errorMessage(error), 'Create one (adduser --system postgres), or run as an ordinary user.');
+    return failed(
+      'account',
+      errorMessage(error),
+      'Create one (adduser --system postgres), or run as an ordinary user.',
+    );
   }
 };
 
-/** Runs `postgres --version` as PostgreSQL's account, which verifies the files, their symbolic links, the shared libraries and the account's permissions. */
+/**
+ * Runs `postgres --version` as PostgreSQL's account, which verifies the files, their symbolic links, the shared
+ * libraries and the account's permissions.
+ */
 export const checkBinaries: DoctorCheck = async context => {
   const settings = effectiveSettings(context);
   try {
     const missing = findMissingCondaInstall(settings, await chooseAccount());
     if (missing?.installer === null)
-      return failed('programs', 'micromamba, which installs PostgreSQL from conda-forge, is missing', `Install it. Or: ${INSTALL_HINT}`);
-    if (missing) return passed('programs', `${missing.installer} will install PostgreSQL ${missing.major} from conda-forge`);
+      return failed(
+        'programs',
+        'micromamba, which installs PostgreSQL from conda-forge, is missing',
+        `Install it. Or: ${INSTALL_HINT}`,
+      );
+    if (missing)
+      return passed('programs', `${missing.installer} will install PostgreSQL ${missing.major} from conda-forge`);
     const { provider } = await findInstallation(settings);
     return passed('programs', `PostgreSQL ${provider.version.text} in ${provider.binDirectory}`);
   } catch (error) {
@@ -36,7 +51,10 @@ export const checkBinaries: DoctorCheck = async context => {
   }
 };
 
-/** Returns the settings with the binaries of the existing cluster, if there is one. Problems with its directory are reported by `checkDirectory`. */
+/**
+ * Returns the settings with the binaries of the existing cluster, if there is one. Problems with its directory are
+ * reported by `checkDirectory`.
+ */
 function effectiveSettings({ loaded, cluster }: DoctorContext): Settings {
   try {
     const content = inspectDirectory(cluster.paths);
@@ -80,12 +98,22 @@ export const checkRouterPort: DoctorCheck = async context => {
 export const checkHttpPort: DoctorCheck = async context => {
   const { loaded, cluster } = context;
   const { host, port } = cluster.runtime?.http ?? { host: loaded.settings.httpHost, port: null };
-  return await checkListener(context, { name: 'http port', key: 'httpPort', flag: '--http-port', host, boundPort: port });
+  return await checkListener(context, {
+    name: 'http port',
+    key: 'httpPort',
+    flag: '--http-port',
+    host,
+    boundPort: port,
+  });
 };
 
-async function checkListener(context: DoctorContext, { name, key, flag, host, boundPort }: Listener): Promise<DoctorResult> {
+async function checkListener(
+  context: DoctorContext,
+  { name, key, flag, host, boundPort }: Listener,
+): Promise<DoctorResult> {
   if (boundPort !== null) {
-    if (!(await isPortFree(host, boundPort))) return passed(name, `this cluster listens on ${formatHostPort(host, boundPort)}`);
+    if (!(await isPortFree(host, boundPort)))
+      return passed(name, `this cluster listens on ${formatHostPort(host, boundPort)}`);
     return failed(
       name,
       `nothing listens on ${formatHostPort(host, boundPort)}, where this cluster should`,
@@ -94,7 +122,11 @@ async function checkListener(context: DoctorContext, { name, key, flag, host, bo
   }
   const port = lastPort(context, key);
   if (await isPortFree(host, port)) return passed(name, `${port} on ${host} is free`);
-  return warning(name, `${port} on ${host} is in use`, `\`up\` takes the next free port. Use ${flag} to choose one yourself.`);
+  return warning(
+    name,
+    `${port} on ${host} is in use`,
+    `\`up\` takes the next free port. Use ${flag} to choose one yourself.`,
+  );
 }
 
 /** A cluster reuses its previous port unless another one is configured. */
@@ -109,8 +141,14 @@ function lastPort({ loaded, cluster }: DoctorContext, key: 'port' | 'httpPort'):
 }
 
 export const checkPsql: DoctorCheck = () => {
-  const found = ['/usr/bin/psql', ...(process.env['PATH'] ?? '').split(':').map(path => `${path}/psql`)].find(existsSync);
+  const found = ['/usr/bin/psql', ...(process.env['PATH'] ?? '').split(':').map(path => `${path}/psql`)].find(
+    existsSync,
+  );
   return found
     ? passed('psql', found)
-    : warning('psql', 'not found', 'Without it, `understudy psql` can only run -c STATEMENT. To install it: apt install postgresql-client.');
+    : warning(
+        'psql',
+        'not found',
+        'Without it, `understudy psql` can only run -c STATEMENT. To install it: apt install postgresql-client.',
+      );
 };

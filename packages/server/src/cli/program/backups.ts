@@ -4,20 +4,24 @@ import type { Command } from 'commander';
 import { type DefineCommand, DRY_RUN_OPTION, hideTargetOptions } from './define.ts';
 
 export function addBackupCommands(program: Command, define: DefineCommand): void {
-  const backup = program.command('backup').description('Create, list and verify backups. `up --from-backup` creates a cluster from one.');
+  const backup = program
+    .command('backup')
+    .description('Create, list and verify backups. `up --from-backup` creates a cluster from one.');
   const into = ['--into <dir>', 'directory that holds the backups (default: ./understudy-backups)'] as const;
   define(
     backup,
     'create',
     'Copy the running primary, with the WAL that the copy needs, and check every file.',
-    () => import('../commands/backup-create.ts'),
+    () => import('../commands/backup/create.ts'),
   )
     .option(...into)
     .option(...DRY_RUN_OPTION);
-  define(backup, 'list', 'Show the backups, oldest first.', () => import('../commands/backup-list.ts')).option(...into);
-  define(backup, 'verify', 'Check every file of a backup against its manifest.', () => import('../commands/backup-verify.ts')).argument(
-    '<backup>',
-    'directory of the backup',
-  );
+  define(backup, 'list', 'Show the backups, oldest first.', () => import('../commands/backup/list.ts')).option(...into);
+  define(
+    backup,
+    'verify',
+    'Check every file of a backup against its manifest.',
+    () => import('../commands/backup/verify.ts'),
+  ).argument('<backup>', 'directory of the backup');
   for (const command of backup.commands) if (command.name() !== 'create') hideTargetOptions(command);
 }

@@ -2,14 +2,20 @@
 
 import type { ExitCode } from '@understudy/core/cluster';
 import type { Command, Option } from 'commander';
-import type { CommandContext, TargetOptions } from '../context.ts';
-
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
 
 /** Loads a command's module when the command runs, so that `--help` and short commands start quickly. */
-export type CommandLoader<O> = () => Promise<{ readonly run: (context: CommandContext, options: O) => Promise<ExitCode> }>;
+export type CommandLoader<O> = () => Promise<{
+  readonly run: (context: CommandContext, options: O) => Promise<ExitCode>;
+}>;
 
 /** Adds a subcommand to `parent`, with the flags that select the target cluster. */
-export type DefineCommand = <O extends TargetOptions>(parent: Command, name: string, description: string, load: CommandLoader<O>) => Command;
+export type DefineCommand = <O extends TargetOptions>(
+  parent: Command,
+  name: string,
+  description: string,
+  load: CommandLoader<O>,
+) => Command;
 
 /** The --dry-run flag, which every operation has. */
 export const DRY_RUN_OPTION = ['--dry-run', 'show what would happen, and do nothing'] as const;

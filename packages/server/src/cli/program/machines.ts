@@ -1,11 +1,17 @@
-// Defines the commands for multi-machine clusters: their services, and the setup commands that root runs on each machine.
+// Defines the commands for multi-machine clusters: their services, and the setup commands that root runs on each
+// machine.
 
 import { CONSISTENCY_LEVELS, TLS_MODES } from '@understudy/core/cluster';
 import { type Command, Option } from 'commander';
-import type { TargetOptions } from '../context.ts';
-import type { MachineCommandOptions } from '../machine-steps.ts';
-import { type DefineCommand, DRY_RUN_OPTION, hideTargetOptions, type CommandLoader, hideRemoteOptions } from './define.ts';
-
+import type { MachineCommandOptions } from '../commands/machine/steps.ts';
+import type { TargetOptions } from '../context/command-context.ts';
+import {
+  type CommandLoader,
+  type DefineCommand,
+  DRY_RUN_OPTION,
+  hideRemoteOptions,
+  hideTargetOptions,
+} from './define.ts';
 
 /** Adds `member`, `proxy`, `adopt`, `init`, `machine` and `config`. */
 export function addMultiMachineCommands(program: Command, define: DefineCommand): void {
@@ -28,7 +34,10 @@ export function addMultiMachineCommands(program: Command, define: DefineCommand)
     () => import('../commands/proxy.ts'),
   )
     .option('--servers <addresses>', 'comma-separated addresses of a primary and its replicas, in any order')
-    .option('--patroni <addresses>', 'comma-separated addresses of the REST API of a Patroni cluster, instead of --servers')
+    .option(
+      '--patroni <addresses>',
+      'comma-separated addresses of the REST API of a Patroni cluster, instead of --servers',
+    )
     .option(
       '--router-user <role>',
       'role that the proxy itself uses on the servers (default: understudy_router); its password goes into UNDERSTUDY_ROUTER_PASSWORD',
@@ -44,7 +53,10 @@ export function addMultiMachineCommands(program: Command, define: DefineCommand)
     .option('--tls-mode <mode>', `${TLS_MODES.join(', ')} (default: auto, TLS where clients come from other machines)`)
     .option('--tls-cert <file>', 'certificate of the proxy in PEM format')
     .option('--tls-key <file>', 'its private key in PEM format')
-    .option('--tls-client-ca <file>', 'certificate authorities in PEM format; clients must have a certificate from one of them')
+    .option(
+      '--tls-client-ca <file>',
+      'certificate authorities in PEM format; clients must have a certificate from one of them',
+    )
     .option('--setup-sql', 'print the SQL that creates the role for the proxy, and exit');
   const adopt = define(
     program,
@@ -52,12 +64,18 @@ export function addMultiMachineCommands(program: Command, define: DefineCommand)
     'Start managing a running PostgreSQL server, without a restart or a copy.',
     () => import('../commands/adopt.ts'),
   )
-    .option('--config <file>', "on several machines: the member's configuration file; without it, a cluster is started on this machine")
+    .option(
+      '--config <file>',
+      "on several machines: the member's configuration file; without it, a cluster is started on this machine",
+    )
     .option('--pgdata <dir>', 'data directory of the running server')
     .option('--replicas <count>', 'on one machine: number of replicas to create (default: 2)')
     .option('--port <port>', 'on one machine: port of the router (default: the first free one from 5432)')
     .option('--http-port <port>', 'on one machine: port of the dashboard and the HTTP API (default: 8008)')
-    .option('--bin-dir <dir>', 'on one machine: directory of the PostgreSQL programs (default: those of the running server)')
+    .option(
+      '--bin-dir <dir>',
+      'on one machine: directory of the PostgreSQL programs (default: those of the running server)',
+    )
     .option(
       '--db-user <role>',
       'a superuser of the server (default: postgres); it logs in through the Unix socket, or with the password in PGPASSWORD',
@@ -85,13 +103,24 @@ export function addMultiMachineCommands(program: Command, define: DefineCommand)
     )
     .option('--renew', 'keep the certificate authority and the secrets, and issue new certificates')
     .option('--rotate', "like --renew, and also create a new token and new passwords for the cluster's own roles")
-    .option('--rotate-all', 'like --rotate, and also create a new password for the superuser, which applications may be using')
-    .option('--from <archive>', 'start the new cluster with the data of an archive: a directory on the first member, or s3://bucket/prefix')
+    .option(
+      '--rotate-all',
+      'like --rotate, and also create a new password for the superuser, which applications may be using',
+    )
+    .option(
+      '--from <archive>',
+      'start the new cluster with the data of an archive: a directory on the first member, or s3://bucket/prefix',
+    )
     .option('--at <time>', 'with --from: the moment to restore, such as 10m-ago (default: latest)');
   hideTargetOptions(init);
   addMachineSubcommands(program, define);
   const config = program.command('config').description('Print configuration files.');
-  define(config, 'example', 'Print a commented configuration file.', () => import('../commands/config-example.ts')).addOption(
+  define(
+    config,
+    'example',
+    'Print a commented configuration file.',
+    () => import('../commands/config-example.ts'),
+  ).addOption(
     new Option('--kind <kind>', 'the command that uses the file').choices(['up', 'member', 'proxy']).default('up'),
   );
 }
@@ -111,30 +140,30 @@ function addMachineSubcommands(program: Command, define: DefineCommand): void {
   add(
     'join',
     'Add this machine to its cluster: start etcd, the member and the proxy that its files describe. Safe to run again.',
-    () => import('../commands/machine-join.ts'),
+    () => import('../commands/machine/join.ts'),
   ).option(...DRY_RUN_OPTION);
   add(
     'replace',
     'Add this machine in place of a machine with the same names that is permanently gone.',
-    () => import('../commands/machine-replace.ts'),
+    () => import('../commands/machine/replace.ts'),
   )
     .option('--yes', 'do not ask')
     .option(...DRY_RUN_OPTION);
   add(
     'leave',
     'Remove this machine from its cluster: its member with the data, its etcd node and its proxy.',
-    () => import('../commands/machine-leave.ts'),
+    () => import('../commands/machine/leave.ts'),
   )
     .option('--yes', 'do not ask')
     .option(...DRY_RUN_OPTION);
   add(
     'recover',
     "Write this member's copy of the cluster's state into a new, empty etcd. No data is touched.",
-    () => import('../commands/machine-recover.ts'),
+    () => import('../commands/machine/recover.ts'),
   ).option(...DRY_RUN_OPTION);
   add(
     'status',
     'Show the etcd nodes: which one leads, how large the database is, and what is wrong.',
-    () => import('../commands/machine-status.ts'),
+    () => import('../commands/machine/status.ts'),
   );
 }

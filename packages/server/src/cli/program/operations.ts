@@ -1,9 +1,8 @@
 // Defines the commands that change a running cluster, on one machine or on several.
 
 import type { Command } from 'commander';
-import type { CliOperation, OperationOptions } from '../operate.ts';
-import { type DefineCommand, DRY_RUN_OPTION, type CommandLoader } from './define.ts';
-
+import type { CliOperation, OperationOptions } from '../client/run-operation.ts';
+import { type CommandLoader, type DefineCommand, DRY_RUN_OPTION } from './define.ts';
 
 export function addOperationCommands(program: Command, define: DefineCommand): void {
   const yes = 'do not ask';
@@ -75,14 +74,19 @@ export function addOperationCommands(program: Command, define: DefineCommand): v
     .option('--standby-of <conninfo>', 'the cluster to follow, e.g. "host=10.1.0.1,10.1.0.2 port=5433"')
     .option('--yes', yes)
     .option(...DRY_RUN_OPTION);
-  define(program, 'pause', 'Stop all automatic actions, such as failover and repair.', operation('pause')).option(...DRY_RUN_OPTION);
+  define(program, 'pause', 'Stop all automatic actions, such as failover and repair.', operation('pause')).option(
+    ...DRY_RUN_OPTION,
+  );
   define(program, 'resume', 'Allow automatic actions again.', operation('resume')).option(...DRY_RUN_OPTION);
 }
 
 /** Returns the loader of a command that only sends one request to the cluster's API. */
-function operation(name: keyof typeof import('../operations.ts')): CommandLoader<OperationOptions> {
+function operation(name: keyof typeof import('../client/operations.ts')): CommandLoader<OperationOptions> {
   return async () => {
-    const [{ runOperation }, operations] = await Promise.all([import('../operate.ts'), import('../operations.ts')]);
+    const [{ runOperation }, operations] = await Promise.all([
+      import('../client/run-operation.ts'),
+      import('../client/operations.ts'),
+    ]);
     const buildOperation = operations[name] as (options: OperationOptions) => CliOperation;
     return { run: (context, options) => runOperation(context, options, buildOperation(options)) };
   };

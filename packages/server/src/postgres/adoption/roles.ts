@@ -1,15 +1,21 @@
 // Creates Understudy's roles and database on a server that is being adopted.
 
-import type { Connection } from '../connection.ts';
-import type { Credentials } from '../credentials.ts';
-import { ManagedObjects, createScramVerifier } from '../own-objects.ts';
+import type { Connection } from '../client/connection.ts';
+import type { Credentials } from '../client/credentials.ts';
+import { createScramVerifier, ManagedObjects } from '../instance/managed-roles.ts';
 
-/** Creates the roles and the database that agents and routers need, and leaves correct ones untouched. The users' superuser is created if it is missing, and is given a password only if it has none. Needs a superuser connection to a primary. */
+/**
+ * Creates the roles and the database that agents and routers need, and leaves correct ones untouched. The users'
+ * superuser is created if it is missing, and is given a password only if it has none. Needs a superuser connection to a
+ * primary.
+ */
 export async function ensureRoles(connection: Connection, credentials: Credentials): Promise<void> {
   const { superuserRole: name, superuser: password } = credentials;
   const [rows] = await connection.query(`SELECT rolpassword FROM pg_catalog.pg_authid WHERE rolname = '${name}'`);
   const role = rows?.[0];
   if (role?.['rolpassword'] == null)
-    await connection.query(`${role ? 'ALTER' : 'CREATE'} ROLE ${name} SUPERUSER LOGIN PASSWORD '${createScramVerifier(password)}'`);
+    await connection.query(
+      `${role ? 'ALTER' : 'CREATE'} ROLE ${name} SUPERUSER LOGIN PASSWORD '${createScramVerifier(password)}'`,
+    );
   await new ManagedObjects(credentials).reconcile(connection);
 }

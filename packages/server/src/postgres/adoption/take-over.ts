@@ -1,23 +1,30 @@
-// Brings the configuration files of a running server under Understudy's control during adoption. It records the originals, adds marked include lines and HBA rules, and rolls back if PostgreSQL rejects the result.
+// Brings the configuration files of a running server under Understudy's control during adoption. It records the
+// originals, adds marked include lines and HBA rules, and rolls back if PostgreSQL rejects the result.
 
 import { readFile, realpath } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
-import { UnderstudyError } from '@understudy/core/cluster';
 import type { InspectedServer } from '@understudy/core/adoption';
-import type { Connection } from '../connection.ts';
-import { errnoOf } from '../errors.ts';
-import { exists } from '../files.ts';
-import type { ServerLocation } from '../layout.ts';
-import { type ServerSpec, writeReplicationSettings } from '../replication.ts';
-import { type AdoptedSettings, quoteSetting, type ReplicationSettings } from '../settings.ts';
-import { withManagedHbaRules } from '../own-lines.ts';
-import { findConfigErrors } from './look.ts';
-import { withManagedBlock } from './marked-block.ts';
-import type { AdoptionRecord } from './record.ts';
-import { rewriteFile } from './rewrite.ts';
+import { UnderstudyError } from '@understudy/core/cluster';
+import type { Connection } from '../client/connection.ts';
+import type { AdoptionRecord } from '../config/adoption-record.ts';
+import { withManagedBlock } from '../config/managed-block.ts';
+import { withManagedHbaRules } from '../config/managed-hba.ts';
+import { rewriteFile } from '../config/rewrite-file.ts';
+import { type AdoptedSettings, quoteSetting, type ReplicationSettings } from '../config/settings.ts';
+import { type ServerSpec } from '../config/spec.ts';
+import type { ServerLocation } from '../formats/layout.ts';
+import { findConfigErrors } from '../instance/inspect.ts';
+import { writeReplicationSettings } from '../instance/replication.ts';
+import { errnoOf } from '../os/errors.ts';
+import { exists } from '../os/files.ts';
 
 /** Builds the adoption record from the server's files. Call it before anything on the server is changed. */
-export async function buildAdoptionRecord({ settings, dataDirectory, replication, autoStartFile }: InspectedServer): Promise<AdoptionRecord> {
+export async function buildAdoptionRecord({
+  settings,
+  dataDirectory,
+  replication,
+  autoStartFile,
+}: InspectedServer): Promise<AdoptionRecord> {
   const configFile = await resolveParentLinks(settings['config_file'] ?? join(dataDirectory, 'postgresql.conf'));
   const hbaFile = await resolveParentLinks(settings['hba_file'] ?? join(dataDirectory, 'pg_hba.conf'));
   const [config, hba, auto] = await Promise.all([
@@ -43,7 +50,9 @@ export async function buildAdoptionRecord({ settings, dataDirectory, replication
   };
 }
 
-/** Resolves symbolic links in the parent directory, so that the path can be compared with the resolved data directory. */
+/**
+ * Resolves symbolic links in the parent directory, so that the path can be compared with the resolved data directory.
+ */
 async function resolveParentLinks(path: string): Promise<string> {
   return join(await realpath(dirname(path)), basename(path));
 }
@@ -54,13 +63,16 @@ export function getAdoptedSettings(record: AdoptionRecord): AdoptedSettings {
   return { listenAddresses, socketDirectories, maxWalSenders, maxReplicationSlots };
 }
 
-/** Returns where the server's files are. `configFile` is null if PostgreSQL finds it in the data directory by itself. */
+/**
+ * Returns where the server's files are. `configFile` is null if PostgreSQL finds it in the data directory by itself.
+ */
 export function getServerLocation({ dataDirectory, configFile, hbaFile }: AdoptionRecord): ServerLocation {
   return { dataDirectory, configFile: dirname(configFile) === dataDirectory ? null : configFile, hbaFile };
 }
 
 /**
- * Adds Understudy's settings and HBA rules to a running server's files, and reloads it. The existing lines stay, but Understudy's take precedence. Idempotent.
+ * Adds Understudy's settings and HBA rules to a running server's files, and reloads it. The existing lines stay, but
+ * Understudy's take precedence. Idempotent.
  *
  * @returns A function that restores the previous files.
  * @throws `adoption-failed` if PostgreSQL finds an error in the result. All files are restored first.
@@ -86,7 +98,9 @@ export async function takeOverConfigFiles(
   const faults = await findConfigErrors(connection);
   if (faults.length > 0) {
     await restoreFiles(record, { config, hba, auto });
-    throw new UnderstudyError('adoption-failed', { why: `PostgreSQL rejected its files, which were put back: ${faults.join('; ')}` });
+    throw new UnderstudyError('adoption-failed', {
+      why: `PostgreSQL rejected its files, which were put back: ${faults.join('; ')}`,
+    });
   }
   const reload = (): Promise<unknown> => connection.query('SELECT pg_catalog.pg_reload_conf()');
   await reload();
@@ -106,7 +120,10 @@ async function restoreFiles(
   if (await exists(autoFile)) await rewriteFile(autoFile, auto);
 }
 
-/** Uses a relative name if postgresql.conf is in the data directory, so that a clone on another machine includes its own copy. */
+/**
+ * Uses a relative name if postgresql.conf is in the data directory, so that a clone on another machine includes its own
+ * copy.
+ */
 function includePath({ configFile, dataDirectory }: AdoptionRecord, name: string): string {
   return dirname(configFile) === dataDirectory ? name : join(dataDirectory, name);
 }

@@ -1,7 +1,8 @@
-// Decodes the WAL records that a rewind has to undo, and collects the blocks, relations and databases that they changed. It rejects records whose effects a block-level rewind cannot undo safely.
+// Decodes the WAL records that a rewind has to undo, and collects the blocks, relations and databases that they
+// changed. It rejects records whose effects a block-level rewind cannot undo safely.
 
-import { PostgresError } from '../errors.ts';
-import type { WalRecord } from '../wal-files.ts';
+import type { WalRecord } from '../formats/wal-reader.ts';
+import { PostgresError } from '../os/errors.ts';
 
 /** Resource manager IDs (rmgrlist.h). IDs from 128 on belong to extensions, which may store their data anywhere. */
 const RMGR = { xlog: 0, transaction: 1, storage: 2, database: 4, tablespace: 5, firstCustom: 128 };
@@ -43,9 +44,11 @@ export function isCheckpointRecord({ resourceManager, info }: WalRecord): boolea
 }
 
 /**
- * Throws `rewind-impossible` if a record that only one of the two servers has commits a transaction older than the checkpoint, whose nextXid is `checkpointXid`.
+ * Throws `rewind-impossible` if a record that only one of the two servers has commits a transaction older than the
+ * checkpoint, whose nextXid is `checkpointXid`.
  *
- * Reads on a standby set hint bits for committed or aborted rows without writing WAL. Replay from the checkpoint clears them again, but not on rows that were written before it (findings/rewind-keeps-a-lost-commit.sh).
+ * Reads on a standby set hint bits for committed or aborted rows without writing WAL. Replay from the checkpoint clears
+ * them again, but not on rows that were written before it (findings/rewind-keeps-a-lost-commit.sh).
  */
 export function assertNoOldCommit({ resourceManager, info, xid }: WalRecord, checkpointXid: number): void {
   if (resourceManager !== RMGR.transaction || (info & TRANSACTION.mask) !== TRANSACTION.commit) return;
@@ -54,9 +57,13 @@ export function assertNoOldCommit({ resourceManager, info, xid }: WalRecord, che
     throw rewindImpossibleError(`transaction ${xid} committed on one side only, and is older than the last checkpoint`);
 }
 
-/** Throws `rewind-impossible` for a record that cannot be replayed after a rewind. These records operate on the files as they are at replay time, which differs from when they were written (dbase_redo, tblspc_redo). */
+/**
+ * Throws `rewind-impossible` for a record that cannot be replayed after a rewind. These records operate on the files as
+ * they are at replay time, which differs from when they were written (dbase_redo, tblspc_redo).
+ */
 export function assertReplayable({ resourceManager, info }: WalRecord): void {
-  if (resourceManager === RMGR.database && (info & 0xf0) === DATABASE_FILE_COPY) throw rewindImpossibleError('a database was copied or moved file by file');
+  if (resourceManager === RMGR.database && (info & 0xf0) === DATABASE_FILE_COPY)
+    throw rewindImpossibleError('a database was copied or moved file by file');
   if (resourceManager === RMGR.tablespace) throw rewindImpossibleError('a tablespace was created or dropped');
 }
 
@@ -82,7 +89,8 @@ export class ChangeCollector implements RelationChanges {
     const kind = record.info & 0xf0;
     switch (record.resourceManager) {
       case RMGR.xlog:
-        if (kind === XLOG.parameterChange || kind === XLOG.fullPageWritesChange) throw rewindImpossibleError('settings of its WAL were changed');
+        if (kind === XLOG.parameterChange || kind === XLOG.fullPageWritesChange)
+          throw rewindImpossibleError('settings of its WAL were changed');
         return;
       case RMGR.transaction:
         if ([TRANSACTION.commitPrepared, TRANSACTION.abortPrepared].includes(kind & TRANSACTION.mask))
@@ -98,7 +106,8 @@ export class ChangeCollector implements RelationChanges {
       case RMGR.tablespace:
         return assertReplayable(record);
       default:
-        if (record.resourceManager >= RMGR.firstCustom || record.info & SPECIAL_UPDATE) throw unknownRecordError(record);
+        if (record.resourceManager >= RMGR.firstCustom || record.info & SPECIAL_UPDATE)
+          throw unknownRecordError(record);
     }
   }
 
@@ -115,7 +124,9 @@ export class ChangeCollector implements RelationChanges {
 }
 
 function unknownRecordError({ resourceManager, info }: WalRecord): PostgresError {
-  return rewindImpossibleError(`its WAL has a record of an unknown kind (resource manager ${resourceManager}, info ${info})`);
+  return rewindImpossibleError(
+    `its WAL has a record of an unknown kind (resource manager ${resourceManager}, info ${info})`,
+  );
 }
 
 interface RecordBody {
@@ -125,7 +136,10 @@ interface RecordBody {
   readonly data: Buffer;
 }
 
-/** Decodes a record's block references and main data, like DecodeXLogRecord in xlogreader.c: headers continue until the lengths that they announce fill the record. Throws `rewind-impossible`. */
+/**
+ * Decodes a record's block references and main data, like DecodeXLogRecord in xlogreader.c: headers continue until the
+ * lengths that they announce fill the record. Throws `rewind-impossible`.
+ */
 export function decodeRecordBody(record: WalRecord, major: number): RecordBody {
   const { body, bodyBytes } = record;
   const compressed = major === 14 ? IMAGE.compressedIn14 : IMAGE.compressed;
@@ -134,7 +148,8 @@ export function decodeRecordBody(record: WalRecord, major: number): RecordBody {
   let at = 0;
   for (let announced = 0; at + announced < bodyBytes; ) {
     const id = body[at++]!;
-    if (id === BLOCK_ID.shortData || id === BLOCK_ID.longData) return { blocks, data: body.subarray(at + (id === BLOCK_ID.shortData ? 1 : 4)) };
+    if (id === BLOCK_ID.shortData || id === BLOCK_ID.longData)
+      return { blocks, data: body.subarray(at + (id === BLOCK_ID.shortData ? 1 : 4)) };
     if (id === BLOCK_ID.origin || id === BLOCK_ID.topLevel) {
       at += id === BLOCK_ID.origin ? 2 : 4;
       continue;

@@ -1,12 +1,21 @@
-// The analysis phase of a rewind. It finds the fork point and the last checkpoint before it, reads the diverged WAL, and checks the preconditions for rewinding safely.
+// The analysis phase of a rewind. It finds the fork point and the last checkpoint before it, reads the diverged WAL,
+// and checks the preconditions for rewinding safely.
 
 import { join } from 'node:path';
 import { findLastCommonLsn, formatLsn, type Lsn } from '@understudy/core/cluster';
-import { type ControlFile, readControlFile } from '../control-file.ts';
-import { exists } from '../files.ts';
-import { readTimelineHistory, readDataTimeline } from '../timeline-files.ts';
-import { readWalRecords, WalPageReader, type WalRecord } from '../wal-files.ts';
-import { ChangeCollector, type RelationChanges, rewindImpossibleError, isCheckpointRecord, decodeRecordBody, assertNoOldCommit, assertReplayable } from './changes.ts';
+import { type ControlFile, readControlFile } from '../formats/control-file.ts';
+import { readDataTimeline, readTimelineHistory } from '../formats/timeline-files.ts';
+import { readWalRecords, WalPageReader, type WalRecord } from '../formats/wal-reader.ts';
+import { exists } from '../os/files.ts';
+import {
+  assertNoOldCommit,
+  assertReplayable,
+  ChangeCollector,
+  decodeRecordBody,
+  isCheckpointRecord,
+  type RelationChanges,
+  rewindImpossibleError,
+} from './changes.ts';
 import type { RewindSource } from './source.ts';
 
 /** Where a stopped server diverged from the source, and what it changed afterwards. */
@@ -24,21 +33,32 @@ const MAX_LSN = 2n ** 64n;
 /** The offset in struct CheckPoint (pg_control.h). */
 const FULL_PAGE_WRITES_OFFSET = 16;
 
-/** Determines the divergence from the stopped server's own WAL. Blocks changed between the checkpoint and the fork need not be collected, because replay overwrites each with its full-page image. Throws `rewind-impossible`. */
+/**
+ * Determines the divergence from the stopped server's own WAL. Blocks changed between the checkpoint and the fork need
+ * not be collected, because replay overwrites each with its full-page image. Throws `rewind-impossible`.
+ */
 export async function readDivergence(directory: string, major: number, source: RewindSource): Promise<Divergence> {
   const control = await readControlFile(directory);
   const { recovery } = control;
   if (control.systemId !== source.systemId) throw rewindImpossibleError('the source belongs to another cluster');
   if (recovery === null) throw rewindImpossibleError('pg_control of this release of PostgreSQL is not known');
-  if (recovery.hasChecksums !== source.hasChecksums) throw rewindImpossibleError('only one of the two has data checksums');
-  if (!recovery.logsHints && !source.hasChecksums) throw rewindImpossibleError('it has neither data checksums nor wal_log_hints');
-  if (recovery.isWithinBackup || (await exists(join(directory, 'backup_label')))) throw rewindImpossibleError('it never became consistent');
+  if (recovery.hasChecksums !== source.hasChecksums)
+    throw rewindImpossibleError('only one of the two has data checksums');
+  if (!recovery.logsHints && !source.hasChecksums)
+    throw rewindImpossibleError('it has neither data checksums nor wal_log_hints');
+  if (recovery.isWithinBackup || (await exists(join(directory, 'backup_label'))))
+    throw rewindImpossibleError('it never became consistent');
   const timeline = await readDataTimeline(directory, control);
   const history = await readTimelineHistory(directory, timeline);
   if (timeline === source.timeline) throw rewindImpossibleError('it is on the timeline of the source');
   const forkLsn = findLastCommonLsn({ timeline, history, lsn: MAX_LSN }, { ...source, lsn: MAX_LSN });
 
-  const pages = new WalPageReader(join(directory, 'pg_wal'), [...history, { timeline, endLsn: null }], control.systemId, source.walSegmentBytes);
+  const pages = new WalPageReader(
+    join(directory, 'pg_wal'),
+    [...history, { timeline, endLsn: null }],
+    control.systemId,
+    source.walSegmentBytes,
+  );
   const checkpoint = await findCheckpointBefore(pages, control, forkLsn);
   const { data } = decodeRecordBody(checkpoint, major);
   if (data[FULL_PAGE_WRITES_OFFSET] !== 1) throw rewindImpossibleError('it ran without full_page_writes');
@@ -53,11 +73,25 @@ export async function readDivergence(directory: string, major: number, source: R
   }
   if (endLsn < forkLsn || endLsn < recovery.minimumLsn || endLsn <= control.checkpointLsn)
     throw rewindImpossibleError(`its WAL cannot be read beyond ${formatLsn(endLsn)}`);
-  return { forkLsn, checkpointLsn: checkpoint.lsn, checkpointTimeline: data.readUInt32LE(8), checkpointXid, redoLsn, changes };
+  return {
+    forkLsn,
+    checkpointLsn: checkpoint.lsn,
+    checkpointTimeline: data.readUInt32LE(8),
+    checkpointXid,
+    redoLsn,
+    changes,
+  };
 }
 
-/** Checks the source's WAL from the fork on, after it was fetched into `walDirectory`. Returns the end of its last complete record. Throws `rewind-impossible`. */
-export async function verifySourceWal(walDirectory: string, source: RewindSource, { forkLsn, checkpointXid }: Divergence): Promise<Lsn> {
+/**
+ * Checks the source's WAL from the fork on, after it was fetched into `walDirectory`. Returns the end of its last
+ * complete record. Throws `rewind-impossible`.
+ */
+export async function verifySourceWal(
+  walDirectory: string,
+  source: RewindSource,
+  { forkLsn, checkpointXid }: Divergence,
+): Promise<Lsn> {
   const { history, timeline, systemId, walSegmentBytes } = source;
   const pages = new WalPageReader(walDirectory, [...history, { timeline, endLsn: null }], systemId, walSegmentBytes);
   let endLsn = forkLsn;
@@ -69,8 +103,15 @@ export async function verifySourceWal(walDirectory: string, source: RewindSource
   return endLsn;
 }
 
-/** Finds a checkpoint before the fork whose changes are all in the data files. On a standby the search starts at the last restartpoint, even if the WAL contains later checkpoints. */
-async function findCheckpointBefore(pages: WalPageReader, { checkpointLsn }: ControlFile, forkLsn: Lsn): Promise<WalRecord> {
+/**
+ * Finds a checkpoint before the fork whose changes are all in the data files. On a standby the search starts at the
+ * last restartpoint, even if the WAL contains later checkpoints.
+ */
+async function findCheckpointBefore(
+  pages: WalPageReader,
+  { checkpointLsn }: ControlFile,
+  forkLsn: Lsn,
+): Promise<WalRecord> {
   for (let at = checkpointLsn < forkLsn ? checkpointLsn : forkLsn; ; ) {
     const record = (await readWalRecords(pages, at).next()).value ?? null;
     if (record === null || record.previous >= at) throw rewindImpossibleError(`its WAL at ${formatLsn(at)} is gone`);

@@ -30,8 +30,19 @@ export interface StorageGeometry {
   readonly fileBytes: number;
 }
 
-/** The folders of a data directory that are synchronized with the source, in addition to tablespaces. A member keeps its own configuration and logs. */
-export const REWIND_DATA_FOLDERS: readonly string[] = ['base', 'global', 'pg_commit_ts', 'pg_logical', 'pg_multixact', 'pg_twophase', 'pg_xact'];
+/**
+ * The folders of a data directory that are synchronized with the source, in addition to tablespaces. A member keeps its
+ * own configuration and logs.
+ */
+export const REWIND_DATA_FOLDERS: readonly string[] = [
+  'base',
+  'global',
+  'pg_commit_ts',
+  'pg_logical',
+  'pg_multixact',
+  'pg_twophase',
+  'pg_xact',
+];
 
 /** Folders with a server's transient state, which are empty in a base backup (excludeDirContents in basebackup.c). */
 export const REWIND_EMPTIED_FOLDERS: readonly string[] = [
@@ -67,11 +78,25 @@ function parseRelationFile(path: string): RelationFile | null {
   const database = Number(parts['database'] ?? 0);
   const tablespace = parts['tablespace'] ?? (database === 0 ? GLOBAL_TABLESPACE : DEFAULT_TABLESPACE);
   const relation = `${tablespace}/${database}/${parts['number']}`;
-  return { relation, database, stem: parts['stem']!, fork: parts['fork'] ?? 'main', segment: Number(parts['segment'] ?? 0) };
+  return {
+    relation,
+    database,
+    stem: parts['stem']!,
+    fork: parts['fork'] ?? 'main',
+    segment: Number(parts['segment'] ?? 0),
+  };
 }
 
-/** Plans a rewind. For the main forks of tables and indexes, it fetches the blocks that were changed locally and those that only the source has. All other files are fetched completely. The source's own changes arrive by replay. */
-export function planRewind(local: FileListing, source: FileListing, changes: RelationChanges, { blockBytes, fileBytes }: StorageGeometry): RewindPlan {
+/**
+ * Plans a rewind. For the main forks of tables and indexes, it fetches the blocks that were changed locally and those
+ * that only the source has. All other files are fetched completely. The source's own changes arrive by replay.
+ */
+export function planRewind(
+  local: FileListing,
+  source: FileListing,
+  changes: RelationChanges,
+  { blockBytes, fileBytes }: StorageGeometry,
+): RewindPlan {
   const wanted = new Map([...source].filter(([path]) => !TRANSIENT_FILE.test(path) && !isUnlogged(path, source)));
   const cut = new Map<string, number>();
   const fetch: FileRange[] = [];
@@ -79,19 +104,29 @@ export function planRewind(local: FileListing, source: FileListing, changes: Rel
     if (size === null) continue;
     const file = parseRelationFile(path);
     const localSize = local.get(path) ?? null;
-    // Both servers may have assigned a file number to different tables, and WAL does not reference the blocks of an unlogged one (findings/rewind-keeps-unlogged-rows.sh).
-    if (file?.fork !== 'main' || localSize === null || changes.databases.has(file.database) || isUnlogged(path, local)) {
+    // Both servers may have assigned a file number to different tables, and WAL does not reference the blocks of an
+    // unlogged one (findings/rewind-keeps-unlogged-rows.sh).
+    if (
+      file?.fork !== 'main' ||
+      localSize === null ||
+      changes.databases.has(file.database) ||
+      isUnlogged(path, local)
+    ) {
       cut.set(path, 0);
       // A non-relation file may be replaced by a longer one before it is read.
       fetch.push({ path, offset: 0, length: file === null ? size + blockBytes : size });
       continue;
     }
     const offsetOf = (block: number): number => block * blockBytes - file.segment * fileBytes;
-    const keptBytes = Math.max(0, Math.min(size, localSize, offsetOf(changes.invalidFrom.get(file.relation) ?? Number.POSITIVE_INFINITY)));
+    const keptBytes = Math.max(
+      0,
+      Math.min(size, localSize, offsetOf(changes.invalidFrom.get(file.relation) ?? Number.POSITIVE_INFINITY)),
+    );
     if (keptBytes < localSize) cut.set(path, keptBytes);
     const blocks = changes.blocks.get(file.relation);
     for (let offset = 0; blocks !== undefined && offset < keptBytes; offset += blockBytes)
-      if (blocks.has((file.segment * fileBytes + offset) / blockBytes)) append(fetch, { path, offset, length: blockBytes });
+      if (blocks.has((file.segment * fileBytes + offset) / blockBytes))
+        append(fetch, { path, offset, length: blockBytes });
     if (keptBytes < size) append(fetch, { path, offset: keptBytes, length: size - keptBytes });
   }
   return {
@@ -122,7 +157,10 @@ interface WalLayout {
   readonly walSegmentBytes: number;
 }
 
-/** Returns the WAL file that recovery reads this position from. A new timeline starts with a copy of the segment in which the old one ends. */
+/**
+ * Returns the WAL file that recovery reads this position from. A new timeline starts with a copy of the segment in
+ * which the old one ends.
+ */
 export function walFileAt({ timeline, history, walSegmentBytes }: WalLayout, lsn: Lsn): string {
   const older = history.find(({ endLsn }) => lsn < walSegmentStart(endLsn, walSegmentBytes));
   return walSegmentName(older?.timeline ?? timeline, lsn, walSegmentBytes);
@@ -133,7 +171,11 @@ export function walRanges(layout: WalLayout, fromLsn: Lsn, toLsn: Lsn): readonly
   const { walSegmentBytes } = layout;
   const ranges: FileRange[] = [];
   for (let lsn = walSegmentStart(fromLsn, walSegmentBytes); lsn < toLsn; lsn += BigInt(walSegmentBytes))
-    ranges.push({ path: `pg_wal/${walFileAt(layout, lsn)}`, offset: 0, length: Math.min(walSegmentBytes, Number(toLsn - lsn)) });
+    ranges.push({
+      path: `pg_wal/${walFileAt(layout, lsn)}`,
+      offset: 0,
+      length: Math.min(walSegmentBytes, Number(toLsn - lsn)),
+    });
   return ranges;
 }
 

@@ -1,29 +1,47 @@
-// Rewinds a stopped server whose WAL has diverged from the primary's, so that it can follow that primary without a full clone. The method is pg_rewind's; docs/internals/rewind.md lists the differences.
+// Rewinds a stopped server whose WAL has diverged from the primary's, so that it can follow that primary without a full
+// clone. The method is pg_rewind's; docs/internals/rewind.md lists the differences.
 //
-// The server's own WAL shows which blocks it changed after the fork point. Those blocks, all non-relation files and the primary's WAL since the fork are first fetched into a temporary directory and checked. Only then is the data directory renamed, patched, synced and renamed back. A backup_label makes the next start replay from the last checkpoint before the fork, which brings in the primary's changes.
+// The server's own WAL shows which blocks it changed after the fork point. Those blocks, all non-relation files and the
+// primary's WAL since the fork are first fetched into a temporary directory and checked. Only then is the data
+// directory renamed, patched, synced and renamed back. A backup_label makes the next start replay from the last
+// checkpoint before the fork, which brings in the primary's changes.
 
 import { constants, copyFile, mkdir, open, readdir, readFile, rename, rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { walSegmentName } from '@understudy/core/archive';
 import { formatLsn, type Lsn, type SourceAddress } from '@understudy/core/cluster';
-import { chownToAccount } from '../account.ts';
-import { openConnection } from '../connection.ts';
-import { withMinRecoveryPoint } from '../control-file.ts';
-import { superuserLogin } from '../credentials.ts';
-import { PostgresError } from '../errors.ts';
-import { fenceServer } from '../fence.ts';
-import { syncDirectory, syncTree, writeFileAtomically } from '../files.ts';
-import { stagingDirectoryPath } from '../layout.ts';
-import { findPostmaster } from '../postmaster.ts';
-import type { ServerSpec } from '../replication.ts';
-import { memberTlsFiles } from '../settings.ts';
-import { ensureSlot } from '../slots.ts';
-import { FENCE_TIMEOUT_MS } from '../start.ts';
-import { listLinkedTablespaces } from '../tablespaces.ts';
+import { openConnection } from '../client/connection.ts';
+import { superuserLogin } from '../client/credentials.ts';
+import { memberTlsFiles } from '../config/settings.ts';
+import type { ServerSpec } from '../config/spec.ts';
+import { withMinRecoveryPoint } from '../formats/control-file.ts';
+import { stagingDirectoryPath } from '../formats/layout.ts';
+import { fenceServer } from '../instance/fence.ts';
+import { findPostmaster } from '../instance/postmaster.ts';
+import { ensureSlot } from '../instance/slots.ts';
+import { FENCE_TIMEOUT_MS } from '../instance/start.ts';
+import { listLinkedTablespaces } from '../instance/tablespaces.ts';
+import { chownToAccount } from '../os/account.ts';
+import { PostgresError } from '../os/errors.ts';
+import { syncDirectory, syncTree, writeFileAtomically } from '../os/files.ts';
 import { rewindImpossibleError } from './changes.ts';
 import { type Divergence, readDivergence, verifySourceWal } from './divergence.ts';
-import { REWIND_DATA_FOLDERS, REWIND_EMPTIED_FOLDERS, type RewindPlan, planRewind, walFileAt, walRanges } from './plan.ts';
-import { type SourceQuery, listSourceFiles, inspectRewindSource, readSourceRanges, type RewindSource, readSourceWalPositions } from './source.ts';
+import {
+  planRewind,
+  REWIND_DATA_FOLDERS,
+  REWIND_EMPTIED_FOLDERS,
+  type RewindPlan,
+  walFileAt,
+  walRanges,
+} from './plan.ts';
+import {
+  inspectRewindSource,
+  listSourceFiles,
+  type RewindSource,
+  readSourceRanges,
+  readSourceWalPositions,
+  type SourceQuery,
+} from './source.ts';
 import { spoolRanges } from './spool.ts';
 import { applyRewindPlan, listTargetFiles, type RangeReader, type RewindTarget } from './target.ts';
 
@@ -52,19 +70,36 @@ interface FetchedData {
 }
 
 /**
- * Undoes what a stopped server wrote after it diverged from the primary, by fetching the blocks that differ. The result is equivalent to a clone: it starts as a replica, and has all the WAL that it needs to become consistent. Returns the number of bytes fetched.
+ * Undoes what a stopped server wrote after it diverged from the primary, by fetching the blocks that differ. The result
+ * is equivalent to a clone: it starts as a replica, and has all the WAL that it needs to become consistent. Returns the
+ * number of bytes fetched.
  *
- * @throws `rewind-failed` if the disk failed while the files were being changed, in which case the data directory is gone. With any other error (`rewind-impossible`, or those of withConnection) nothing was changed.
+ * @throws `rewind-failed` if the disk failed while the files were being changed, in which case the data directory is
+ *   gone. With any other error (`rewind-impossible`, or those of withConnection) nothing was changed.
  */
-export async function rewindServer(spec: ServerSpec, { source: address, slotName, signal }: RewindOptions): Promise<number> {
+export async function rewindServer(
+  spec: ServerSpec,
+  { source: address, slotName, signal }: RewindOptions,
+): Promise<number> {
   const { dataDirectory } = spec.paths;
-  if (await findPostmaster(dataDirectory)) throw new PostgresError('already-running', `a postmaster is running in ${dataDirectory}`);
+  if (await findPostmaster(dataDirectory))
+    throw new PostgresError('already-running', `a postmaster is running in ${dataDirectory}`);
   // Children of a dead postmaster may still be writing.
   await fenceServer(dataDirectory, FENCE_TIMEOUT_MS);
-  const withTimeout = (timeoutMs: number) => ({ timeoutMs, applicationName: 'understudy_rewind', ...(signal ? { signal } : {}) });
-  const endpoint = { host: address.host, port: address.port, ...superuserLogin(spec.credentials), tls: memberTlsFiles(spec.settings) };
+  const withTimeout = (timeoutMs: number) => ({
+    timeoutMs,
+    applicationName: 'understudy_rewind',
+    ...(signal ? { signal } : {}),
+  });
+  const endpoint = {
+    host: address.host,
+    port: address.port,
+    ...superuserLogin(spec.credentials),
+    tls: memberTlsFiles(spec.settings),
+  };
   const connection = await openConnection(endpoint, withTimeout(CONNECT_TIMEOUT_MS));
-  const query: SourceQuery = async text => (await connection.runWithTimeout(withTimeout(QUERY_TIMEOUT_MS), () => connection.query(text)))[0] ?? [];
+  const query: SourceQuery = async text =>
+    (await connection.runWithTimeout(withTimeout(QUERY_TIMEOUT_MS), () => connection.query(text)))[0] ?? [];
   try {
     // JIT-compiling the file listing query would take longer than all the rest.
     await query('SET jit = off');
@@ -81,12 +116,23 @@ export async function rewindServer(spec: ServerSpec, { source: address, slotName
   }
 }
 
-async function fetchAndApply(spec: ServerSpec, query: SourceQuery, source: RewindSource, divergence: Divergence): Promise<number> {
+async function fetchAndApply(
+  spec: ServerSpec,
+  query: SourceQuery,
+  source: RewindSource,
+  divergence: Divergence,
+): Promise<number> {
   const { dataDirectory } = spec.paths;
   if ((await readdir(join(dataDirectory, 'pg_tblspc'))).sort().join() !== source.tablespaces.join())
     throw rewindImpossibleError('the source has other tablespaces');
-  const folders = [...REWIND_DATA_FOLDERS, ...source.tablespaces.map(oid => `pg_tblspc/${oid}/${source.releaseFolder}`)];
-  const [localFiles, sourceFiles] = await Promise.all([listTargetFiles(dataDirectory, folders), listSourceFiles(query, folders)]);
+  const folders = [
+    ...REWIND_DATA_FOLDERS,
+    ...source.tablespaces.map(oid => `pg_tblspc/${oid}/${source.releaseFolder}`),
+  ];
+  const [localFiles, sourceFiles] = await Promise.all([
+    listTargetFiles(dataDirectory, folders),
+    listSourceFiles(query, folders),
+  ]);
   const files = planRewind(localFiles, sourceFiles, divergence.changes, source);
   // Fail early if the source no longer has the WAL, before fetching a lot of data.
   await planWal(query, source, divergence);
@@ -110,14 +156,22 @@ async function fetchAndApply(spec: ServerSpec, query: SourceQuery, source: Rewin
   }
 }
 
-/** Plans the fetch of the source's timeline histories and its WAL from the fork up to now. Throws `rewind-impossible`. */
-async function planWal(query: SourceQuery, source: RewindSource, { forkLsn }: Divergence): Promise<{ wal: RewindPlan; lastCheckpointLsn: Lsn }> {
+/**
+ * Plans the fetch of the source's timeline histories and its WAL from the fork up to now. Throws `rewind-impossible`.
+ */
+async function planWal(
+  query: SourceQuery,
+  source: RewindSource,
+  { forkLsn }: Divergence,
+): Promise<{ wal: RewindPlan; lastCheckpointLsn: Lsn }> {
   const { flushLsn, lastCheckpointLsn } = await readSourceWalPositions(query);
   const sourceFiles = await listSourceFiles(query, ['pg_wal']);
   const segments = walRanges(source, forkLsn, flushLsn);
   const missing = segments.find(({ path }) => !sourceFiles.has(path));
   if (missing) throw rewindImpossibleError(`the source has removed ${missing.path}`);
-  const histories = [...sourceFiles].filter(([path]) => path.endsWith('.history')).map(([path, size]) => ({ path, offset: 0, length: size! }));
+  const histories = [...sourceFiles]
+    .filter(([path]) => path.endsWith('.history'))
+    .map(([path, size]) => ({ path, offset: 0, length: size! }));
   const cut = new Map(segments.map(({ path }) => [path, source.walSegmentBytes]));
   return { wal: { remove: [], directories: ['pg_wal'], cut, fetch: [...histories, ...segments] }, lastCheckpointLsn };
 }
@@ -141,14 +195,23 @@ async function applyInStaging({ account, paths }: ServerSpec, fetched: FetchedDa
   }
 }
 
-async function applyChanges(target: RewindTarget, { source, divergence, files, read, walDirectory, endLsn }: FetchedData): Promise<number> {
+async function applyChanges(
+  target: RewindTarget,
+  { source, divergence, files, read, walDirectory, endLsn }: FetchedData,
+): Promise<number> {
   const { account, directory } = target;
-  const transientFiles = [...(await listTargetFiles(directory, REWIND_EMPTIED_FOLDERS)).keys()].filter(path => !REWIND_EMPTIED_FOLDERS.includes(path));
+  const transientFiles = [...(await listTargetFiles(directory, REWIND_EMPTIED_FOLDERS)).keys()].filter(
+    path => !REWIND_EMPTIED_FOLDERS.includes(path),
+  );
   const forkSegment = walFileAt(source, divergence.forkLsn).slice(8);
   const diverged = [...(await listTargetFiles(directory, ['pg_wal'])).keys()].filter(
     path => path.includes('.history') || (/\/[0-9A-F]{8}([0-9A-F]{16})/.exec(path)?.[1] ?? '') >= forkSegment,
   );
-  const bytes = await applyRewindPlan(target, { ...files, remove: [...files.remove, ...transientFiles, ...diverged] }, read);
+  const bytes = await applyRewindPlan(
+    target,
+    { ...files, remove: [...files.remove, ...transientFiles, ...diverged] },
+    read,
+  );
   for (const name of await readdir(walDirectory)) {
     const path = join(directory, 'pg_wal', name);
     await copyFile(join(walDirectory, name), path, constants.COPYFILE_EXCL);
@@ -156,13 +219,20 @@ async function applyChanges(target: RewindTarget, { source, divergence, files, r
   }
   // pg_control is the source's copy at this point.
   const control = join(directory, 'global', 'pg_control');
-  await writeFileAtomically(account, control, withMinRecoveryPoint(await readFile(control), { timeline: source.timeline, lsn: endLsn }));
+  await writeFileAtomically(
+    account,
+    control,
+    withMinRecoveryPoint(await readFile(control), { timeline: source.timeline, lsn: endLsn }),
+  );
   await writeFileAtomically(account, join(directory, 'backup_label'), backupLabel(source, divergence));
   await writeFileAtomically(account, join(directory, 'standby.signal'), '');
   return bytes;
 }
 
-/** With `BACKUP FROM: standby`, recovery uses minRecoveryPoint as the end of the backup (read_backup_label in xlogrecovery.c). */
+/**
+ * With `BACKUP FROM: standby`, recovery uses minRecoveryPoint as the end of the backup (read_backup_label in
+ * xlogrecovery.c).
+ */
 function backupLabel(source: RewindSource, { redoLsn, checkpointLsn, checkpointTimeline }: Divergence): string {
   return [
     `START WAL LOCATION: ${formatLsn(redoLsn)} (file ${walSegmentName(checkpointTimeline, redoLsn, source.walSegmentBytes)})`,

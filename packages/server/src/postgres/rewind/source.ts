@@ -2,10 +2,10 @@
 
 import { type Lsn, parseLsn, type TimelineHistory } from '@understudy/core/cluster';
 import pg from 'pg';
-import type { Row } from '../connection.ts';
-import { parseTimelineHistory } from '../timeline-files.ts';
+import type { Row } from '../client/connection.ts';
+import { parseTimelineHistory } from '../formats/timeline-files.ts';
 import { rewindImpossibleError } from './changes.ts';
-import type { StorageGeometry, FileListing, FileRange } from './plan.ts';
+import type { FileListing, FileRange, StorageGeometry } from './plan.ts';
 
 /** Runs a query on the source as a superuser, with a timeout. */
 export type SourceQuery = (text: string) => Promise<readonly Row[]>;
@@ -23,7 +23,10 @@ export interface RewindSource extends StorageGeometry {
   readonly releaseFolder: string;
 }
 
-/** Reads the source's identity, timelines and storage layout. Throws `rewind-impossible` if it is not a primary or runs without full_page_writes. */
+/**
+ * Reads the source's identity, timelines and storage layout. Throws `rewind-impossible` if it is not a primary or runs
+ * without full_page_writes.
+ */
 export async function inspectRewindSource(query: SourceQuery): Promise<RewindSource> {
   const [facts = {}] = await query(
     `SELECT *, pg_is_in_recovery() AS is_standby, current_setting('full_page_writes') AS images, current_setting('data_checksums') AS checksums,
@@ -60,15 +63,25 @@ export async function listSourceFiles(query: SourceQuery, folders: readonly stri
 }
 
 /** Returns the content of each range. It is shorter if the file has shrunk, and null if the file was removed. */
-export async function readSourceRanges(query: SourceQuery, ranges: readonly FileRange[]): Promise<readonly (Buffer | null)[]> {
+export async function readSourceRanges(
+  query: SourceQuery,
+  ranges: readonly FileRange[],
+): Promise<readonly (Buffer | null)[]> {
   const values = ranges.map(({ path, offset, length }, i) => `(${i}, ${pg.escapeLiteral(path)}, ${offset}, ${length})`);
   const rows = await query(`SELECT encode(pg_read_binary_file(path, at, length, true), 'hex') AS content
     FROM (VALUES ${values.join()}) AS wanted (i, path, at, length) ORDER BY i`);
   return rows.map(({ content }) => (typeof content === 'string' ? Buffer.from(content, 'hex') : null));
 }
 
-/** Returns the source's flush and checkpoint positions. Its data files contain no change beyond `flushLsn`, which may be in the middle of a record. */
-export async function readSourceWalPositions(query: SourceQuery): Promise<{ readonly flushLsn: Lsn; readonly lastCheckpointLsn: Lsn }> {
-  const [row = {}] = await query('SELECT checkpoint_lsn, pg_current_wal_flush_lsn() AS flushed FROM pg_control_checkpoint()');
+/**
+ * Returns the source's flush and checkpoint positions. Its data files contain no change beyond `flushLsn`, which may be
+ * in the middle of a record.
+ */
+export async function readSourceWalPositions(
+  query: SourceQuery,
+): Promise<{ readonly flushLsn: Lsn; readonly lastCheckpointLsn: Lsn }> {
+  const [row = {}] = await query(
+    'SELECT checkpoint_lsn, pg_current_wal_flush_lsn() AS flushed FROM pg_control_checkpoint()',
+  );
   return { flushLsn: parseLsn(row['flushed']!), lastCheckpointLsn: parseLsn(row['checkpoint_lsn']!) };
 }

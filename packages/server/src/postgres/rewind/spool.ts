@@ -1,11 +1,19 @@
-// Buffers the data that a rewind fetches in a local file, so that losing the source halfway leaves the data directory untouched.
+// Buffers the data that a rewind fetches in a local file, so that losing the source halfway leaves the data directory
+// untouched.
 
 import type { FileHandle } from 'node:fs/promises';
 import { batchRanges, type FileRange } from './plan.ts';
 import { FETCH_BATCH_BYTES, type RangeReader } from './target.ts';
 
-/** Fetches the ranges into an empty file. Returns a reader that yields the same batches again, once and in the same order. */
-export async function spoolRanges(file: FileHandle, ranges: readonly FileRange[], read: RangeReader): Promise<RangeReader> {
+/**
+ * Fetches the ranges into an empty file. Returns a reader that yields the same batches again, once and in the same
+ * order.
+ */
+export async function spoolRanges(
+  file: FileHandle,
+  ranges: readonly FileRange[],
+  read: RangeReader,
+): Promise<RangeReader> {
   const batches: (readonly (number | null)[])[] = [];
   for (const batch of batchRanges(ranges, FETCH_BATCH_BYTES)) {
     const contents = await read(batch);

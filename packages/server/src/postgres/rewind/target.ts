@@ -3,9 +3,9 @@
 import { constants } from 'node:fs';
 import { type FileHandle, open, readdir, rm, stat } from 'node:fs/promises';
 import { join } from 'node:path';
-import type { Account } from '../account.ts';
-import { exists, makePrivateDirectory } from '../files.ts';
-import { batchRanges, type FileListing, type RewindPlan, type FileRange } from './plan.ts';
+import type { Account } from '../os/account.ts';
+import { exists, makePrivateDirectory } from '../os/files.ts';
+import { batchRanges, type FileListing, type FileRange, type RewindPlan } from './plan.ts';
 
 /** The amount that is fetched at once, and therefore held in memory. */
 export const FETCH_BATCH_BYTES: number = 2 * 1024 * 1024;
@@ -46,7 +46,8 @@ export async function applyRewindPlan(target: RewindTarget, plan: RewindPlan, re
   for (const batch of batchRanges(plan.fetch, FETCH_BATCH_BYTES)) {
     const contents = await read(batch);
     const byFile = new Map<string, FileChunk[]>(batch.map(({ path }) => [path, []]));
-    for (const [i, { path, offset }] of batch.entries()) byFile.get(path)!.push({ offset, content: contents[i] ?? null });
+    for (const [i, { path, offset }] of batch.entries())
+      byFile.get(path)!.push({ offset, content: contents[i] ?? null });
     await forEachConcurrently([...byFile], ([path, chunks]) => writeChunks(target, path, chunks));
     for (const content of contents) fetchedBytes += content?.length ?? 0;
   }
@@ -58,7 +59,10 @@ interface FileChunk {
   readonly content: Buffer | null;
 }
 
-/** Writes the chunks, or deletes the file if the source has removed it. Replay repeats any truncation or removal that happened on the source meanwhile. */
+/**
+ * Writes the chunks, or deletes the file if the source has removed it. Replay repeats any truncation or removal that
+ * happened on the source meanwhile.
+ */
 async function writeChunks(target: RewindTarget, path: string, chunks: readonly FileChunk[]): Promise<void> {
   if (chunks.some(({ content }) => content === null)) return await rm(join(target.directory, path), { force: true });
   await withFile(target, path, file =>
@@ -71,7 +75,11 @@ async function writeChunks(target: RewindTarget, path: string, chunks: readonly 
 }
 
 /** Does not follow symbolic links, because this process may be root while PostgreSQL's account owns the directory. */
-async function withFile({ account, directory }: RewindTarget, path: string, use: (file: FileHandle) => Promise<void>): Promise<void> {
+async function withFile(
+  { account, directory }: RewindTarget,
+  path: string,
+  use: (file: FileHandle) => Promise<void>,
+): Promise<void> {
   const file = await open(join(directory, path), constants.O_WRONLY | constants.O_CREAT | constants.O_NOFOLLOW, 0o600);
   try {
     if (account) await file.chown(account.uid, account.gid);

@@ -2,9 +2,12 @@
 
 import { join } from 'node:path';
 import type { RoutableServer, Topology } from '@understudy/core/routing';
-import { socketPath } from '../../postgres/socket.ts';
+import { socketPath } from '../../postgres/client/unix-socket.ts';
 
-/** Returns the topology with each server's Unix socket, located in its member's subdirectory of `membersDirectory`. A Unix socket costs both the router and the server much less than TCP (docs/performance.md). */
+/**
+ * Returns the topology with each server's Unix socket, located in its member's subdirectory of `membersDirectory`. A
+ * Unix socket costs both the router and the server much less than TCP (docs/performance.md).
+ */
 export function withUnixSockets(topology: Topology, membersDirectory: string): Topology {
   const addSocket = (server: RoutableServer): RoutableServer => {
     const socket = socketPath(join(membersDirectory, server.id), server.port);
@@ -14,7 +17,10 @@ export function withUnixSockets(topology: Topology, membersDirectory: string): T
   return { ...topology, primary: mapPrimary(primary, addSocket), replicas: replicas.map(addSocket) };
 }
 
-function mapPrimary(primary: Topology['primary'], addSocket: (server: RoutableServer) => RoutableServer): Topology['primary'] {
+function mapPrimary(
+  primary: Topology['primary'],
+  addSocket: (server: RoutableServer) => RoutableServer,
+): Topology['primary'] {
   if (primary.kind !== 'absent') return { ...primary, server: addSocket(primary.server) };
   const { last, next } = primary;
   return { ...primary, ...(last ? { last: addSocket(last) } : {}), ...(next ? { next: addSocket(next) } : {}) };

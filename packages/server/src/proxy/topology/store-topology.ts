@@ -1,9 +1,16 @@
-// The topology source of a proxy in an Understudy cluster. It derives the topology from the store's cluster state and member reports, and marks it stale if neither the store nor the primary confirms it in time.
+// The topology source of a proxy in an Understudy cluster. It derives the topology from the store's cluster state and
+// member reports, and marks it stale if neither the store nor the primary confirms it in time.
 
 import type { FailoverConfig, MemberId, MemberReport, Store, VersionedState } from '@understudy/core/cluster';
-import { type DrainDeadline, findDrainingIntent, type RoutableServer, type Topology, buildTopology } from '@understudy/core/routing';
+import {
+  buildTopology,
+  type DrainDeadline,
+  findDrainingIntent,
+  type RoutableServer,
+  type Topology,
+} from '@understudy/core/routing';
+import type { ManagedTopologySource } from '@understudy/router';
 import { withUnixSockets } from './local-sockets.ts';
-import type { ManagedTopologySource } from '@understudy/router/topology/ports';
 
 const INITIAL_TOPOLOGY: Topology = {
   term: 0,
@@ -28,7 +35,10 @@ export interface StoreTopologyOptions {
   readonly confirmation: ViewConfirmation | null;
 }
 
-/** The primary is asked for proof once the view is older than the TTL divided by this. The age is checked `CHECKS_PER_TTL` times per TTL. */
+/**
+ * The primary is asked for proof once the view is older than the TTL divided by this. The age is checked
+ * `CHECKS_PER_TTL` times per TTL.
+ */
 const PROVE_AFTER_TTL_DIVISOR = 3;
 const CHECKS_PER_TTL = 10;
 
@@ -49,13 +59,20 @@ export class StoreTopology implements ManagedTopologySource {
   #signature = '';
   #onSourcePosition: (lsn: bigint, atMs: number) => void = () => undefined;
 
-  constructor(store: Store, config: FailoverConfig, now: () => number, { membersDirectory, confirmation }: StoreTopologyOptions) {
+  constructor(
+    store: Store,
+    config: FailoverConfig,
+    now: () => number,
+    { membersDirectory, confirmation }: StoreTopologyOptions,
+  ) {
     this.#config = config;
     this.#now = now;
     this.#membersDirectory = membersDirectory;
     this.#confirmation = confirmation;
     this.#confirmedAtMs = now();
-    this.#ageTimer = confirmation ? setInterval(() => this.#checkAge(confirmation), confirmation.ttlMs / CHECKS_PER_TTL) : null;
+    this.#ageTimer = confirmation
+      ? setInterval(() => this.#checkAge(confirmation), confirmation.ttlMs / CHECKS_PER_TTL)
+      : null;
     this.#unwatch = store.watch({
       state: versioned => {
         this.#versioned = versioned;
@@ -113,7 +130,8 @@ export class StoreTopology implements ManagedTopologySource {
   #updateDrain(): void {
     const intent = this.#versioned ? findDrainingIntent(this.#versioned.state) : null;
     if (intent === null) this.#drain = null;
-    else if (this.#drain?.intentId !== intent.id) this.#drain = { intentId: intent.id, untilMs: this.#now() + this.#config.drainTimeoutMs };
+    else if (this.#drain?.intentId !== intent.id)
+      this.#drain = { intentId: intent.id, untilMs: this.#now() + this.#config.drainTimeoutMs };
   }
 
   get #isStale(): boolean {
@@ -147,7 +165,10 @@ export class StoreTopology implements ManagedTopologySource {
   }
 }
 
-/** Marks the primary as unconfirmed, so that new work for it is held. It may no longer be the primary, or may be unable to get commits acknowledged. */
+/**
+ * Marks the primary as unconfirmed, so that new work for it is held. It may no longer be the primary, or may be unable
+ * to get commits acknowledged.
+ */
 function markStale(topology: Topology): Topology {
   const { primary } = topology;
   const held = primary.kind === 'absent' ? primary : ({ kind: 'unconfirmed', server: primary.server } as const);

@@ -1,4 +1,5 @@
-// Low-level access to bound TCP sockets through a Node.js internal. It is needed to share a port among threads and to use a socket passed by systemd.
+// Low-level access to bound TCP sockets through a Node.js internal. It is needed to share a port among threads and to
+// use a socket passed by systemd.
 
 import net from 'node:net';
 import { getSystemErrorName } from 'node:util';
@@ -28,10 +29,14 @@ export function bindHandle(address: string, port: number, family: 4 | 6): BoundH
   throw new Error(`the router cannot listen on port ${port} of ${address}: ${getSystemErrorName(failure)}`);
 }
 
-/** Wraps an inherited descriptor and returns it with its address. Throws, with the reason, if it is not a socket that clients can connect to. */
+/**
+ * Wraps an inherited descriptor and returns it with its address. Throws, with the reason, if it is not a socket that
+ * clients can connect to.
+ */
 export function openHandle(fd: number): { readonly handle: BoundHandle; readonly address: BoundAddress } {
   const handle = getHandleFactory()(null, 0, null, fd);
-  if (typeof handle === 'number' || typeof handle.getsockname !== 'function') throw new Error(`descriptor ${fd} is not a TCP socket`);
+  if (typeof handle === 'number' || typeof handle.getsockname !== 'function')
+    throw new Error(`descriptor ${fd} is not a TCP socket`);
   const bound: Partial<BoundAddress> = {};
   const failure = handle.getsockname(bound);
   if (failure !== 0) throw new Error(`descriptor ${fd} has no address (${getSystemErrorName(failure)})`);
@@ -44,6 +49,8 @@ export function openHandle(fd: number): { readonly handle: BoundHandle; readonly
 function getHandleFactory(): CreateHandle {
   const create = (net as unknown as { _createServerHandle?: CreateHandle })._createServerHandle;
   if (create === undefined)
-    throw new Error('this release of Node.js cannot share a port: set proxy.workers to 1, and let no socket unit open it');
+    throw new Error(
+      'this release of Node.js cannot share a port: set proxy.workers to 1, and let no socket unit open it',
+    );
   return create;
 }

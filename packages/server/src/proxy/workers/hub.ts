@@ -1,19 +1,19 @@
 // Runs the proxy's worker threads and presents them to the supervisor as a single proxy.
 
 import { Worker } from 'node:worker_threads';
+import { SharedCommitCounter } from '@understudy/router';
 import { programUrl } from '../../program-url.ts';
-import { openChannel, type IpcLink } from '../../store/link.ts';
+import { type IpcLink, openChannel } from '../../store/link.ts';
 import { RemoteStore } from '../../store/remote.ts';
 import { serveStore } from '../../store/serve.ts';
-import type { ProxyStartMessage, MessageFromProxy, MessageToProxy } from '../messages.ts';
-import { type ProxyOptions, divideLimitsAmongWorkers } from '../options.ts';
-import { SharedCommitCounter } from '@understudy/router/freshness/shared-commits';
+import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../messages.ts';
+import { divideLimitsAmongWorkers, type ProxyOptions } from '../options.ts';
+import { DrainTracker, EventDeduplicator, StatsAggregator } from './aggregate.ts';
 import { ListeningSocket } from './listening-socket.ts';
-import { DrainTracker, EventDeduplicator, StatsAggregator } from './merge.ts';
+import { PeerRequestTracker } from './peer-requests.ts';
 import { portLink } from './port-link.ts';
-import { PeerRequestTracker } from './questions.ts';
 import { PerWorkerCounter } from './shared-counts.ts';
-import type { MessageFromHub, WorkerThreadData, MessageToHub } from './thread-place.ts';
+import type { MessageFromHub, MessageToHub, WorkerThreadData } from './thread-context.ts';
 
 const STATS_INTERVAL_MS = 500;
 const MIN_RESTART_DELAY_MS = 100;
@@ -44,7 +44,11 @@ export interface WorkerHubOptions {
   readonly exit: (code: number) => void;
 }
 
-/** Each worker is a thread that talks to the hub in the same way that a proxy process talks to its supervisor. The hub starts the workers, restarts any that die, aggregates their statistics and events, and relays messages between them. Client and server traffic never passes through it. */
+/**
+ * Each worker is a thread that talks to the hub in the same way that a proxy process talks to its supervisor. The hub
+ * starts the workers, restarts any that die, aggregates their statistics and events, and relays messages between them.
+ * Client and server traffic never passes through it.
+ */
 export class WorkerHub {
   readonly #begin: ProxyStartMessage;
   readonly #program: URL;
@@ -148,7 +152,14 @@ export class WorkerHub {
 
   #startWorker(slot: number, listenFd: number): void {
     const begin: ProxyStartMessage = { ...this.#begin, options: divideLimitsAmongWorkers(this.#options, this.#slots) };
-    const start: WorkerThreadData = { begin, slot, slots: this.#slots, listenFd, commits: this.#commits, counts: this.#counts };
+    const start: WorkerThreadData = {
+      begin,
+      slot,
+      slots: this.#slots,
+      listenFd,
+      commits: this.#commits,
+      counts: this.#counts,
+    };
     const thread = new Worker(this.#program, { workerData: start, name: `worker ${slot + 1}` });
     const link = portLink(thread);
     const running: RunningWorker = {
@@ -184,9 +195,14 @@ export class WorkerHub {
     if (this.#stopping) return this.#exitWhenStopped();
     const reason = failure ?? 'it has ended';
     if (!this.#announced) return this.#fail(reason);
-    const waitMs = performance.now() - startedAtMs > BACKOFF_RESET_MS ? MIN_RESTART_DELAY_MS : (this.#restartMs.get(slot) ?? MIN_RESTART_DELAY_MS);
+    const waitMs =
+      performance.now() - startedAtMs > BACKOFF_RESET_MS
+        ? MIN_RESTART_DELAY_MS
+        : (this.#restartMs.get(slot) ?? MIN_RESTART_DELAY_MS);
     this.#restartMs.set(slot, Math.min(waitMs * 2, MAX_RESTART_DELAY_MS));
-    this.#warn(`Worker ${slot + 1} of the router ended (${reason}); its clients are disconnected, and it is started again.`);
+    this.#warn(
+      `Worker ${slot + 1} of the router ended (${reason}); its clients are disconnected, and it is started again.`,
+    );
     setTimeout(() => void this.#restart(slot), waitMs);
   }
 
@@ -201,7 +217,10 @@ export class WorkerHub {
   }
 
   #warn(message: string): void {
-    this.#sendToSupervisor({ kind: 'event', event: { kind: 'router-warning', message, member: null, term: null, atMs: Date.now(), inputs: {} } });
+    this.#sendToSupervisor({
+      kind: 'event',
+      event: { kind: 'router-warning', message, member: null, term: null, atMs: Date.now(), inputs: {} },
+    });
   }
 
   // ---- Messages from workers
@@ -210,7 +229,8 @@ export class WorkerHub {
     switch (incoming.kind) {
       case 'listening':
         worker.listening = true;
-        if (this.#announced || this.#workers.size < this.#slots || ![...this.#workers.values()].every(w => w.listening)) return;
+        if (this.#announced || this.#workers.size < this.#slots || ![...this.#workers.values()].every(w => w.listening))
+          return;
         this.#announced = true;
         return this.#sendToSupervisor(incoming);
       case 'stats':
@@ -239,14 +259,20 @@ export class WorkerHub {
   #relay(from: number, incoming: MessageToHub): void {
     switch (incoming.kind) {
       case 'request': {
-        const others = [...this.#workers.keys()].filter(slot => slot !== from && (incoming.slot === null || slot === incoming.slot));
-        const send: Parameters<PeerRequestTracker['request']>[2] = (slot, id, request) => this.#sendToWorker(slot, { kind: 'peer-request', id, request });
-        return this.#peerRequests.request(others, incoming.request, send, responses => this.#sendToWorker(from, { kind: 'responses', id: incoming.id, responses }));
+        const others = [...this.#workers.keys()].filter(
+          slot => slot !== from && (incoming.slot === null || slot === incoming.slot),
+        );
+        const send: Parameters<PeerRequestTracker['request']>[2] = (slot, id, request) =>
+          this.#sendToWorker(slot, { kind: 'peer-request', id, request });
+        return this.#peerRequests.request(others, incoming.request, send, responses =>
+          this.#sendToWorker(from, { kind: 'responses', id: incoming.id, responses }),
+        );
       }
       case 'response':
         return this.#peerRequests.onResponse(incoming.id, from, incoming.response);
       case 'broadcast':
-        for (const slot of this.#workers.keys()) if (slot !== from) this.#sendToWorker(slot, { kind: 'notification', notification: incoming.notification });
+        for (const slot of this.#workers.keys())
+          if (slot !== from) this.#sendToWorker(slot, { kind: 'notification', notification: incoming.notification });
         return;
       default:
         incoming satisfies never;

@@ -3,16 +3,23 @@
 import { type ChildProcess, spawn } from 'node:child_process';
 import { lookup } from 'node:dns/promises';
 import { isIP, type Server } from 'node:net';
-import { bindHandle, type BoundHandle, openHandle } from './bound-handle.ts';
+import { type BoundHandle, bindHandle, openHandle } from './bound-handle.ts';
 
 const DUPLICATE_TIMEOUT_MS = 10_000;
 /** A child program that sends back every handle that it receives. The kernel gives each copy a new descriptor. */
 const ECHO_SCRIPT = "process.on('message', (message, handle) => process.send(message, handle));";
 
-/** A bound port with one descriptor per worker. Threads cannot share a descriptor, because it is closed when the thread that listens on it exits. Node.js cannot duplicate descriptors, and cannot set SO_REUSEPORT before version 22, but it can pass sockets to a child process and back. */
+/**
+ * A bound port with one descriptor per worker. Threads cannot share a descriptor, because it is closed when the thread
+ * that listens on it exits. Node.js cannot duplicate descriptors, and cannot set SO_REUSEPORT before version 22, but it
+ * can pass sockets to a child process and back.
+ */
 export class ListeningSocket {
   readonly #handle: BoundHandle;
-  /** The threads own and close these descriptors. The handles are kept referenced, because closing one here would close whatever has reused its number. */
+  /**
+   * The threads own and close these descriptors. The handles are kept referenced, because closing one here would close
+   * whatever has reused its number.
+   */
   readonly #duplicates: BoundHandle[] = [];
 
   private constructor(handle: BoundHandle) {

@@ -1,18 +1,17 @@
-// Runs one proxy worker, as a process or as a thread. It connects a `ProxyServer` to its topology source and to the control channel of its supervisor or hub.
+// Runs one proxy worker, as a process or as a thread. It connects a `ProxyServer` to its topology source and to the
+// control channel of its supervisor or hub.
 
 import type { EventDraft } from '@understudy/core/cluster';
-import { createPolledTopology } from '@understudy/router/topology/asked-topology';
-import { openChannel, type IpcLink } from '../../store/link.ts';
+import type { ManagedTopologySource, RouterEvent, StatementSampler } from '@understudy/router';
+import { createPolledTopology, formatInterruptedCounts } from '@understudy/router';
+import { type IpcLink, openChannel } from '../../store/link.ts';
 import { RemoteStore } from '../../store/remote.ts';
-import { LeadershipProver } from '../topology/leadership-proof.ts';
-import type { ProxyStartMessage, MessageFromProxy, MessageToProxy } from '../messages.ts';
+import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../messages.ts';
 import type { ProxyOptions } from '../options.ts';
-import { formatInterruptedCounts } from '@understudy/router/telling/interrupted-work';
-import type { RouterEvent, ManagedTopologySource } from '@understudy/router/topology/ports';
 import { ProxyServer } from '../proxy-server.ts';
-import type { StatementSampler } from '@understudy/router/telling/statement-watch';
+import { LeadershipProver } from '../topology/leadership-proof.ts';
 import { StoreTopology } from '../topology/store-topology.ts';
-import type { WorkerContext } from './place.ts';
+import type { WorkerContext } from './worker-context.ts';
 
 const STATS_INTERVAL_MS = 500;
 /** Frequent enough for the display to appear live. */
@@ -22,7 +21,12 @@ const DRAIN_POLL_MS = 5;
 const monotonicMs = (): number => performance.now();
 
 /** Serves clients until told to stop or until the link closes, then calls `exit` to end this process or thread. */
-export function serveProxy(startMessage: ProxyStartMessage, link: IpcLink, place: WorkerContext, exit: (code: number) => void = code => process.exit(code)): void {
+export function serveProxy(
+  startMessage: ProxyStartMessage,
+  link: IpcLink,
+  place: WorkerContext,
+  exit: (code: number) => void = code => process.exit(code),
+): void {
   const control = openChannel(link, 'control');
   const send = (message: MessageFromProxy): void => control.send(message);
   const sampling: SamplingControl = { active: false, apply: (_active: boolean): void => undefined };
@@ -42,7 +46,9 @@ export function serveProxy(startMessage: ProxyStartMessage, link: IpcLink, place
         return;
       case 'reload':
         options = incoming.options;
-        running.then(server => server.reload(incoming.options)).catch((error: Error) => send({ kind: 'reload-failed', message: error.message }));
+        running
+          .then(server => server.reload(incoming.options))
+          .catch((error: Error) => send({ kind: 'reload-failed', message: error.message }));
         return;
       case 'view-confirmed':
         topology.confirm(monotonicMs() - ageMs(incoming.atNs));
@@ -70,7 +76,11 @@ interface RunningProxy {
   stop(drainMs: number): Promise<void>;
 }
 
-function createTopologySource(startMessage: ProxyStartMessage, link: IpcLink, options: () => ProxyOptions): ManagedTopologySource {
+function createTopologySource(
+  startMessage: ProxyStartMessage,
+  link: IpcLink,
+  options: () => ProxyOptions,
+): ManagedTopologySource {
   switch (startMessage.kind) {
     case 'begin':
       return createStoreTopology(startMessage, new RemoteStore(openChannel(link, 'store')), options);
@@ -119,7 +129,8 @@ async function startProxy(
   send: (message: MessageFromProxy) => void,
   sampling: SamplingControl,
 ): Promise<RunningProxy> {
-  const onEvent = (event: RouterEvent): void => send({ kind: 'event', event: toEventDraft(event, topology.current().term) });
+  const onEvent = (event: RouterEvent): void =>
+    send({ kind: 'event', event: toEventDraft(event, topology.current().term) });
   const server = new ProxyServer(options, topology, onEvent, place);
   await topology.start();
   const address = await server.start();
@@ -141,7 +152,11 @@ async function startProxy(
 }
 
 /** Sends samples of routed statements while sampling is active. Returns a function that stops it. */
-function startStatementReports(statements: StatementSampler, sampling: SamplingControl, send: (message: MessageFromProxy) => void): () => void {
+function startStatementReports(
+  statements: StatementSampler,
+  sampling: SamplingControl,
+  send: (message: MessageFromProxy) => void,
+): () => void {
   let timer: NodeJS.Timeout | undefined;
   const sendSample = (): void => {
     const sample = statements.takeSample(Date.now());
@@ -157,7 +172,11 @@ function startStatementReports(statements: StatementSampler, sampling: SamplingC
 }
 
 /** During a switchover, sends `drained` once, as soon as no client has a transaction open on the primary. */
-function watchDrain(topology: ManagedTopologySource, server: ProxyServer, send: (message: MessageFromProxy) => void): () => void {
+function watchDrain(
+  topology: ManagedTopologySource,
+  server: ProxyServer,
+  send: (message: MessageFromProxy) => void,
+): () => void {
   let timer: NodeJS.Timeout | null = null;
   let lastSent: string | null = null;
   const check = (): void => {
@@ -189,13 +208,24 @@ function toEventDraft(event: RouterEvent, term: number): EventDraft {
   });
   switch (event.kind) {
     case 'switched':
-      return draft('router-switched', `The router sends writes to ${event.primary}, the primary of term ${event.term}.`, event.primary);
+      return draft(
+        'router-switched',
+        `The router sends writes to ${event.primary}, the primary of term ${event.term}.`,
+        event.primary,
+      );
     case 'held':
       return draft('router-held', `The router holds statements: ${event.reason}.`);
     case 'released':
-      return draft('router-released', `The router resumed after holding statements for ${Math.round(event.heldMs)} ms.`);
+      return draft(
+        'router-released',
+        `The router resumed after holding statements for ${Math.round(event.heldMs)} ms.`,
+      );
     case 'interrupted':
-      return { ...draft('work-interrupted', formatInterruptedCounts(event.counts)), term: event.term, inputs: event.counts };
+      return {
+        ...draft('work-interrupted', formatInterruptedCounts(event.counts)),
+        term: event.term,
+        inputs: event.counts,
+      };
     case 'warning':
       return draft('router-warning', event.message);
     default:

@@ -4,7 +4,7 @@ import { parentPort, workerData } from 'node:worker_threads';
 import { openChannel } from '../../store/link.ts';
 import { portLink } from './port-link.ts';
 import { serveProxy } from './serve.ts';
-import { ThreadWorkerContext, type WorkerThreadData } from './thread-place.ts';
+import { ThreadWorkerContext, type WorkerThreadData } from './thread-context.ts';
 
 function main(): void {
   if (parentPort === null) throw new Error('this program is started by the hub of the workers only');

@@ -1,6 +1,6 @@
 // A minimal client for etcd's v3 JSON gateway, with failover between nodes, authentication and streaming responses.
 
-import { Agent as HttpAgent, type ClientRequest, type IncomingMessage, request as httpRequest } from 'node:http';
+import { type ClientRequest, Agent as HttpAgent, request as httpRequest, type IncomingMessage } from 'node:http';
 import { Agent as HttpsAgent, request as httpsRequest } from 'node:https';
 import { createSecureContext } from 'node:tls';
 
@@ -23,7 +23,10 @@ export interface EtcdOptions {
   readonly attemptMs: number;
 }
 
-/** A failed etcd request. `unreachable` means that no node gave a result, so the request may have taken effect or may still do so. `refused` means that etcd rejected it and it had no effect. */
+/**
+ * A failed etcd request. `unreachable` means that no node gave a result, so the request may have taken effect or may
+ * still do so. `refused` means that etcd rejected it and it had no effect.
+ */
 export class EtcdError extends Error {
   readonly kind: 'unreachable' | 'refused';
   /** The gRPC status code, if etcd returned one. */
@@ -62,7 +65,9 @@ export interface EtcdStream {
   close(reason: Error): void;
 }
 
-/** Sends each request to one etcd node after another until one responds. A node that fails moves to the end of the list. */
+/**
+ * Sends each request to one etcd node after another until one responds. A node that fails moves to the end of the list.
+ */
 export class EtcdGateway {
   readonly #options: EtcdOptions;
   #tls: EtcdTls | null;
@@ -80,20 +85,25 @@ export class EtcdGateway {
   }
 
   /**
-   * Switches to new certificates once a node has accepted them. Running requests and open streams are unaffected, because etcd checks certificates only when a connection is established.
+   * Switches to new certificates once a node has accepted them. Running requests and open streams are unaffected,
+   * because etcd checks certificates only when a connection is established.
    *
-   * @throws `EtcdError` if no node accepts them, or the error from Node.js if they are malformed. Nothing changes in either case.
+   * @throws `EtcdError` if no node accepts them, or the error from Node.js if they are malformed. Nothing changes in
+   *   either case.
    */
   async useTls(tls: EtcdTls): Promise<void> {
     createSecureContext(tlsOptions(tls));
-    await Promise.any(this.#options.endpoints.map(endpoint => this.#tryTls(endpoint, tls))).catch((error: AggregateError) => {
-      throw error.errors.at(-1);
-    });
+    await Promise.any(this.#options.endpoints.map(endpoint => this.#tryTls(endpoint, tls))).catch(
+      (error: AggregateError) => {
+        throw error.errors.at(-1);
+      },
+    );
     const previousAgent = this.#agent;
     this.#tls = tls;
     this.#agent = this.#newAgent();
     previousAgent.maxFreeSockets = 0;
-    for (const sockets of Object.values(previousAgent.freeSockets)) for (const socket of sockets ?? []) socket.destroy();
+    for (const sockets of Object.values(previousAgent.freeSockets))
+      for (const socket of sockets ?? []) socket.destroy();
   }
 
   #newAgent(): HttpAgent {
@@ -112,7 +122,9 @@ export class EtcdGateway {
         resolve();
       });
       request.on('timeout', () => request.destroy(new Error(`no answer within ${this.#options.attemptMs} ms`)));
-      request.on('error', cause => reject(new EtcdError('unreachable', `${endpoint}: ${cause.message}`, null, { cause })));
+      request.on('error', cause =>
+        reject(new EtcdError('unreachable', `${endpoint}: ${cause.message}`, null, { cause })),
+      );
       request.end();
     });
   }
@@ -132,16 +144,27 @@ export class EtcdGateway {
     throw lastError;
   }
 
-  /** Adds the nodes in etcd's member list after the configured endpoints. A replacement machine is not listed in configuration files that were written before it joined. Throws `EtcdError`. */
+  /**
+   * Adds the nodes in etcd's member list after the configured endpoints. A replacement machine is not listed in
+   * configuration files that were written before it joined. Throws `EtcdError`.
+   */
   async discoverEndpoints(): Promise<void> {
-    const { members } = await this.call<{ members?: readonly { readonly clientURLs?: readonly string[] }[] }>('cluster/member/list', {});
+    const { members } = await this.call<{ members?: readonly { readonly clientURLs?: readonly string[] }[] }>(
+      'cluster/member/list',
+      {},
+    );
     const configured = this.#options.endpoints;
-    const found = new Set((members ?? []).flatMap(({ clientURLs = [] }) => clientURLs).filter(url => isUsableEndpoint(url, configured[0]!)));
+    const found = new Set(
+      (members ?? []).flatMap(({ clientURLs = [] }) => clientURLs).filter(url => isUsableEndpoint(url, configured[0]!)),
+    );
     const known = this.#endpoints.filter(endpoint => configured.includes(endpoint) || found.has(endpoint));
     this.#endpoints = [...known, ...[...found].filter(endpoint => !known.includes(endpoint))];
   }
 
-  /** Opens a stream to the currently preferred node. The caller should call `deprioritize` if that node turns out not to work. */
+  /**
+   * Opens a stream to the currently preferred node. The caller should call `deprioritize` if that node turns out not to
+   * work.
+   */
   async stream(path: string, body: object, handlers: EtcdStreamHandlers): Promise<EtcdStream> {
     const endpoint = this.#endpoints[0]!;
     if (this.#options.login && this.#token === null) await this.#withAuthToken(endpoint, () => Promise.resolve(null));
@@ -170,10 +193,14 @@ export class EtcdGateway {
     return stream;
   }
 
-  /** Moves a node to the end of the list and closes its streams, which would otherwise stay open without data for a long time. */
+  /**
+   * Moves a node to the end of the list and closes its streams, which would otherwise stay open without data for a long
+   * time.
+   */
   deprioritize(endpoint: string): void {
     this.#endpoints = [...this.#endpoints.filter(each => each !== endpoint), endpoint];
-    for (const stream of this.#streams) if (stream.endpoint === endpoint) stream.close(new Error(`${endpoint} does not answer`));
+    for (const stream of this.#streams)
+      if (stream.endpoint === endpoint) stream.close(new Error(`${endpoint} does not answer`));
   }
 
   close(): void {
@@ -194,7 +221,12 @@ export class EtcdGateway {
         if (status !== GRPC_UNAUTHENTICATED && !STALE_TOKEN_ERROR.test(message)) throw error;
       }
     }
-    const { token } = await this.#post<{ token: string }>(endpoint, LOGIN_PATH, { name: login.user, password: login.password }, null);
+    const { token } = await this.#post<{ token: string }>(
+      endpoint,
+      LOGIN_PATH,
+      { name: login.user, password: login.password },
+      null,
+    );
     this.#token = token;
     return await send(token);
   }
@@ -210,9 +242,14 @@ export class EtcdGateway {
         reject(
           error instanceof EtcdError
             ? error
-            : new EtcdError('unreachable', `${endpoint}: ${error.message || (error as NodeJS.ErrnoException).code}`, null, {
-                cause: error,
-              }),
+            : new EtcdError(
+                'unreachable',
+                `${endpoint}: ${error.message || (error as NodeJS.ErrnoException).code}`,
+                null,
+                {
+                  cause: error,
+                },
+              ),
         );
       };
       const timer = setTimeout(() => fail(new Error(`no answer within ${timeoutMs} ms`)), timeoutMs);
@@ -249,12 +286,18 @@ const LOOPBACK = /^(localhost|127\..*|\[::1\]|0\.0\.0\.0|\[::\])$/;
 function isUsableEndpoint(url: string, reference: string): boolean {
   if (!URL.canParse(url)) return false;
   const { hostname, protocol } = new URL(url);
-  return protocol === new URL(reference).protocol && (!LOOPBACK.test(hostname) || LOOPBACK.test(new URL(reference).hostname));
+  return (
+    protocol === new URL(reference).protocol && (!LOOPBACK.test(hostname) || LOOPBACK.test(new URL(reference).hostname))
+  );
 }
 
 function tlsOptions(tls: EtcdTls | null): { ca?: string; cert?: string; key?: string; minVersion?: 'TLSv1.2' } {
   if (!tls) return {};
-  return { ca: tls.ca, minVersion: 'TLSv1.2', ...(tls.cert !== null && tls.key !== null ? { cert: tls.cert, key: tls.key } : {}) };
+  return {
+    ca: tls.ca,
+    minVersion: 'TLSv1.2',
+    ...(tls.cert !== null && tls.key !== null ? { cert: tls.cert, key: tls.key } : {}),
+  };
 }
 
 function parseResponse(endpoint: string, httpStatus: number, text: string): unknown {
@@ -267,7 +310,11 @@ function parseResponse(endpoint: string, httpStatus: number, text: string): unkn
   if (httpStatus === 200) return parsed;
   const message = parsed.message ?? parsed.error ?? `HTTP status ${httpStatus}`;
   const status = parsed.code ?? null;
-  throw new EtcdError(status !== null && NON_RETRYABLE_CODES.has(status) ? 'refused' : 'unreachable', `${endpoint}: ${message}`, status);
+  throw new EtcdError(
+    status !== null && NON_RETRYABLE_CODES.has(status) ? 'refused' : 'unreachable',
+    `${endpoint}: ${message}`,
+    status,
+  );
 }
 
 async function readAll(response: IncomingMessage): Promise<string> {

@@ -1,8 +1,11 @@
 // Manages the etcd lease to which a process's reports and notices are attached.
 
-import { type EtcdGateway, EtcdError, GRPC_NOT_FOUND } from './gateway.ts';
+import { EtcdError, type EtcdGateway, GRPC_NOT_FOUND } from './gateway.ts';
 
-/** A lease that removes a process's keys after the process has exited. It is not used for failure detection, since members age reports by their own clocks. It only keeps stale keys from being seen by processes that start later. */
+/**
+ * A lease that removes a process's keys after the process has exited. It is not used for failure detection, since
+ * members age reports by their own clocks. It only keeps stale keys from being seen by processes that start later.
+ */
 export class EtcdLease {
   readonly #gateway: EtcdGateway;
   readonly #ttlSeconds: number;
@@ -17,7 +20,10 @@ export class EtcdLease {
     this.#now = now;
   }
 
-  /** Runs a write with the lease, granting or renewing the lease as needed. If it has expired, the write is retried once with a new one. */
+  /**
+   * Runs a write with the lease, granting or renewing the lease as needed. If it has expired, the write is retried once
+   * with a new one.
+   */
   async withLease<Result>(write: (leaseId: string) => Promise<Result>): Promise<Result> {
     const id = await this.#ensureLease();
     try {

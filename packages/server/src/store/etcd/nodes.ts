@@ -15,7 +15,12 @@ export interface EtcdMember {
 }
 
 /** Sends a single request to etcd through the given endpoints. Throws `EtcdError`. */
-export async function callEtcd<Result>(endpoints: readonly string[], tls: EtcdTls | null, path: string, body: object): Promise<Result> {
+export async function callEtcd<Result>(
+  endpoints: readonly string[],
+  tls: EtcdTls | null,
+  path: string,
+  body: object,
+): Promise<Result> {
   const gateway = new EtcdGateway({ endpoints, tls, login: null, attemptMs: ATTEMPT_TIMEOUT_MS });
   try {
     return await gateway.call<Result>(path, body);
@@ -25,7 +30,10 @@ export async function callEtcd<Result>(endpoints: readonly string[], tls: EtcdTl
 }
 
 /** Returns etcd's member list, or null if no node responds. */
-export async function listEtcdMembers(endpoints: readonly string[], tls: EtcdTls | null): Promise<readonly EtcdMember[] | null> {
+export async function listEtcdMembers(
+  endpoints: readonly string[],
+  tls: EtcdTls | null,
+): Promise<readonly EtcdMember[] | null> {
   if (endpoints.length === 0) return null;
   return await callEtcd<{ members: readonly EtcdMember[] }>(endpoints, tls, 'cluster/member/list', {}).then(
     ({ members }) => members,
@@ -53,12 +61,25 @@ interface StatusResponse {
   readonly leader?: string;
 }
 
-/** Queries each node's status directly. If the member list is unavailable, as it is without a quorum, the given endpoints are queried instead. */
-export async function fetchEtcdNodeStatus(endpoints: readonly string[], tls: EtcdTls | null): Promise<readonly EtcdNodeStatus[]> {
-  const members = (await listEtcdMembers(endpoints, tls)) ?? endpoints.map(url => ({ ID: '', name: '', peerURLs: [], clientURLs: [url] }));
-  const { alarms = [] } = await callEtcd<{ alarms?: readonly { memberID: string; alarm: string }[] }>(endpoints, tls, 'maintenance/alarm', {
-    action: 'GET',
-  }).catch(() => ({ alarms: [] }));
+/**
+ * Queries each node's status directly. If the member list is unavailable, as it is without a quorum, the given
+ * endpoints are queried instead.
+ */
+export async function fetchEtcdNodeStatus(
+  endpoints: readonly string[],
+  tls: EtcdTls | null,
+): Promise<readonly EtcdNodeStatus[]> {
+  const members =
+    (await listEtcdMembers(endpoints, tls)) ??
+    endpoints.map(url => ({ ID: '', name: '', peerURLs: [], clientURLs: [url] }));
+  const { alarms = [] } = await callEtcd<{ alarms?: readonly { memberID: string; alarm: string }[] }>(
+    endpoints,
+    tls,
+    'maintenance/alarm',
+    {
+      action: 'GET',
+    },
+  ).catch(() => ({ alarms: [] }));
   return await Promise.all(
     members.map(async member => {
       const url = member.clientURLs?.[0] ?? member.peerURLs[0] ?? '';
@@ -68,8 +89,14 @@ export async function fetchEtcdNodeStatus(endpoints: readonly string[], tls: Etc
         alarms: alarms.filter(({ memberID }) => memberID === member.ID).map(({ alarm }) => alarm),
       };
       try {
-        const { leader, version, dbSize, header } = await callEtcd<StatusResponse>([url], tls, 'maintenance/status', {});
-        const role = leader === undefined || leader === '0' ? 'none' : leader === header.member_id ? 'leader' : 'follower';
+        const { leader, version, dbSize, header } = await callEtcd<StatusResponse>(
+          [url],
+          tls,
+          'maintenance/status',
+          {},
+        );
+        const role =
+          leader === undefined || leader === '0' ? 'none' : leader === header.member_id ? 'leader' : 'follower';
         return {
           ...common,
           role,
@@ -78,7 +105,13 @@ export async function fetchEtcdNodeStatus(endpoints: readonly string[], tls: Etc
           trouble: role === 'none' ? 'it has lost the others' : null,
         } as const;
       } catch (error) {
-        return { ...common, role: 'none', version: null, databaseBytes: null, trouble: (error as Error).message } as const;
+        return {
+          ...common,
+          role: 'none',
+          version: null,
+          databaseBytes: null,
+          trouble: (error as Error).message,
+        } as const;
       }
     }),
   );

@@ -1,35 +1,50 @@
 // The store of a multi-machine cluster, backed by etcd.
 //
-// One key holds the cluster state, and changes are compare-and-swap transactions on its `mod_revision`. Each member writes its report to a key of its own, under a lease. A single watch on the prefix feeds all listeners.
+// One key holds the cluster state, and changes are compare-and-swap transactions on its `mod_revision`. Each member
+// writes its report to a key of its own, under a lease. A single watch on the prefix feeds all listeners.
 //
-// A report counts as stored only once it has come back through that watch. By then the process has also received everything that others wrote earlier, so a delayed watch cannot make another member appear unresponsive.
+// A report counts as stored only once it has come back through that watch. By then the process has also received
+// everything that others wrote earlier, so a delayed watch cannot make another member appear unresponsive.
 
 import { randomUUID } from 'node:crypto';
 import { setTimeout as pause } from 'node:timers/promises';
 import {
-  type CompareAndSwapResult,
   type ClusterState,
+  type CompareAndSwapResult,
   type MemberReport,
   type Store,
   type StoreListener,
   type VersionedState,
 } from '@understudy/core/cluster';
+import { CoalescingWriter } from './coalescing-writer.ts';
 import { EtcdError, EtcdGateway, type EtcdOptions, type EtcdStream, type EtcdTls } from './gateway.ts';
-import { EtcdKeyCache, type NoticeListener, type StoredState } from './known.ts';
+import { EtcdKeyCache, type NoticeListener, type StoredState } from './key-cache.ts';
 import { EtcdLease } from './lease.ts';
-import { CoalescingWriter } from './outbox.ts';
 import { WatchProgress } from './progress.ts';
-import { decodeEtcdValue, encodeEtcdValue, prefixRangeEnd, type EtcdKeyValue, type WriteStamp, toBase64 } from './values.ts';
+import {
+  decodeEtcdValue,
+  type EtcdKeyValue,
+  encodeEtcdValue,
+  prefixRangeEnd,
+  toBase64,
+  type WriteStamp,
+} from './values.ts';
 import { type EtcdKeyEvent, watchPrefix } from './watch.ts';
 
 /** A process's leased keys are deleted this many seconds after it has exited. */
 const LEASE_TTL_S = 5;
-/** A watch that has not delivered this process's write within this many attempt timeouts is considered stuck, for example on a partitioned node, and is replaced. */
+/**
+ * A watch that has not delivered this process's write within this many attempt timeouts is considered stuck, for
+ * example on a partitioned node, and is replaced.
+ */
 const WATCH_LAG_ATTEMPTS = 2;
 /** How often etcd's member list is refreshed. */
 const ENDPOINTS_INTERVAL_MS = 30_000;
 const MIN_BACKOFF_MS = 50;
-/** The backoff stays short, because nodes reject requests until they have elected a new leader and a failover may be waiting. */
+/**
+ * The backoff stays short, because nodes reject requests until they have elected a new leader and a failover may be
+ * waiting.
+ */
 const MAX_BACKOFF_MS = 250;
 /** Maximum number of broadcasts that are queued while etcd is unreachable. */
 const MAX_QUEUED_BROADCASTS = 1000;
@@ -79,7 +94,8 @@ export class EtcdStore implements Store {
   }
 
   /**
-   * Opens the store. If it has no state yet, writes the one from `initial`; of several concurrent callers, one wins. Returns null if there is no state and `initial` is null.
+   * Opens the store. If it has no state yet, writes the one from `initial`; of several concurrent callers, one wins.
+   * Returns null if there is no state and `initial` is null.
    *
    * @throws `EtcdError`, `state-newer`
    */
@@ -110,7 +126,10 @@ export class EtcdStore implements Store {
     return this.#keys.cache.state!;
   }
 
-  /** The send time (monotonic clock) of the latest write that came back through the watch. Everything written before it has been received. */
+  /**
+   * The send time (monotonic clock) of the latest write that came back through the watch. Everything written before it
+   * has been received.
+   */
   get contactAtMs(): number {
     return this.#contactAtMs;
   }
@@ -149,7 +168,10 @@ export class EtcdStore implements Store {
     await this.#put(`notices/${topic}/${from}`, content);
   }
 
-  /** Sends a message once to all processes that are currently watching. Processes that start later do not receive it. While etcd is unreachable, the latest messages are queued. */
+  /**
+   * Sends a message once to all processes that are currently watching. Processes that start later do not receive it.
+   * While etcd is unreachable, the latest messages are queued.
+   */
   broadcast(from: string, message: unknown): void {
     this.#broadcasts.push(message);
     if (this.#broadcasts.length > MAX_QUEUED_BROADCASTS) this.#broadcasts.shift();
@@ -178,7 +200,11 @@ export class EtcdStore implements Store {
     return `${this.#options.prefix}state`;
   }
 
-  /** Replaces the state if its revision matches. An attempt whose response was lost may have taken effect, or may still do so. Each change therefore carries a unique ID, by which a retry that fails the comparison recognizes its own earlier write. */
+  /**
+   * Replaces the state if its revision matches. An attempt whose response was lost may have taken effect, or may still
+   * do so. Each change therefore carries a unique ID, by which a retry that fails the comparison recognizes its own
+   * earlier write.
+   */
   async #compareAndSwap(expectedRevision: number, state: ClusterState): Promise<CompareAndSwapResult> {
     const key = toBase64(this.#stateKey);
     const content: StoredState = { change: randomUUID(), state };
@@ -191,7 +217,10 @@ export class EtcdStore implements Store {
     const pair = response.responses?.[0]?.response_range?.kvs?.[0];
     if (!pair) throw new Error('the state of the cluster is gone from the store');
     const now = this.#keys.readState(pair);
-    return { kind: (decodeEtcdValue(pair.value ?? '').content as StoredState).change === content.change ? 'done' : 'conflict', now };
+    return {
+      kind: (decodeEtcdValue(pair.value ?? '').content as StoredState).change === content.change ? 'done' : 'conflict',
+      now,
+    };
   }
 
   /** Writes a value under the lease and waits until the watch has delivered it. */
@@ -250,7 +279,11 @@ export class EtcdStore implements Store {
     return { by: this.#instanceId, n: this.#writeCount };
   }
 
-  /** Keeps a watch open until the store is closed. A new watch resumes after the last revision, or starts from a full read if that revision was compacted or the watch fell too far behind. etcd sends a lagging watch up to a thousand revisions in one message, which can exceed the size limit on every retry. */
+  /**
+   * Keeps a watch open until the store is closed. A new watch resumes after the last revision, or starts from a full
+   * read if that revision was compacted or the watch fell too far behind. etcd sends a lagging watch up to a thousand
+   * revisions in one message, which can exceed the size limit on every retry.
+   */
   async #watchLoop(): Promise<void> {
     let retryMs = MIN_BACKOFF_MS;
     while (!this.#closed) {
@@ -280,7 +313,10 @@ export class EtcdStore implements Store {
         }, reject);
       });
       if (!compacted && this.#stream) this.#gateway.deprioritize(this.#stream.endpoint);
-      return { receivedEvents, next: receivedEvents && !compacted && !(error instanceof WatchLagError) ? 'from-last' : 'from-present' };
+      return {
+        receivedEvents,
+        next: receivedEvents && !compacted && !(error instanceof WatchLagError) ? 'from-last' : 'from-present',
+      };
     } catch {
       return { receivedEvents, next: 'from-last' };
     } finally {
@@ -291,7 +327,10 @@ export class EtcdStore implements Store {
   /** Reads all keys. This happens at startup and whenever a watch cannot resume. */
   async #readAll(): Promise<void> {
     const { prefix } = this.#options;
-    const response = await this.#gateway.call<RangeResponse>('kv/range', { key: toBase64(prefix), range_end: toBase64(prefixRangeEnd(prefix)) });
+    const response = await this.#gateway.call<RangeResponse>('kv/range', {
+      key: toBase64(prefix),
+      range_end: toBase64(prefixRangeEnd(prefix)),
+    });
     this.#keys.applySnapshot(response.kvs ?? [], this.#progress.revision === 0);
     this.#advance(Number(response.header.revision));
   }

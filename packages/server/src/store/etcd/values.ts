@@ -9,7 +9,10 @@ export interface EtcdKeyValue {
   readonly mod_revision?: string;
 }
 
-/** Identifies a write by process instance (`by`) and sequence number (`n`), so that a delayed put that was believed lost is not mistaken for a newer value. */
+/**
+ * Identifies a write by process instance (`by`) and sequence number (`n`), so that a delayed put that was believed lost
+ * is not mistaken for a newer value.
+ */
 export interface WriteStamp {
   readonly by: string;
   readonly n: number;

@@ -1,7 +1,7 @@
 // Opens an etcd watch on a key prefix and decodes its events.
 
 import type { EtcdGateway, EtcdStream } from './gateway.ts';
-import { prefixRangeEnd, type EtcdKeyValue, toBase64 } from './values.ts';
+import { type EtcdKeyValue, prefixRangeEnd, toBase64 } from './values.ts';
 
 /** A put or a delete of one key. */
 export interface EtcdKeyEvent {
@@ -12,7 +12,10 @@ export interface EtcdKeyEvent {
 export interface EtcdWatchHandlers {
   /** Receives events in revision order. All changes up to `revision` have then been delivered. */
   onEvents(events: readonly EtcdKeyEvent[], revision: number): void;
-  /** Called once when the watch ends. If `compacted` is true, etcd no longer has the requested revisions, and all keys must be read again. */
+  /**
+   * Called once when the watch ends. If `compacted` is true, etcd no longer has the requested revisions, and all keys
+   * must be read again.
+   */
   onLost(error: Error, compacted: boolean): void;
 }
 
@@ -38,7 +41,11 @@ export async function watchPrefix(
   let compacted = false;
   let timer: NodeJS.Timeout | undefined;
   const request = {
-    create_request: { key: toBase64(prefix), range_end: toBase64(prefixRangeEnd(prefix)), start_revision: String(fromRevision) },
+    create_request: {
+      key: toBase64(prefix),
+      range_end: toBase64(prefixRangeEnd(prefix)),
+      start_revision: String(fromRevision),
+    },
   };
   const stream: EtcdStream = await gateway.stream('watch', request, {
     onLine: line => {
@@ -59,6 +66,9 @@ export async function watchPrefix(
       handlers.onLost(error, compacted);
     },
   });
-  timer = setTimeout(() => stream.close(new Error(`the watch was not there within ${createTimeoutMs} ms`)), createTimeoutMs);
+  timer = setTimeout(
+    () => stream.close(new Error(`the watch was not there within ${createTimeoutMs} ms`)),
+    createTimeoutMs,
+  );
   return stream;
 }

@@ -1,5 +1,5 @@
 import { once } from 'node:events';
-import { connect, createServer, type AddressInfo, type Socket } from 'node:net';
+import { type AddressInfo, connect, createServer, type Socket } from 'node:net';
 import { DEFAULT_FAILOVER_CONFIG } from '@understudy/core/cluster';
 import { afterEach, describe, expect, it } from 'vitest';
 import type { MessageFromProxy, MessageToProxy } from '../../../src/proxy/messages.ts';
@@ -32,7 +32,14 @@ class FakeSupervisor {
       onClose: () => undefined,
     };
     const options = { ...DEFAULT_PROXY_OPTIONS, port, router: { user: 'r', password: 'p', database: 'd' } };
-    const begin = { kind: 'begin', options, listenFd, failover: DEFAULT_FAILOVER_CONFIG, viewTtlMs: null, membersDirectory: null } as const;
+    const begin = {
+      kind: 'begin',
+      options,
+      listenFd,
+      failover: DEFAULT_FAILOVER_CONFIG,
+      viewTtlMs: null,
+      membersDirectory: null,
+    } as const;
     void new WorkerHub({ begin, link, slots, program: new URL('./worker-program.mjs', import.meta.url), exit }).start();
   }
 
@@ -141,7 +148,9 @@ describe('the hub of several workers', () => {
     const doomed = await supervisor.clientOf(0);
     await supervisor.clientOf(1);
     const stats = (writes: number, clients: (n: number) => boolean): Promise<true> =>
-      supervisor.waitFor(incoming => (incoming.kind === 'stats' && incoming.stats.writes === writes && clients(incoming.stats.clients) ? true : null));
+      supervisor.waitFor(incoming =>
+        incoming.kind === 'stats' && incoming.stats.writes === writes && clients(incoming.stats.clients) ? true : null,
+      );
     await stats(2, n => n >= 2);
     doomed.write('crash\n');
     await once(doomed, 'close');
@@ -188,7 +197,10 @@ describe('the hub of several workers', () => {
   it('divides the connection limits of reloaded options among the workers', async () => {
     supervisor = new FakeSupervisor(2);
     await supervisor.listening();
-    supervisor.send({ kind: 'reload', options: { ...DEFAULT_PROXY_OPTIONS, poolSize: 9, router: { user: 'r', password: 'p', database: 'd' } } });
+    supervisor.send({
+      kind: 'reload',
+      options: { ...DEFAULT_PROXY_OPTIONS, poolSize: 9, router: { user: 'r', password: 'p', database: 'd' } },
+    });
     const failed = (message: string): Promise<true> =>
       supervisor.waitFor(incoming => (incoming.kind === 'reload-failed' && incoming.message === message ? true : null));
     await Promise.all([failed('0: 5'), failed('1: 5')]);

@@ -1,4 +1,5 @@
-// A fake worker for the hub's tests. It listens on the given descriptor, sends its slot number to each client, and executes the commands that clients send.
+// A fake worker for the hub's tests. It listens on the given descriptor, sends its slot number to each client, and
+// executes the commands that clients send.
 
 import { createServer } from 'node:net';
 import { parentPort, workerData } from 'node:worker_threads';
@@ -50,7 +51,8 @@ const server = createServer(socket => {
     const command = String(data).trim();
     if (command === 'crash') throw new Error('a defect');
     if (command === 'drained') send('control', { kind: 'drained', intentId: 'i1' });
-    if (command.startsWith('ask ')) send('peers', { kind: 'request', id: 7, slot: null, request: { kind: 'role', user: command.slice(4) } });
+    if (command.startsWith('ask '))
+      send('peers', { kind: 'request', id: 7, slot: null, request: { kind: 'role', user: command.slice(4) } });
     socket.write('done\n');
   });
 });

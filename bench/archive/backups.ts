@@ -1,0 +1,274 @@
+// Times full backups and restores with Understudy's archive and with pgBackRest.
+
+import { execFile } from 'node:child_process';
+import { mkdir, rm, writeFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import { promisify } from 'node:util';
+import type { ArchivedPosition } from '@understudy/core/archive';
+import { Archive } from '../../packages/server/src/archive/archive.ts';
+import { takeBaseBackup } from '../../packages/server/src/archive/base-backup.ts';
+import { restoreToTarget } from '../../packages/server/src/archive/point-in-time-recovery.ts';
+import { DirectoryStorage } from '../../packages/server/src/archive/storage/directory.ts';
+import { archiveWal, queryWalInfo } from '../../packages/server/src/archive/wal-session.ts';
+import type { Endpoint } from '../../packages/server/src/postgres/client/connection.ts';
+import { superuserLogin } from '../../packages/server/src/postgres/client/credentials.ts';
+import { type Account, withConnection } from '../../packages/server/src/postgres/index.ts';
+import { freePort } from '../../test/support/free-port.ts';
+import {
+  CREDENTIALS,
+  createSandbox,
+  type Sandbox,
+  sql,
+  startPrimary,
+  type TestMember,
+} from '../../test/support/postgres-fixture.ts';
+
+/** Process count for pgBackRest. It matches the four threads of Node's pool, which Understudy's archive uses. */
+const PROCESSES = 4;
+
+export interface BackupTimes {
+  /** Size of the data. */
+  readonly bytes: number;
+  /** Duration of each round, in seconds. */
+  readonly backup: Readonly<Record<'Understudy' | 'pgBackRest', number[]>>;
+  readonly restore: Readonly<Record<'Understudy' | 'pgBackRest', number[]>>;
+}
+
+const run = promisify(execFile);
+
+async function timeSeconds(work: () => Promise<unknown>): Promise<number> {
+  const beganAtMs = performance.now();
+  await work();
+  return (performance.now() - beganAtMs) / 1000;
+}
+
+/**
+ * Times a full backup, and a restore of the latest state until PostgreSQL accepts queries. The two tools alternate, and
+ * both use gzip level 1.
+ */
+export async function measureBackups(scale: number, rounds: number, log: (text: string) => void): Promise<BackupTimes> {
+  const bench = await createSandbox('system');
+  try {
+    const backRest = await PgBackRest.prepare(bench);
+    const source = await bench.member('source', 30, {
+      operator: {
+        archive_mode: 'on',
+        archive_command: `sh ${backRest.push} %p`,
+        max_wal_size: '4GB',
+        shared_buffers: '1GB',
+      },
+    });
+    await startPrimary(source);
+    const { port } = source.spec.settings;
+    const login = {
+      ...process.env,
+      PGHOST: '127.0.0.1',
+      PGPORT: String(port),
+      PGUSER: 'postgres',
+      PGPASSWORD: CREDENTIALS.superuser,
+    };
+    await run('pgbench', ['-i', '-q', '-s', String(scale), 'postgres'], { env: login });
+    await sql(source, 'CHECKPOINT');
+    const [size] = await sql(source, 'SELECT sum(pg_database_size(oid))::bigint AS bytes FROM pg_database');
+    await backRest.begin(source);
+    const understudy = await UnderstudyArchive.prepare(bench, source);
+    const times: BackupTimes = {
+      bytes: Number(size?.['bytes']),
+      backup: { Understudy: [], pgBackRest: [] },
+      restore: { Understudy: [], pgBackRest: [] },
+    };
+    for (let round = 0; round < rounds; round++) {
+      const tools = round % 2 === 0 ? ([understudy, backRest] as const) : ([backRest, understudy] as const);
+      for (const operation of ['backup', 'restore'] as const) {
+        for (const tool of tools) {
+          const seconds = await timeSeconds(() => tool[operation]());
+          times[operation][tool.name].push(seconds);
+          log(`${operation} by ${tool.name}: ${seconds.toFixed(1)} s`);
+          if (operation === 'restore') await tool.removeRestored();
+        }
+      }
+    }
+    await understudy.end();
+    return times;
+  } finally {
+    await bench.close();
+  }
+}
+
+class UnderstudyArchive {
+  readonly name = 'Understudy';
+  readonly #bench: Sandbox;
+  readonly #source: Endpoint;
+  readonly #archive: Archive;
+  readonly #ended = new AbortController();
+  #archiving: Promise<unknown> = Promise.resolve();
+  #restored: TestMember | null = null;
+
+  private constructor(bench: Sandbox, source: Endpoint, archive: Archive) {
+    this.#bench = bench;
+    this.#source = source;
+    this.#archive = archive;
+  }
+
+  static async prepare(bench: Sandbox, source: TestMember): Promise<UnderstudyArchive> {
+    const endpoint = { host: '127.0.0.1', port: source.spec.settings.port, ...superuserLogin(CREDENTIALS) };
+    const wal = await withConnection(endpoint, { timeoutMs: 10_000 }, queryWalInfo);
+    const owner = {
+      schema: 1,
+      id: 'a',
+      cluster: 'main',
+      systemId: wal.systemId,
+      segmentBytes: wal.segmentBytes,
+    } as const;
+    const archive = await Archive.claim(new DirectoryStorage(join(bench.directory, 'archive')), owner, true);
+    const understudy = new UnderstudyArchive(bench, endpoint, archive);
+    const onPosition = (position: ArchivedPosition): Promise<void> => archive.setPosition(position);
+    understudy.#archiving = archiveWal({
+      archive,
+      endpoint,
+      wal,
+      archived: null,
+      signal: understudy.#ended.signal,
+      onPosition,
+    }).catch(() => undefined);
+    return understudy;
+  }
+
+  async backup(): Promise<void> {
+    await takeBaseBackup(this.#archive, { id: 'source', endpoint: this.#source }, new AbortController().signal);
+  }
+
+  async restore(): Promise<void> {
+    const result = await this.#archive.plan({ kind: 'newest' });
+    if (!result.ok) throw new Error(`no way to the newest state: ${result.fault.kind}`);
+    const copy = await this.#bench.member(`own${Math.round(performance.now())}`);
+    this.#restored = copy;
+    const { plan } = result;
+    await restoreToTarget(copy.spec, this.#archive, {
+      plan,
+      recoveryTarget: { kind: 'newest' },
+      timeline: null,
+      onProgress: () => undefined,
+    });
+    await copy.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
+    await copy.server.waitUntilReady(60_000);
+  }
+
+  async removeRestored(): Promise<void> {
+    await this.#restored?.server.fence();
+    if (this.#restored) await rm(this.#restored.spec.paths.memberDirectory, { recursive: true, force: true });
+  }
+
+  async end(): Promise<void> {
+    this.#ended.abort();
+    await this.#archiving;
+  }
+}
+
+class PgBackRest {
+  readonly name = 'pgBackRest';
+  /** The script that `archive_command` runs. Until `begin` is called, it only reports success. */
+  readonly push: string;
+  readonly #directory: string;
+  readonly #account: Account | null;
+  readonly #binDirectory: string;
+
+  private constructor({ directory, account, provider }: Sandbox) {
+    this.#directory = join(directory, 'backrest');
+    this.#account = account;
+    this.#binDirectory = provider.binDirectory;
+    this.push = join(this.#directory, 'pgbackrest-push.sh');
+  }
+
+  static async prepare(bench: Sandbox): Promise<PgBackRest> {
+    const backRest = new PgBackRest(bench);
+    for (const name of ['', 'repo', 'log', 'spool']) await mkdir(join(backRest.#directory, name));
+    await writeFile(backRest.push, 'exit 0\n');
+    return backRest;
+  }
+
+  async begin(source: TestMember): Promise<void> {
+    const { paths, settings } = source.spec;
+    await writeFile(
+      this.#config,
+      `[global]
+repo1-path=${this.#directory}/repo
+log-path=${this.#directory}/log
+spool-path=${this.#directory}/spool
+lock-path=${this.#directory}/lock
+compress-type=gz
+compress-level=1
+process-max=${PROCESSES}
+start-fast=y
+repo1-retention-full=1
+[main]
+pg1-path=${paths.dataDirectory}
+pg1-host-user=postgres
+pg1-user=postgres
+pg1-socket-path=${paths.memberDirectory}
+pg1-port=${settings.port}
+`,
+    );
+    if (this.#account) await run('chown', ['-R', `${this.#account.uid}:${this.#account.gid}`, this.#directory]);
+    await this.#run('stanza-create');
+    await writeFile(this.push, `exec pgbackrest --config=${this.#config} --stanza=main archive-push "$1"\n`);
+  }
+
+  async backup(): Promise<void> {
+    await this.#run('--type=full', 'backup');
+  }
+
+  async restore(): Promise<void> {
+    await this.#run(`--pg1-path=${this.#restored}`, 'restore');
+    // With hot_standby off, pg_ctl waits for the end of recovery.
+    const options = `-p ${await freePort()} -k ${this.#directory} -c hot_standby=off -c archive_mode=off -c ssl=off`;
+    await this.#asAccount(join(this.#binDirectory, 'pg_ctl'), [
+      '-D',
+      this.#restored,
+      '-w',
+      '-t',
+      '600',
+      '-l',
+      this.#log,
+      '-o',
+      options,
+      'start',
+    ]);
+  }
+
+  async removeRestored(): Promise<void> {
+    await this.#asAccount(join(this.#binDirectory, 'pg_ctl'), ['-D', this.#restored, '-m', 'immediate', '-w', 'stop']);
+    await rm(this.#restored, { recursive: true, force: true });
+  }
+
+  get #config(): string {
+    return join(this.#directory, 'pgbackrest.conf');
+  }
+
+  get #restored(): string {
+    return join(this.#directory, 'restored');
+  }
+
+  get #log(): string {
+    return join(this.#directory, 'log', 'restored.log');
+  }
+
+  async #run(...args: string[]): Promise<void> {
+    await this.#asAccount('pgbackrest', [
+      `--config=${this.#config}`,
+      '--stanza=main',
+      '--log-level-console=error',
+      ...args,
+    ]);
+  }
+
+  async #asAccount(program: string, args: readonly string[]): Promise<void> {
+    const { uid, gid } = this.#account ?? {};
+    const env = { PATH: process.env['PATH'], PGPASSWORD: CREDENTIALS.superuser };
+    await run(program, args, {
+      cwd: this.#directory,
+      env,
+      ...(uid !== undefined && gid !== undefined && { uid, gid }),
+    });
+  }
+}

@@ -1,0 +1,202 @@
+// A faster replacement for pg's `Query`, used for single unnamed statements. It relies on pg internals; the results are
+// ordinary pg results.
+
+import { Backend, backend, type FrameHandler, FrameScanner } from '@understudy/wire';
+import pg from 'pg';
+import utils from 'pg/lib/utils.js';
+import { getResultColumns, type ResultColumns } from './columns.ts';
+import { encodeQuery, hasCachedParse, type WireValue } from './encode.ts';
+import type { ResponseInterceptor, VirtualSocket } from './virtual-socket.ts';
+
+export type QueryCallback = (error: Error | null | undefined, result?: unknown) => void;
+
+/**
+ * The object form of the argument of pg's `query()`. It is read property by property, because some libraries pass
+ * objects with getters.
+ */
+export interface PgQueryConfig {
+  readonly text?: string;
+  readonly name?: string;
+  readonly values?: unknown;
+  readonly rowMode?: string;
+  readonly types?: pg.CustomTypesConfig;
+  readonly queryMode?: string;
+  readonly binary?: boolean;
+  readonly rows?: number;
+  readonly portal?: string;
+  readonly query_timeout?: number;
+  readonly callback?: QueryCallback;
+}
+
+/** The part of pg's Connection that is used here. */
+interface PgConnection {
+  readonly stream: VirtualSocket;
+  emit(event: string, message: unknown): boolean;
+}
+
+/** Internal members of pg's Result. */
+interface PgResultInternals extends pg.QueryResult {
+  _types: pg.CustomTypesConfig;
+  _parsers: readonly ((text: string) => unknown)[];
+  _prebuiltEmptyResultObject: object;
+  parseRow(fields: readonly (string | null)[]): unknown;
+  addCommandComplete(message: { readonly text: string }): void;
+}
+
+/**
+ * Matches a single query or DML statement. Anything else is left to pg, because it may produce more than one result.
+ */
+const SINGLE_DML_PATTERN = /^\s*(?:select|insert|update|delete|with|values)\b[^;]*;?\s*$/i;
+/** A Bind message stores the number of parameters in two bytes. */
+const MAX_VALUES = 0xffff;
+
+/** Converts parameters with pg's own rules. Returns null if they are invalid, so that pg reports the error. */
+function toWireValues(values: unknown): readonly WireValue[] | null {
+  if (values === undefined || values === null) return [];
+  if (!Array.isArray(values) || values.length > MAX_VALUES) return null;
+  try {
+    return values.map(value => (typeof value === 'string' ? value : (utils.prepareValue(value) as WireValue)));
+  } catch {
+    return null;
+  }
+}
+
+/**
+ * A query that pg's client can submit. It writes one buffer where pg writes five messages, and parses the response
+ * without allocating an object per message. Rows, fields and type parsers are pg's own.
+ */
+export class FastQuery implements ResponseInterceptor, FrameHandler {
+  readonly text: string;
+  callback: QueryCallback | undefined;
+  query_timeout: number | undefined;
+  readonly _result: PgResultInternals;
+  readonly #values: readonly WireValue[];
+  readonly #scanner: FrameScanner = new FrameScanner(this, UNSTREAMED_LIMITS);
+  #connection: PgConnection | null = null;
+  #parseError: Error | null = null;
+
+  /** Returns null if the query needs pg's own `Query`. */
+  static tryCreate(query: PgQueryConfig): FastQuery | null {
+    const { text, name, queryMode, binary, rows, portal } = query;
+    if (typeof text !== 'string' || name || queryMode || binary || rows || portal || pg.defaults.binary) return null;
+    if (!hasCachedParse(text) && !SINGLE_DML_PATTERN.test(text)) return null;
+    const values = toWireValues(query.values);
+    return values === null ? null : new FastQuery(text, values, query);
+  }
+
+  private constructor(text: string, values: readonly WireValue[], { rowMode, types }: PgQueryConfig) {
+    this.text = text;
+    this.#values = values;
+    this._result = new pg.Result(rowMode as string, types as never) as unknown as PgResultInternals;
+  }
+
+  // ---- Interface that pg's client expects of a query
+
+  submit(connection: PgConnection): void {
+    this.#connection = connection;
+    const { stream } = connection;
+    stream.interceptor = this;
+    stream.routerSide.deliver(encodeQuery(this.text, this.#values));
+  }
+
+  handleError(error: Error): void {
+    this.callback?.(this.#parseError ?? error);
+  }
+
+  handleReadyForQuery(): void {
+    if (this.#parseError !== null) return this.callback?.(this.#parseError);
+    try {
+      this.callback?.(null, this._result);
+    } catch (error) {
+      // The caller's callback threw. Rethrow outside the message parser.
+      process.nextTick(() => {
+        throw error;
+      });
+    }
+  }
+
+  // ---- Response handling
+
+  consume(chunk: Buffer): void {
+    this.#scanner.push(chunk);
+  }
+
+  onFrame(type: number, chunk: Buffer, start: number, end: number): void {
+    switch (type) {
+      case Backend.parseComplete:
+      case Backend.bindComplete:
+      case Backend.noData:
+      case Backend.emptyQueryResponse:
+        return;
+      case Backend.rowDescription:
+        return this.#onRowDescription(getResultColumns(this.text, chunk, start, end));
+      case Backend.dataRow:
+        return this.#onDataRow(chunk, start);
+      case Backend.commandComplete:
+        return this._result.addCommandComplete({ text: backend.readCommandTag(chunk, start, end) });
+      case Backend.readyForQuery:
+        return this.#onReadyForQuery(backend.readReadyForQuery(chunk, start));
+      default:
+        // pg handles errors, notices and all other messages.
+        this.#forwardToPg(chunk.subarray(start, end));
+    }
+  }
+
+  onPart(): void {}
+
+  #onRowDescription({ fields, template }: ResultColumns): void {
+    const result = this._result;
+    result.fields = fields.slice();
+    // Looked up for every result, because an application may change its type parsers at any time.
+    result._parsers = fields.map(
+      ({ dataTypeID }) => result._types.getTypeParser(dataTypeID, 'text') as (text: string) => unknown,
+    );
+    result._prebuiltEmptyResultObject = template;
+  }
+
+  #onDataRow(chunk: Buffer, start: number): void {
+    if (this.#parseError !== null) return;
+    try {
+      this._result.rows.push(this._result.parseRow(readRow(chunk, start)) as never);
+    } catch (error) {
+      // An application-supplied type parser threw.
+      this.#parseError = error as Error;
+    }
+  }
+
+  #onReadyForQuery(status: string): void {
+    const connection = this.#connection;
+    if (connection === null) return;
+    connection.stream.interceptor = null;
+    connection.emit('readyForQuery', { name: 'readyForQuery', length: 5, status });
+  }
+
+  #forwardToPg(frame: Buffer): void {
+    const stream = this.#connection?.stream;
+    if (stream === undefined) return;
+    // Pushing to the stream bypasses the interceptor, so the message reaches pg's own parser.
+    stream.push(frame);
+  }
+}
+
+const UNSTREAMED_LIMITS = {
+  streamed: new Set<number>(),
+  streamedFromBytes: Number.POSITIVE_INFINITY,
+  maxAssembledBytes: 0x3fffffff,
+};
+const DATA_ROW_HEADER_BYTES = 7;
+
+function readRow(chunk: Buffer, start: number): (string | null)[] {
+  const values = new Array<string | null>(chunk.readUInt16BE(start + DATA_ROW_HEADER_BYTES - 2));
+  let at = start + DATA_ROW_HEADER_BYTES;
+  for (let i = 0; i < values.length; i++) {
+    const length = chunk.readInt32BE(at);
+    at += 4;
+    if (length < 0) values[i] = null;
+    else {
+      values[i] = chunk.toString('utf8', at, at + length);
+      at += length;
+    }
+  }
+  return values;
+}

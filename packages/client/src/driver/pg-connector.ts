@@ -1,0 +1,106 @@
+// Opens the in-process router's backend connections. pg performs the connection and authentication, and the router then
+// takes over the socket.
+
+import type { EventEmitter } from 'node:events';
+import type { Socket } from 'node:net';
+import type { BackendConnector } from '@understudy/router';
+import { LoginRefused } from '@understudy/router';
+import type { ErrorFields } from '@understudy/wire';
+import pg from 'pg';
+
+/** Members of a pg client that its type definitions omit. All of them exist since pg 8.0. */
+interface PgClientInternals {
+  readonly connection: EventEmitter & { readonly stream: Socket };
+  readonly processID: number;
+  readonly secretKey: number;
+}
+
+/** Parameters that pg sends in the startup message. All others are set after the login. */
+const PARAMETERS_SET_BY_PG: ReadonlySet<string> = new Set(['user', 'database', 'application_name', 'client_encoding']);
+
+/**
+ * Router settings that the login inherits from ALTER ROLE … SET or ALTER DATABASE … SET. A value is undefined until the
+ * first login.
+ */
+export interface LoginRouterSettings {
+  continuity: string | null | undefined;
+}
+
+const CONTINUITY_SETTING_SQL = "SELECT pg_catalog.current_setting('understudy.continuity', true) AS continuity";
+
+/**
+ * Returns a connector that logs in through pg, and so supports all that pg does: every password method, password
+ * callbacks, TLS, Unix sockets and environment variables.
+ *
+ * @param sockets Kept up to date with the open sockets.
+ * @param loginSettings Filled in by the first login.
+ */
+export function createPgConnector(
+  base: pg.ClientConfig,
+  sockets: Set<Socket>,
+  loginSettings: LoginRouterSettings,
+): BackendConnector {
+  return async ({ address: { host, port }, parameters, timeoutMs, signal }) => {
+    const name = parameters.get('application_name');
+    const client = new pg.Client({
+      ...base,
+      ...(name ? { application_name: name } : {}),
+      host,
+      port,
+      connectionTimeoutMillis: timeoutMs,
+    });
+    const { connection } = client as unknown as PgClientInternals;
+    // Values are stored as latin1 (one character per byte), as on connections that the router opens itself.
+    const reported = new Map<string, string>();
+    connection.on('parameterStatus', ({ parameterName, parameterValue }: Record<string, string>) =>
+      reported.set(parameterName as string, Buffer.from(parameterValue as string).toString('latin1')),
+    );
+    // The router handles connection errors.
+    client.on('error', () => undefined);
+    const abort = (): void => void connection.stream.destroy(new Error('Connection terminated'));
+    signal?.addEventListener('abort', abort);
+    try {
+      await client.connect();
+      if (loginSettings.continuity === undefined)
+        loginSettings.continuity =
+          (await client.query<LoginRouterSettings>(CONTINUITY_SETTING_SQL)).rows[0]?.continuity ?? null;
+      const settings = [...parameters].filter(([parameter]) => !PARAMETERS_SET_BY_PG.has(parameter));
+      for (const setting of settings) await client.query('SELECT pg_catalog.set_config($1, $2, false)', setting);
+    } catch (error) {
+      connection.stream.destroy();
+      throw toLoginError(error as Error);
+    } finally {
+      signal?.removeEventListener('abort', abort);
+    }
+    const { stream } = connection;
+    stream.removeAllListeners('data');
+    // Backend connections must not keep the process alive. Only the application's clients do.
+    stream.unref();
+    sockets.add(stream);
+    stream.once('close', () => sockets.delete(stream));
+    const { processID, secretKey } = client as unknown as PgClientInternals;
+    const secret = Buffer.alloc(4);
+    secret.writeInt32BE(secretKey);
+    return { socket: stream, parameters: reported, key: { processId: processID, secret } };
+  };
+}
+
+/**
+ * Returns network errors and timeouts unchanged, because a retry may fix them. Wraps any other error, from the server
+ * or from pg, in LoginRefused with pg's error as its `cause`.
+ */
+function toLoginError(error: Error & { readonly code?: string }): Error {
+  if (/^E[A-Z]+$/.test(error.code ?? '') || /^(?:Connection terminated|timeout)/.test(error.message)) return error;
+  return Object.assign(new LoginRefused(toErrorFields(error)), { cause: error });
+}
+
+function toErrorFields(error: Error): ErrorFields {
+  const { severity = 'FATAL', code = '28000', detail, hint } = error instanceof pg.DatabaseError ? error : {};
+  return {
+    severity: severity as ErrorFields['severity'],
+    code,
+    message: error.message,
+    ...(detail === undefined ? {} : { detail }),
+    ...(hint === undefined ? {} : { hint }),
+  };
+}

@@ -1,0 +1,58 @@
+// Counts routed statements and publishes them on the `understudy:route` diagnostics channel.
+
+import { channel } from 'node:diagnostics_channel';
+import { performance } from 'node:perf_hooks';
+import { parseRouteReason } from '@understudy/core/routing';
+import type { ClientRequest, LastRoute } from '@understudy/router';
+import type { RouteCounts, RouteInfo } from '../route.ts';
+import type { SharedRouter } from './shared-router.ts';
+
+/**
+ * Publishes a {@link RouteInfo} for every routed statement. Subscribe with
+ * `diagnostics_channel.subscribe('understudy:route', …)`.
+ */
+const routeChannel: ReturnType<typeof channel> = channel('understudy:route');
+
+/**
+ * Counts the route, publishes it on the diagnostics channel and returns it. Returns null if the server has left the
+ * topology in the meantime.
+ */
+export function recordRoute(
+  request: ClientRequest,
+  { member, reason: because }: LastRoute,
+  router: SharedRouter,
+  text: string,
+): RouteInfo | null {
+  const topology = router.current?.context.watch.topology;
+  const primary = topology === undefined || topology.primary.kind === 'absent' ? null : topology.primary.server;
+  const role = primary?.id === member ? 'primary' : 'replica';
+  const server = role === 'primary' ? primary : topology?.replicas.find(({ id }) => id === member);
+  const reason = parseRouteReason(because);
+  router.reasons.set(reason, (router.reasons.get(reason) ?? 0) + 1);
+  if (!server) return null;
+  const { host, port } = server;
+  const waitedMs = request.beganAtMs === 0 ? 0 : performance.now() - request.beganAtMs;
+  const info: RouteInfo = {
+    role,
+    server: member,
+    host,
+    port,
+    reason,
+    because,
+    waitedMs,
+    attempt: request.attempts,
+    text,
+  };
+  if (routeChannel.hasSubscribers) routeChannel.publish(info);
+  return info;
+}
+
+export function getRouteCounts({ stats, reasons }: SharedRouter): RouteCounts {
+  return {
+    reads: Object.fromEntries(stats.reads),
+    shared: stats.laneReads,
+    writes: stats.writes,
+    reasons: Object.fromEntries(reasons),
+    retries: Object.fromEntries(stats.retries),
+  };
+}

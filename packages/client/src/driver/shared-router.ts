@@ -1,0 +1,185 @@
+// The in-process router together with its topology source. `router-registry.ts` keeps one instance per configuration,
+// and each `RoutedClient` opens a session on it.
+
+import type { Socket } from 'node:net';
+import type { Address } from '@understudy/core/routing';
+import { parseContinuityMode } from '@understudy/core/sql';
+import type { TopologySource } from '@understudy/router';
+import {
+  createPolledTopology,
+  DEFAULT_ROUTER_OPTIONS,
+  loadSqlParser,
+  type PoolUser,
+  PoolUserRegistry,
+  Router,
+  RouterCounters,
+  type RouterOptions,
+  SharedCommitCounter,
+  StatementRefused,
+  StatementSampler,
+  UNKNOWN_LOGIN_PROFILE,
+} from '@understudy/router';
+import pg from 'pg';
+import { firstConfiguredAddress, type ResolvedClientConfig } from '../config.ts';
+import { ApiTopologySource } from '../topology/feed.ts';
+import { createPgConnector, type LoginRouterSettings } from './pg-connector.ts';
+
+/**
+ * The proxy's connection limits do not apply in process: the application's own pools bound the number of connections.
+ */
+const UNBOUNDED = 1_000_000;
+const CONNECT_TIMEOUT_MS = 5_000;
+/** Maximum time that the first statement waits for the catalog to load. */
+const CATALOG_LOAD_TIMEOUT_MS = 500;
+
+type StartableSource = TopologySource & { start(): Promise<void>; stop(): void };
+
+/**
+ * The router shared by all clients in this process that use the same cluster, database and role. It starts when the
+ * first client needs it.
+ */
+export class SharedRouter {
+  readonly config: ResolvedClientConfig;
+  readonly stats: RouterCounters = new RouterCounters();
+  /** Statement counts by routing reason. */
+  readonly reasons: Map<string, number> = new Map();
+  readonly user: PoolUser;
+  readonly #options: RouterOptions;
+  readonly #sockets: Set<Socket> = new Set();
+  readonly #loginSettings: LoginRouterSettings = { continuity: undefined };
+  #starting: Promise<Router> | null = null;
+  #source: StartableSource | null = null;
+  #router: Router | null = null;
+  #stopped = false;
+
+  constructor(config: ResolvedClientConfig) {
+    this.config = config;
+    const { user = '', database = '' } = new pg.Client(config.base);
+    this.user = new PoolUserRegistry(() => null).resolve(
+      { user, keys: NO_KEYS },
+      database,
+      new Map(),
+      UNKNOWN_LOGIN_PROFILE,
+    );
+    this.#options = {
+      ...DEFAULT_ROUTER_OPTIONS,
+      router: { user, password: '', database },
+      connect: createPgConnector(config.base, this.#sockets, this.#loginSettings),
+      connectTimeoutMs: config.base.connectionTimeoutMillis || CONNECT_TIMEOUT_MS,
+      consistency: config.consistency,
+      strongSees: config.strongSees,
+      maxLagMs: config.maxLagMs,
+      freshWaitMs: config.freshWaitMs,
+      onStale: config.onStale,
+      readsOnPrimary: config.readsOnPrimary,
+      functions: { allow: config.allow, deny: config.deny },
+      holdTimeoutMs: config.holdTimeoutMs,
+      maxHeld: config.maxHeld,
+      poolSize: UNBOUNDED,
+      maxServerConnections: UNBOUNDED,
+      serverIdleMs: config.idleTimeoutMs || Number.POSITIVE_INFINITY,
+      lanes: config.lanes ? 'on' : 'off',
+    };
+  }
+
+  /** The `understudy.continuity` setting of the role or database, or the default until a server has reported it. */
+  get continuity(): RouterOptions['continuity'] {
+    return parseContinuityMode(this.#loginSettings.continuity ?? '') ?? 'on';
+  }
+
+  /** The router, or null if it has not started yet. */
+  get current(): Router | null {
+    return this.#router;
+  }
+
+  /**
+   * Resolves when statements can be routed. Does not reject if no server is available: statements that need a server
+   * wait for one individually.
+   */
+  start(): Promise<Router> {
+    this.#starting ??= this.#start();
+    return this.#starting;
+  }
+
+  async #start(): Promise<Router> {
+    const source = this.#createSource();
+    this.#source = source;
+    const [parser] = await Promise.all([loadSqlParser(), source.start()]);
+    const router = new Router({
+      options: this.#options,
+      source,
+      parser,
+      onEvent: () => undefined,
+      onTopology: () => undefined,
+      stats: this.stats,
+      statements: new StatementSampler(),
+      commits: new SharedCommitCounter(),
+      peers: { broadcast: () => undefined },
+      tables: { show: table => Promise.reject(proxyOnlyTableError(table)) },
+    });
+    const { catalog } = router.context.databases.get(this.user.database, this.user.identity);
+    await Promise.all([router.start(), catalog.waitForLoad(CATALOG_LOAD_TIMEOUT_MS)]);
+    this.#router = router;
+    if (this.#stopped) router.stop();
+    return router;
+  }
+
+  #createSource(): StartableSource {
+    const { source } = this.config;
+    switch (source.kind) {
+      case 'understudy':
+        return new ApiTopologySource(source.apis, source.transport);
+      case 'addresses':
+      case 'patroni':
+        return createPolledTopology(this.#options, source);
+      default:
+        return source satisfies never;
+    }
+  }
+
+  /**
+   * If no server has ever been reached, attempts a connection and rejects with its error, so that a misconfigured
+   * client fails fast instead of waiting for a failover.
+   */
+  async checkReachable(): Promise<void> {
+    if (this.#router?.context.watch.topology.term !== 0) return;
+    const address: Address = firstConfiguredAddress(this.config.source);
+    if (this.config.source.kind !== 'addresses')
+      throw new Error(`no server of the cluster is known yet at ${address.host}:${address.port}`);
+    const { connect, connectTimeoutMs } = this.#options;
+    const opened = await connect?.({ address, parameters: new Map(), timeoutMs: connectTimeoutMs });
+    opened?.socket.destroy();
+  }
+
+  /** True if the statement `text`, which has just completed, may have committed a change. */
+  mayCommit(text: string): boolean {
+    const { database, identity } = this.user;
+    return (
+      this.#router?.context.databases.get(database, identity).classifier.classifyText(text).parsed.demand !== 'replica'
+    );
+  }
+
+  /** Stops the router. Resolves when all its connections are closed. */
+  async stop(): Promise<void> {
+    if (this.#stopped) return;
+    this.#stopped = true;
+    this.#source?.stop();
+    this.#router?.stop();
+    const closed = [...this.#sockets].map(socket => {
+      // Keep the process alive until the socket has closed, so that the caller's promise resolves.
+      socket.ref();
+      return new Promise<void>(resolve => socket.once('close', () => resolve()));
+    });
+    await Promise.all(closed);
+  }
+}
+
+/** No SCRAM keys are needed, because pg performs the login. */
+const NO_KEYS = { clientKey: Buffer.alloc(0), serverKey: null };
+
+const proxyOnlyTableError = (table: string): StatementRefused =>
+  new StatementRefused({
+    severity: 'ERROR',
+    code: '0A000',
+    message: `understudy.${table} is a table of the proxy; see pool.routes`,
+  });

@@ -1,0 +1,72 @@
+// Virtual process IDs. A client's statements run on different backends, so its `processID` is a virtual number. Calls
+// of pg_cancel_backend and pg_terminate_backend with such a number are rewritten to the real PID.
+
+import type { Address } from '@understudy/core/routing';
+
+/** Far above any PID that an operating system assigns, but still an int4. */
+const FIRST_VIRTUAL_PID = 0x4000_0000;
+const LAST_VIRTUAL_PID = 0x7fff_ffff;
+const SIGNAL_FUNCTION_PATTERN = /\bpg_(?:cancel|terminate)_backend\b/i;
+
+/** The backend process that runs a client's statement. */
+export interface BackendLocation {
+  readonly address: Address;
+  readonly processId: number;
+}
+
+/** A client that has a virtual process ID. */
+export interface CancellableClient {
+  /** Null if no statement is running, or if the statement runs on a connection shared with other clients. */
+  readonly backend: BackendLocation | null;
+  cancel(): Promise<void>;
+}
+
+const owners = new Map<number, WeakRef<CancellableClient>>();
+const finalizer = new FinalizationRegistry<number>(id => owners.delete(id));
+let nextPid = FIRST_VIRTUAL_PID;
+
+/**
+ * Allocates a virtual process ID for the client. It replaces the backend PID, which can change with every statement.
+ */
+export function allocateVirtualPid(owner: CancellableClient): number {
+  const id = nextPid;
+  nextPid = nextPid === LAST_VIRTUAL_PID ? FIRST_VIRTUAL_PID : nextPid + 1;
+  owners.set(id, new WeakRef(owner));
+  finalizer.register(owner, id);
+  return id;
+}
+
+/** Returns the client whose virtual process ID is `value` (a number or a string of digits), or undefined. */
+export function findClientByVirtualPid(value: unknown): CancellableClient | undefined {
+  const id = typeof value === 'string' && /^\d{10}$/.test(value) ? Number(value) : value;
+  return typeof id === 'number' ? owners.get(id)?.deref() : undefined;
+}
+
+/**
+ * A query whose virtual process IDs were replaced by real ones. `address` is the server to run it on. It is null if the
+ * target client is not running anything, in which case any server will do.
+ */
+export interface TranslatedQuery {
+  readonly text: string;
+  readonly values: unknown;
+  readonly address: Address | null;
+}
+
+/**
+ * Replaces virtual process IDs in the text and parameters of a query. Returns null if the query calls neither
+ * pg_cancel_backend nor pg_terminate_backend, or contains no virtual ID.
+ */
+export function translateVirtualPids(text: string, values: unknown): TranslatedQuery | null {
+  if (!SIGNAL_FUNCTION_PATTERN.test(text)) return null;
+  let found: CancellableClient | undefined;
+  const toRealPid = (value: unknown): unknown => {
+    const owner = findClientByVirtualPid(value);
+    if (owner === undefined) return value;
+    found = owner;
+    // No backend has PID 0, so PostgreSQL reports that there is no such process.
+    return owner.backend?.processId ?? 0;
+  };
+  const newValues = Array.isArray(values) ? values.map(toRealPid) : values;
+  const newText = text.replace(/\b1\d{9}\b/g, digits => String(toRealPid(digits)));
+  return found === undefined ? null : { text: newText, values: newValues, address: found.backend?.address ?? null };
+}

@@ -1,0 +1,60 @@
+// Builds the first cluster state when a running primary is adopted.
+
+import type { ClusterState, Durability, MemberSpec, ReplicationRule } from '../cluster/index.ts';
+
+export interface AdoptedPrimary {
+  readonly name: string;
+  readonly spec: MemberSpec;
+  readonly durability: Durability;
+  readonly systemId: string;
+  readonly timeline: number;
+  /** The highest term that this member promised when it was last managed by Understudy. The new term must be higher. */
+  readonly promisedTerm: number;
+  /** Wall-clock time of the adoption. */
+  readonly atMs: number;
+}
+
+/**
+ * Returns the state of a cluster that starts from a running primary. The primary keeps its current timeline, and
+ * commits need no acknowledgement until replicas have joined.
+ *
+ * @param before The state in the store, if any. Terms never decrease, so the new term is above all of its terms.
+ */
+export function createAdoptedState(before: ClusterState | null, primary: AdoptedPrimary): ClusterState {
+  const { name, spec, durability, systemId, timeline, promisedTerm, atMs } = primary;
+  const term = Math.max(before?.proposal?.term ?? 0, before?.rule?.term ?? 0, promisedTerm) + 1;
+  const rule: ReplicationRule = {
+    term,
+    primary: spec.id,
+    cohort: [],
+    acks: 0,
+    timeline,
+    established: true,
+    before: [],
+  };
+  const record = {
+    term,
+    primary: spec.id,
+    timeline,
+    trigger: 'bootstrap',
+    reason: `The running primary was adopted as ${spec.id}.`,
+    detectMs: null,
+    raisedAtMs: atMs,
+    electedAtMs: atMs,
+    promotedAtMs: atMs,
+    establishedAtMs: atMs,
+    lostBytes: 0,
+  } as const;
+  return {
+    schema: 1,
+    name,
+    systemId,
+    proposal: { term, by: spec.id, trigger: 'bootstrap', atMs, noticedMs: 0 },
+    rule,
+    members: { [spec.id]: spec },
+    intent: null,
+    paused: null,
+    durability,
+    history: [record],
+  };
+}

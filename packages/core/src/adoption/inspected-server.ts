@@ -1,0 +1,86 @@
+// The inputs of the adoption checks: the state of the running server, of the primary that it would follow, and of the
+// member that it would become. The server package collects them.
+
+import type { TimelineHistory, WalPosition } from '../cluster/index.ts';
+
+/** A running PostgreSQL server that Understudy does not manage yet, or whose adoption is incomplete. */
+export interface InspectedServer {
+  readonly replication: InspectedPrimary | InspectedReplica;
+  /** Major version of the running server. */
+  readonly major: number;
+  readonly version: string;
+  /** PostgreSQL's system identifier, in decimal. */
+  readonly systemId: string;
+  readonly dataDirectory: string;
+  /** True if the data directory is a mount point, and therefore cannot be renamed. */
+  readonly isMountPoint: boolean;
+  readonly owner: { readonly uid: number; readonly name: string };
+  /** Settings by name, in the format of pg_settings (numbers have no units). */
+  readonly settings: Readonly<Record<string, string>>;
+  readonly slots: readonly {
+    readonly name: string;
+    readonly kind: 'physical' | 'logical';
+    readonly active: boolean;
+    readonly failover: boolean;
+  }[];
+  /** Number of sessions that Patroni has open on the server. */
+  readonly patroniSessions: number;
+  /** State of the superuser role that Understudy provides for operators. */
+  readonly superuser: 'absent' | 'ours' | 'without-password' | 'another-password' | 'not-superuser';
+  /** Roles with MD5 passwords, which cannot log in through a router. */
+  readonly md5Roles: readonly string[];
+  /** Errors in the server's configuration files as they are on disk now. */
+  readonly configErrors: readonly string[];
+  /** Why the server cannot be reached at the member's host and port, or null if it can. */
+  readonly unreachable: string | null;
+  /** Path of Debian's start.conf if that file starts the server at boot, otherwise null. */
+  readonly autoStartFile: string | null;
+}
+
+interface InspectedPrimary {
+  readonly kind: 'primary';
+  readonly timeline: number;
+  readonly senders: readonly { readonly name: string; readonly address: string; readonly state: string }[];
+}
+
+interface InspectedReplica {
+  readonly kind: 'replica';
+  readonly timeline: number;
+  /** The end of the replica's WAL, or null if it is not known yet. */
+  readonly walEnd: WalPosition | null;
+  readonly isStreaming: boolean;
+}
+
+/** The result of opening a replication connection from this machine to the primary that a replica is to follow. */
+export type PrimaryIdentification =
+  | {
+      readonly kind: 'reachable';
+      readonly systemId: string;
+      readonly end: WalPosition & { readonly history: TimelineHistory };
+    }
+  | { readonly kind: 'unreachable'; readonly why: string };
+
+/**
+ * How Understudy would run the server, according to the member's configuration file and the PostgreSQL binaries on this
+ * machine.
+ */
+export interface AdoptionOptions {
+  readonly member: string;
+  readonly host: string;
+  readonly port: number;
+  readonly superuserRole: string;
+  readonly account: { readonly uid: number; readonly name: string };
+  readonly programs: {
+    readonly major: number;
+    readonly version: string;
+    readonly directory: string;
+    /** Why these binaries cannot read the server's data although their version matches, or null if they can. */
+    readonly refusal: string | null;
+  };
+  /** The member's directory. The account must be able to enter it, because it holds the replication password. */
+  readonly directory: string;
+  readonly canEnterDirectory: boolean;
+  readonly hasTls: boolean;
+  readonly isDelayed: boolean;
+  readonly promisedTerm: number;
+}

@@ -1,0 +1,68 @@
+// Additional checks for adopting a server whose replicas will be created on the same machine, and the settings that
+// those replicas inherit.
+
+import { isManagedSetting, type PostgresSettings } from '../cluster/postgres-settings.ts';
+import { type AdoptionCheck, blockingCheck, noteCheck, sortBySeverity, warningCheck } from './check-result.ts';
+import { checkAdoption } from './checks.ts';
+import type { AdoptionOptions, InspectedServer } from './inspected-server.ts';
+
+/** The parts of a server's configuration that matter when its data directory is copied on the same machine. */
+export interface LocalConfigLayout {
+  /**
+   * Settings from the server's configuration files. Excludes ALTER SYSTEM settings, which every copy includes anyway.
+   */
+  readonly configured: PostgresSettings;
+  /** Whether a copy of the data directory includes postgresql.conf. Debian keeps it elsewhere. */
+  readonly isConfigCopied: boolean;
+  /** Whether a copy of the data directory includes pg_hba.conf. */
+  readonly isHbaCopied: boolean;
+}
+
+/** Settings that two servers on one machine must not share. */
+const PER_SERVER_SETTINGS = ['data_directory', 'hba_file', 'external_pid_file'];
+
+/** Runs all checks for building a single-machine cluster around this server. Returns the results, most severe first. */
+export function checkLocalAdoption(
+  found: InspectedServer,
+  options: AdoptionOptions,
+  layout: LocalConfigLayout,
+): readonly AdoptionCheck[] {
+  if (found.replication.kind === 'replica')
+    return [blockingCheck('This server is a replica.', 'Adopt its primary instead.')];
+  const checks = [...checkAdoption({ found, options, state: null, leader: null })];
+  for (const name of layout.isConfigCopied ? PER_SERVER_SETTINGS.filter(each => each in layout.configured) : [])
+    checks.push(
+      blockingCheck(
+        `postgresql.conf sets ${name}, so the replicas would use this server's files.`,
+        'Remove that line.',
+      ),
+    );
+  if (!layout.isHbaCopied)
+    checks.push(
+      warningCheck(
+        'pg_hba.conf is outside the data directory, so it is not copied. The replicas accept any role with the right password.',
+        'If you rely on stricter rules, add them to the pg_hba.conf of each replica.',
+      ),
+    );
+  return sortBySeverity([
+    ...checks,
+    warningCheck(
+      `After a failover, this server is a read-only replica, and ${found.dataDirectory} may be rewound or replaced by a copy of the new primary.`,
+      'Connect your application to the router (`understudy url`), with a role that has a password.',
+    ),
+    noteCheck(
+      'Understudy will start and stop this server: `understudy down` stops it too.',
+      'Make sure that no service manager (systemd, brew services) restarts it.',
+    ),
+  ]);
+}
+
+/**
+ * Returns the settings that replicas inherit from the adopted server, so that a query gives the same result on all of
+ * them.
+ */
+export function selectInheritedSettings(configured: PostgresSettings): PostgresSettings {
+  const isShared = (name: string): boolean =>
+    !isManagedSetting(name) && !/^(cluster_name|stats_temp_directory|recovery_target)/.test(name);
+  return Object.fromEntries(Object.entries(configured).filter(([name]) => isShared(name)));
+}

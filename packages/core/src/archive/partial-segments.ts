@@ -1,0 +1,50 @@
+// A WAL segment that is not full yet is archived as several parts. This file decides which part to write next, and
+// which parts to concatenate on restore.
+
+import type { Lsn } from '../cluster/index.ts';
+
+interface LsnRange {
+  readonly startLsn: Lsn;
+  readonly endLsn: Lsn;
+}
+
+/**
+ * Plans the next part of an incomplete segment, so that the archive covers it up to `endLsn`.
+ *
+ * The new part contains the new bytes, and absorbs each preceding part that is no larger than the new part has become.
+ * A slowly filling segment therefore consists of only a few parts, and each byte is written only a few times.
+ *
+ * @param parts The segment's existing parts, contiguous and in order.
+ * @returns The start of the new part, and the existing parts that it replaces.
+ */
+export function planPartialSegment<T extends LsnRange>(
+  parts: readonly T[],
+  begin: Lsn,
+  endLsn: Lsn,
+): { startLsn: Lsn; replaces: readonly T[] } {
+  let kept = parts.length;
+  let startLsn = parts.at(-1)?.endLsn ?? begin;
+  for (let last = parts[kept - 1]; last && last.endLsn - last.startLsn <= endLsn - startLsn; last = parts[kept - 1]) {
+    startLsn = last.startLsn;
+    kept -= 1;
+  }
+  return { startLsn, replaces: parts.slice(kept) };
+}
+
+/**
+ * Returns, in order, the ranges that cover as much WAL as possible from `begin` without a gap. Where ranges overlap,
+ * the one that reaches furthest is chosen.
+ */
+export function findContiguousParts<T extends LsnRange>(ranges: readonly T[], begin: Lsn): readonly T[] {
+  const found: T[] = [];
+  for (let at = begin; ; ) {
+    const next = findFurthestRange(ranges.filter(range => range.startLsn <= at && range.endLsn > at));
+    if (!next) return found;
+    found.push(next);
+    at = next.endLsn;
+  }
+}
+
+function findFurthestRange<T extends LsnRange>(ranges: readonly T[]): T | null {
+  return ranges.reduce<T | null>((best, range) => (best === null || range.endLsn > best.endLsn ? range : best), null);
+}

@@ -1,0 +1,193 @@
+// Plans a point-in-time recovery: which base backup to start from, and which WAL to replay on top of it. The plan is
+// computed from a listing of the archive, without reading any WAL.
+//
+// Planning has three steps. First it picks the target timeline. That is normally the newest one, because a failover
+// carries every acknowledged commit over to the new timeline. The exception is an in-place restore, which abandons
+// acknowledged commits: a target time before such a restore is looked up on the timelines that preceded it. Second, it
+// discards the backups that are not ancestors of that timeline or have no WAL in the archive, and takes the newest
+// remaining backup that ended at or before the target. Third, it collects segments from the end of that backup until
+// the WAL runs out, following the timeline history and assembling incomplete segments from their parts.
+//
+// The plan lists all available segments, not only those up to the target: PostgreSQL stops at the target by itself.
+// `endsAtGap` lets the caller distinguish the true end of the archive from missing WAL.
+
+import type { Lsn, TimelineHistory } from '../cluster/index.ts';
+import { findContiguousParts } from './partial-segments.ts';
+import type { ArchivedPosition } from './position.ts';
+import type { RecoveryTarget } from './recovery-target.ts';
+import { timelineHistoryFileName, type WalObject, walSegmentName, walSegmentStart } from './wal-names.ts';
+
+/** A base backup in the archive. */
+export interface ArchivedBackup {
+  readonly id: string;
+  readonly timeline: number;
+  /** The LSN at which replay starts. The backup itself contains the WAL from here to `endLsn`. */
+  readonly startLsn: Lsn;
+  /** The LSN from which the restored data is consistent. */
+  readonly endLsn: Lsn;
+  /** When the backup ended, by the server's clock. */
+  readonly endedAtMs: number;
+  /** For an incremental backup, the ID of the full backup that it depends on. */
+  readonly basedOn?: string;
+}
+
+/**
+ * Records an in-place restore: at `atMs` the cluster abandoned its history and continued from an earlier point on
+ * `timeline`.
+ */
+export interface InPlaceRestore {
+  readonly timeline: number;
+  readonly atMs: number;
+}
+
+/** An index of everything in the archive, without the contents. */
+export interface ArchiveListing {
+  readonly segmentBytes: number;
+  readonly backups: readonly ArchivedBackup[];
+  readonly wal: readonly WalObject[];
+  readonly histories: ReadonlyMap<number, TimelineHistory>;
+  readonly inPlaceRestores: readonly InPlaceRestore[];
+  /** Null if no WAL has been archived yet. */
+  readonly position: ArchivedPosition | null;
+}
+
+/** One WAL segment to hand to PostgreSQL, and the archive objects that it is assembled from. */
+export interface SegmentSource {
+  readonly name: string;
+  readonly startLsn: Lsn;
+  readonly parts: readonly WalObject[];
+}
+
+/** The base backup, WAL segments and history files that are needed to reach a recovery target. */
+export interface RecoveryPlan {
+  readonly backup: ArchivedBackup;
+  /** The timeline that replay follows. */
+  readonly timeline: number;
+  /** The highest timeline in the archive. Restored data that writes to this archive must continue on a higher one. */
+  readonly newestTimeline: number;
+  /** The segments in replay order, without gaps. */
+  readonly segments: readonly SegmentSource[];
+  /** Names of the history files to place in pg_wal. */
+  readonly histories: readonly string[];
+  /**
+   * True if WAL is missing after the last segment: either later WAL exists beyond a gap, or the archive's recorded
+   * position is further ahead.
+   */
+  readonly endsAtGap: boolean;
+}
+
+/** The reason why a recovery target cannot be reached. */
+export type RecoveryPlanError =
+  | { readonly kind: 'empty' }
+  | { readonly kind: 'before-first'; readonly firstMs: number; readonly firstLsn: Lsn }
+  | { readonly kind: 'after-last'; readonly lastMs: number; readonly lastLsn: Lsn };
+
+export type RecoveryPlanResult =
+  | { readonly ok: true; readonly plan: RecoveryPlan }
+  | { readonly ok: false; readonly fault: RecoveryPlanError };
+
+/**
+ * Plans the recovery to `target`: the newest base backup that was complete by then, and all later WAL along the target
+ * timeline. Fails if the archive has no usable backup, or if the target is outside the range that the archive covers.
+ */
+export function planRecovery(listing: ArchiveListing, target: RecoveryTarget): RecoveryPlanResult {
+  const { backups, position, segmentBytes } = listing;
+  if (backups.length === 0 || position === null) return { ok: false, fault: { kind: 'empty' } };
+  if (target.kind === 'time' && target.atMs > position.atMs)
+    return { ok: false, fault: { kind: 'after-last', lastMs: position.atMs, lastLsn: position.lsn } };
+  const timeline = chooseTargetTimeline(listing, target);
+  const candidates = backups
+    .filter(backup => isBackupOnTimelineHistory(listing, backup, timeline))
+    .map(backup => ({ backup, ...collectSegments(listing, backup, timeline) }))
+    // The backup's own WAL ends in an incomplete segment, so the archive must have that segment.
+    .filter(({ segments }) => segments.length > 0)
+    .toSorted((a, b) => (a.backup.endLsn < b.backup.endLsn ? -1 : 1));
+  const chosen = candidates.findLast(({ backup }) => endsBeforeTarget(backup, target));
+  const oldest = candidates[0]?.backup;
+  if (!oldest) return { ok: false, fault: { kind: 'empty' } };
+  if (!chosen)
+    return { ok: false, fault: { kind: 'before-first', firstMs: oldest.endedAtMs, firstLsn: oldest.endLsn } };
+  const end = chosen.segments.at(-1)?.parts.at(-1)?.endLsn ?? walSegmentStart(chosen.backup.endLsn, segmentBytes);
+  if (target.kind === 'lsn' && target.lsn > end)
+    return { ok: false, fault: { kind: 'after-last', lastMs: position.atMs, lastLsn: end } };
+  const histories = [...listing.histories.keys()].filter(each => each <= timeline).map(timelineHistoryFileName);
+  return { ok: true, plan: { ...chosen, timeline, newestTimeline: Math.max(...listTimelines(listing)), histories } };
+}
+
+function endsBeforeTarget(backup: ArchivedBackup, target: RecoveryTarget): boolean {
+  switch (target.kind) {
+    case 'newest':
+      return true;
+    case 'time':
+      return backup.endedAtMs <= target.atMs;
+    case 'lsn':
+      return backup.endLsn <= target.lsn;
+    default:
+      return target satisfies never;
+  }
+}
+
+/**
+ * Returns the timeline that leads to the target. After a failover this is the newer timeline: it has every acknowledged
+ * commit, while unacknowledged ones may exist only on the old timeline. Commits from before an in-place restore,
+ * however, are on the timelines that preceded the restore.
+ */
+function chooseTargetTimeline(listing: ArchiveListing, target: RecoveryTarget): number {
+  const { inPlaceRestores } = listing;
+  const laterRestoreTimelines =
+    target.kind === 'time'
+      ? inPlaceRestores.filter(({ atMs }) => atMs > target.atMs).map(({ timeline }) => timeline)
+      : [];
+  const limit = Math.min(...laterRestoreTimelines, Number.POSITIVE_INFINITY);
+  return Math.max(...listTimelines(listing).filter(timeline => timeline < limit));
+}
+
+function listTimelines({ wal, histories }: ArchiveListing): readonly number[] {
+  return [...new Set([...wal.map(({ timeline }) => timeline), ...histories.keys()])];
+}
+
+/** Returns true if the history of `timeline` includes the end of the backup. */
+function isBackupOnTimelineHistory({ histories }: ArchiveListing, backup: ArchivedBackup, timeline: number): boolean {
+  if (backup.timeline === timeline) return true;
+  return (histories.get(timeline) ?? []).some(end => end.timeline === backup.timeline && end.endLsn >= backup.endLsn);
+}
+
+/**
+ * Collects the segments from the end of the backup onward. PostgreSQL starts a timeline with a copy of the segment in
+ * which the previous one ended. If a segment exists on several timelines, the newest is therefore used, as PostgreSQL
+ * does (XLogFileReadAnyTLI in xlogrecovery.c).
+ */
+function collectSegments(
+  listing: ArchiveListing,
+  backup: ArchivedBackup,
+  timeline: number,
+): { segments: readonly SegmentSource[]; endsAtGap: boolean } {
+  const { segmentBytes, wal } = listing;
+  const path = [...(listing.histories.get(timeline) ?? []), { timeline, endLsn: null }];
+  const bySegment = new Map<string, WalObject[]>();
+  for (const object of wal) {
+    const name = walSegmentName(object.timeline, object.startLsn, segmentBytes);
+    bySegment.set(name, [...(bySegment.get(name) ?? []), object]);
+  }
+  const segments: SegmentSource[] = [];
+  for (let startLsn = walSegmentStart(backup.endLsn, segmentBytes); ; startLsn += BigInt(segmentBytes)) {
+    const onPath = path
+      .filter((_, i) => i === 0 || path[i - 1]!.endLsn! < startLsn + BigInt(segmentBytes))
+      .toReversed();
+    const found = onPath
+      .map(each => walSegmentName(each.timeline, startLsn, segmentBytes))
+      .map(name => ({ name, startLsn, parts: findContiguousParts(bySegment.get(name) ?? [], startLsn) }))
+      .find(({ parts }) => parts.length > 0);
+    if (found) segments.push(found);
+    if (!found || found.parts.at(-1)!.endLsn < startLsn + BigInt(segmentBytes)) {
+      const end = found?.parts.at(-1)?.endLsn ?? startLsn;
+      const { position } = listing;
+      const endsBeforeArchivedPosition = position?.timeline === timeline && end < position.lsn;
+      return {
+        segments,
+        endsAtGap:
+          endsBeforeArchivedPosition || wal.some(object => object.timeline === timeline && object.startLsn > end),
+      };
+    }
+  }
+}

@@ -1,0 +1,40 @@
+// The timeouts and limits that govern failure detection and failover, with their defaults.
+
+/** Failover timings and limits. Durations are in milliseconds and measured on a monotonic clock. */
+export interface FailoverConfig {
+  /** Interval between a member's reports. */
+  readonly heartbeatMs: number;
+  /**
+   * A member that has not reported for this long may be dead. A replica that still streams from it vetoes a failover.
+   */
+  readonly leaseMs: number;
+  /**
+   * A server that has not responded to a new connection for this long counts as hung. For a server stopped by a signal,
+   * an eighth of this time is enough.
+   */
+  readonly hangTimeoutMs: number;
+  /** A message received by a replica's walreceiver within this time proves that the primary is alive. */
+  readonly streamVetoMs: number;
+  /** A replica that is absent for longer than this is removed from the cohort (the synchronous standbys). */
+  readonly replicaTimeoutMs: number;
+  /** An election that has not finished within this time is retried with a higher term by any member that notices. */
+  readonly electionTimeoutMs: number;
+  /** How long a switchover waits for open transactions to finish. */
+  readonly drainTimeoutMs: number;
+  /** After an automatic failover, no further one happens for this long while the primary still responds. */
+  readonly flapBlockMs: number;
+  /** Number of failed repair attempts (rewind, clone) after which an alarm is raised. */
+  readonly repairAttempts: number;
+}
+
+export const DEFAULT_FAILOVER_CONFIG: FailoverConfig = {
+  heartbeatMs: 250,
+  leaseMs: 1000,
+  hangTimeoutMs: 1500,
+  streamVetoMs: 1500,
+  replicaTimeoutMs: 5000,
+  electionTimeoutMs: 3000,
+  drainTimeoutMs: 5000,
+  flapBlockMs: 60_000,
+  repairAttempts: 5,
+};

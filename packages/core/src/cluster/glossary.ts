@@ -1,0 +1,49 @@
+// Short definitions of technical terms, which the tour and the dashboard show next to a term's first use.
+
+/** Definitions of the terms used in the status, the tour and the dashboard. docs/glossary.md has more detail. */
+export const GLOSSARY = {
+  primary: 'The server that takes all writes.',
+  replica: 'A server that copies the primary and answers reads.',
+  router: 'The one address of the cluster. It sends each statement to the right server.',
+  WAL: 'The write-ahead log: the primary writes each change there, and replicas replay it.',
+  LSN: 'A position in the WAL. The greater it is, the newer the data.',
+  lag: 'How far a replica is behind the primary.',
+  term: 'The time in which one server is the primary. Each change of the primary starts the next term.',
+  timeline: 'A branch of the WAL. Each promotion starts a new one, so that two histories are never mixed up.',
+  cohort: 'The replicas whose acknowledgement counts: a commit waits until enough of them have it on disk.',
+  failover: 'A replica becomes the primary because the old one is gone.',
+} as const;
+
+export type GlossaryKey = keyof typeof GLOSSARY;
+
+export interface GlossaryTextPart {
+  readonly text: string;
+  /** The glossary term that this part consists of, or null for plain text. */
+  readonly word: GlossaryKey | null;
+}
+
+const TERM_PATTERN = new RegExp(`\\b(${Object.keys(GLOSSARY).join('|')})s?\\b`);
+
+/** Splits a text at the first occurrence of each glossary term, so that the caller can attach the definition there. */
+export function splitAtGlossaryTerms(
+  text: string,
+  alreadyExplained: ReadonlySet<GlossaryKey> = new Set(),
+): readonly GlossaryTextPart[] {
+  const parts: GlossaryTextPart[] = [];
+  const seen = new Set(alreadyExplained);
+  let plain = '';
+  let rest = text;
+  for (let match = TERM_PATTERN.exec(rest); match !== null; match = TERM_PATTERN.exec(rest)) {
+    const word = match[1] as GlossaryKey;
+    const [found] = match;
+    plain += rest.slice(0, match.index);
+    rest = rest.slice(match.index + found.length);
+    if (seen.has(word)) plain += found;
+    else {
+      parts.push({ text: plain, word: null }, { text: found, word });
+      plain = '';
+      seen.add(word);
+    }
+  }
+  return [...parts, { text: plain + rest, word: null }].filter(part => part.text !== '');
+}

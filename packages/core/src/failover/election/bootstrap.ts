@@ -1,0 +1,103 @@
+// Bootstraps a new cluster, which has no replication rule yet. One member claims the task in the store, runs initdb
+// (unless it already has data), and records itself as the first primary. The other members then clone it.
+
+import type { ClusterState, MemberId, MemberReport, ReplicationRule } from '../../cluster/index.ts';
+import type { Decision } from '../model/action.ts';
+import { raiseAlarm } from '../model/alarms.ts';
+import type { AgentView } from '../model/view.ts';
+import {
+  canBecomePrimary,
+  createDecision,
+  getHighestTerm,
+  getMemberReport,
+  getOwnReport,
+  hasForeignSystemId,
+  isMemberLive,
+  updateClusterState,
+} from '../model/view-queries.ts';
+
+/**
+ * Returns this member's next bootstrap step. Does nothing if the view is stale, because two members could then create
+ * data directories that can never replicate from each other.
+ */
+export function bootstrapCluster(view: AgentView, nowMs: number): readonly Decision[] {
+  const report = getOwnReport(view);
+  const { state } = view;
+  if (report === null || nowMs - view.storeSyncedAtMs > view.config.leaseMs) return [];
+  const owners = listMembersWithData(view, nowMs);
+  if (owners.length > 1 && owners.includes(view.self))
+    return [raiseAlarm('several-data-directories', { members: owners.join(', ') })];
+  if (chooseBootstrapMember(view, owners, nowMs) !== view.self) return [];
+  if (state.proposal?.by !== view.self) {
+    const proposal = {
+      term: getHighestTerm(state) + 1,
+      by: view.self,
+      trigger: 'bootstrap',
+      atMs: view.wallMs,
+      noticedMs: 0,
+    } as const;
+    return [updateClusterState({ ...state, proposal }, `The cluster is new: ${view.self} will initialize it.`)];
+  }
+  const { server } = report;
+  if (server.kind === 'absent' && state.systemId === null)
+    return [
+      createDecision({ kind: 'initdb' }, 'The cluster is new, and this member comes first: create its data directory.'),
+    ];
+  if (server.kind !== 'stopped' || report.systemId === null) return [];
+  const next = createFirstState(view, report.systemId, server.timeline);
+  return [
+    updateClusterState(next, `${view.self} leads term ${next.rule?.term}: it has the cluster's data.`, {
+      systemId: report.systemId,
+      timeline: server.timeline,
+    }),
+  ];
+}
+
+/**
+ * Returns the member that should bootstrap the cluster. In order of preference: a live member that has data, the member
+ * that claimed the task, the first electable member by name, and, after a timeout, the first live one. Returns null if
+ * there is none.
+ */
+export function chooseBootstrapMember(view: AgentView, owners: readonly MemberId[], nowMs: number): MemberId | null {
+  const claimant = view.state.proposal?.by;
+  if (owners[0] !== undefined) return owners[0];
+  const isWithinTimeout =
+    nowMs - Math.max(view.local.startedAtMs, view.local.seen.proposalAtMs) < view.config.electionTimeoutMs;
+  if (claimant !== undefined && (isWithinTimeout || isMemberLive(view, claimant, nowMs))) return claimant;
+  const electable = Object.keys(view.state.members)
+    .filter(id => canBecomePrimary(view.state.members[id]))
+    .sort();
+  return (isWithinTimeout ? electable[0] : electable.find(id => isMemberLive(view, id, nowMs))) ?? null;
+}
+
+/** Returns the live members that have a data directory of this cluster, sorted by name. */
+export function listMembersWithData(view: AgentView, nowMs: number): readonly MemberId[] {
+  const hasData = (report: MemberReport | null): boolean =>
+    report !== null &&
+    report.server.kind !== 'absent' &&
+    report.systemId !== null &&
+    !hasForeignSystemId(view.state, report);
+  return Object.keys(view.state.members)
+    .filter(id => isMemberLive(view, id, nowMs) && hasData(getMemberReport(view, id)))
+    .sort();
+}
+
+function createFirstState(view: AgentView, systemId: string, timeline: number): ClusterState {
+  const { state, self: primary, wallMs } = view;
+  const term = getHighestTerm(state);
+  const rule: ReplicationRule = { term, primary, cohort: [], acks: 0, timeline, established: true, before: [] };
+  const record = {
+    term,
+    primary,
+    timeline,
+    trigger: 'bootstrap',
+    reason: 'The first member of the cluster.',
+    detectMs: null,
+    raisedAtMs: state.proposal?.atMs ?? wallMs,
+    electedAtMs: wallMs,
+    promotedAtMs: wallMs,
+    establishedAtMs: wallMs,
+    lostBytes: 0,
+  } as const;
+  return { ...state, systemId, rule, history: [...state.history, record] };
+}

@@ -1,0 +1,377 @@
+// The election of a new primary. It guarantees that the winner has every acknowledged commit, and that the old primary
+// can acknowledge no more.
+//
+// There is no coordinator, and members exchange no messages. Each agent reads the cluster state and the members'
+// reports from the store, and any agent may take the next step:
+//
+// 1. Propose. A member that suspects the primary raises the term by compare-and-swap (`triggers.ts`).
+// 2. Promise. Every member that sees the new term durably promises to reject WAL from older terms. The old primary, if
+//    it sees the term, is fenced (`fencing.ts`).
+// 3. Vote. Each member stops streaming and reports where its WAL ends. That report is its vote (`votes.ts`). Unlike in
+//    Raft, a vote names no candidate.
+// 4. Elect. Once the voters form a quorum, the voter with the most advanced WAL wins. An agent writes the new rule
+//    (primary, cohort and timeline) by compare-and-swap, so a term has at most one winner.
+// 5. Establish. The winner is promoted. Routers use it only after `acks` members of its cohort have flushed the
+//    promotion point (`primary/running-primary.ts`).
+//
+// Safety follows from quorum intersection. A commit is acknowledged once `acks` members of the cohort (the synchronous
+// standbys) have flushed it, and a quorum is either the old primary itself or `cohort.length - acks + 1` members of the
+// cohort. With a cohort of {B, C} and `acks` 1, for example, both B and C must vote. So at least one voter has each
+// acknowledged commit, and too few replicas remain for the old primary to get another acknowledgement, even if it is
+// partitioned and still running. Until a term is established its cohort may lack older commits, so the next election
+// must also have a quorum under the preceding rules (`hasElectionQuorum`).
+//
+// This argument does not depend on clocks; timeouts only decide when an election starts and how long it waits for more
+// votes. The exception is an election without a quorum, which `async` durability or `--accept-data-loss` allows. It
+// waits for the old primary's lease to expire, and records how much WAL was lost.
+
+import type {
+  ClusterState,
+  MemberId,
+  MemberSpec,
+  ReplicationRule,
+  TermRecord,
+  WalPosition,
+} from '../../cluster/index.ts';
+import { compareWalPositions, hasElectionQuorum, isAncestor, lagBytes, MAX_TERM_HISTORY } from '../../cluster/index.ts';
+import type { Decision } from '../model/action.ts';
+import { raiseAlarm } from '../model/alarms.ts';
+import type { AgentView } from '../model/view.ts';
+import {
+  canBecomePrimary,
+  canJoinCohort,
+  canReplacePrimary,
+  createDecision,
+  getHighestTerm,
+  getMemberReport,
+  getOwnReport,
+  getRequestedPrimary,
+  hasStaggerDelayElapsed,
+  isMemberLive,
+  isMemberLost,
+  isRepairDue,
+  leaseMarginMs,
+  listLiveCandidates,
+  msSinceLastReport,
+  toAckRule,
+  updateClusterState,
+} from '../model/view-queries.ts';
+import { filterByAckZone } from '../replication/zones.ts';
+import { collectVotes, estimateLossBytes, findFurthestWalEnd, getVoterIds, type Vote } from './votes.ts';
+
+/** Returns this member's steps in a running election: conclude it if possible, and prepare its own vote. */
+export function participateInElection(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
+  return [...concludeElection(view, rule, nowMs), ...prepareVote(view, rule, nowMs)];
+}
+
+/**
+ * Brings the local server into a state in which it can vote: an isolated replica whose end of WAL is certain. The
+ * member's next report then serves as its vote.
+ */
+function prepareVote(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
+  const server = getOwnReport(view)?.server;
+  const term = getHighestTerm(view.state);
+  if (server?.kind === 'replica' && (server.followsAs !== null || server.receiver !== null))
+    return [
+      createDecision({ kind: 'isolate' }, `Election for term ${term}: stop receiving WAL from the old primary.`, {
+        term,
+      }),
+    ];
+  if (server?.kind === 'starting' && server.closed)
+    return [
+      createDecision(
+        { kind: 'fence' },
+        `Election for term ${term}: this replica accepts no connections, so restart it to stop streaming.`,
+        {
+          term,
+        },
+      ),
+    ];
+  if (server?.kind !== 'stopped' || !isRepairDue(view, nowMs)) return [];
+  // Delay the start in two cases. A cleanly stopped server has already voted, and starting it would withdraw that vote
+  // for a while. A crashed primary whose replicas can elect without it would only compete with them for CPU, and its
+  // agent would be too busy to conclude the election that it proposed.
+  const isBeingReplaced =
+    rule.primary === view.self && !isStalledTermRetry(view) && canReplacePrimary(view, rule, nowMs);
+  const canDelayStart = (server.cleanShutdown && !server.crashed) || isBeingReplaced;
+  const waitMs = canDelayStart ? view.config.electionTimeoutMs / 2 : 0;
+  if (nowMs - view.local.seen.proposalAtMs < waitMs) return [];
+  return [
+    createDecision(
+      { kind: 'start-isolated' },
+      `Election for term ${term}: start as an isolated replica to see where its WAL ends.`,
+      { term },
+    ),
+  ];
+}
+
+/**
+ * Concludes the election if there is a winner, or raises an alarm if it has timed out. Any agent may do this, using
+ * only the cluster state and the reports.
+ */
+function concludeElection(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
+  const term = getHighestTerm(view.state);
+  const votes = collectVotes(view, term, nowMs);
+  const elapsedMs = nowMs - view.local.seen.proposalAtMs;
+  const outcome = chooseWinner(view, rule, votes, nowMs);
+  if (outcome.kind === 'winner') {
+    if (shouldWaitForMoreVotes(view, rule, votes, nowMs)) return [];
+    if (!hasStaggerDelayElapsed(view, view.local.seen.proposalAtMs, nowMs, view.state.proposal?.by)) return [];
+    return [recordWinner(view, rule, outcome, votes)];
+  }
+  if (elapsedMs < view.config.electionTimeoutMs) return [];
+  if (outcome.kind === 'barred') return [raiseAlarm('only-nofailover-holds-data', { member: outcome.id, term })];
+  const missing = Object.keys(view.state.members).filter(id => !votes.some(vote => vote.id === id));
+  const inputs = { term, missing: missing.join(', ') };
+  // A member that is merely slow or still starting may have the newest commits, so do not suggest accepting data loss.
+  if (!missing.some(id => isMemberLost(view, id))) return [raiseAlarm('election-waits', inputs)];
+  return [raiseAlarm(rule.acks === 0 ? 'needs-accept-data-loss' : 'election-needs-members', inputs)];
+}
+
+/**
+ * Returns true if the election should wait although it has a winner. It waits briefly for live replicas that have not
+ * voted, because they will form the new cohort. It waits longer for a primary that stepped down only to get a different
+ * cohort, because its recent WAL would be discarded under another primary.
+ */
+function shouldWaitForMoreVotes(
+  view: AgentView,
+  rule: ReplicationRule,
+  votes: readonly Vote[],
+  nowMs: number,
+): boolean {
+  const elapsedMs = nowMs - view.local.seen.proposalAtMs;
+  const voters = getVoterIds(votes);
+  if (isStalledTermRetry(view) && !voters.has(rule.primary) && canVote(view, rule.primary, nowMs))
+    return elapsedMs < view.config.electionTimeoutMs;
+  // In a switchover, wait for the requested target. The other voters may already form a quorum, and would elect a
+  // different member.
+  const requested = view.state.proposal?.trigger === 'switchover' ? getRequestedPrimary(view.state.intent) : null;
+  if (requested !== null && !voters.has(requested) && canVote(view, requested, nowMs))
+    return elapsedMs < view.config.electionTimeoutMs;
+  if (elapsedMs >= 2 * view.config.heartbeatMs) return false;
+  return listLiveCandidates(view, rule, nowMs).some(
+    id =>
+      !voters.has(id) &&
+      canLeadOrAcknowledge(view.state.members[id]) &&
+      getMemberReport(view, id)?.server.kind === 'replica',
+  );
+}
+
+/**
+ * Elections do not wait for a member that can do neither, such as a delayed replica, which may not know its end of WAL
+ * until it has replayed everything.
+ */
+function canLeadOrAcknowledge(spec: MemberSpec | undefined): boolean {
+  return canBecomePrimary(spec) || canJoinCohort(spec);
+}
+
+/**
+ * Returns true if this election started because the previous term could not be established, rather than because its
+ * primary failed.
+ */
+function isStalledTermRetry(view: AgentView): boolean {
+  return view.state.proposal?.trigger === 'election-stalled';
+}
+
+function canVote(view: AgentView, id: MemberId, nowMs: number): boolean {
+  const kind = getMemberReport(view, id)?.server.kind;
+  return (
+    isMemberLive(view, id, nowMs) &&
+    kind !== undefined &&
+    kind !== 'absent' &&
+    kind !== 'unresponsive' &&
+    kind !== 'failing'
+  );
+}
+
+type ElectionOutcome =
+  | { readonly kind: 'winner'; readonly winner: Vote; readonly lostBytes: number; readonly why: string }
+  | { readonly kind: 'barred'; readonly id: MemberId }
+  | { readonly kind: 'none' };
+
+/**
+ * Chooses the voter with the most advanced WAL from a set of voters that forms a quorum. The old primary (unless its
+ * term merely stalled) and unelectable members are left out if the others form a quorum without them.
+ */
+function chooseWinner(view: AgentView, rule: ReplicationRule, votes: readonly Vote[], nowMs: number): ElectionOutcome {
+  const electable = votes.filter(vote => canBecomePrimary(view.state.members[vote.id]));
+  const others = electable.filter(vote => vote.id !== rule.primary);
+  for (const set of isStalledTermRetry(view) ? [electable, votes] : [others, electable, votes]) {
+    if (!hasElectionQuorum(rule, getVoterIds(set))) continue;
+    const end = findFurthestWalEnd(set)!;
+    const best = set.filter(vote => compareWalPositions(vote.end, end) === 0);
+    const promotable = best.filter(vote => vote.ready && canBecomePrimary(view.state.members[vote.id]));
+    const withFreeSpace = promotable.filter(vote => vote.hasFreeSpace);
+    const winner = breakTie(view, withFreeSpace.length > 0 ? withFreeSpace : promotable);
+    if (winner)
+      return {
+        kind: 'winner',
+        winner,
+        lostBytes: 0,
+        why: `enough members answered (${set.map(vote => vote.id).join(', ')})`,
+      };
+  }
+  const lossyOutcome = chooseWinnerWithLoss(view, rule, votes, electable, nowMs);
+  if (lossyOutcome) return lossyOutcome;
+  if (!hasElectionQuorum(rule, getVoterIds(votes))) return { kind: 'none' };
+  const barred = votes.find(
+    vote =>
+      !canBecomePrimary(view.state.members[vote.id]) && compareWalPositions(vote.end, findFurthestWalEnd(votes)!) === 0,
+  );
+  return barred ? { kind: 'barred', id: barred.id } : { kind: 'none' };
+}
+
+/** Chooses among voters with the same WAL position: the operator's target first, then by priority, then by name. */
+function breakTie(view: AgentView, best: readonly Vote[]): Vote | null {
+  const requested = getRequestedPrimary(view.state.intent);
+  const rank = (id: MemberId): number => (id === requested ? 1001 : (view.state.members[id]?.priority ?? 0));
+  return best.toSorted((a, b) => rank(b.id) - rank(a.id) || (a.id < b.id ? -1 : 1))[0] ?? null;
+}
+
+/**
+ * Chooses a winner without a quorum, if the loss is within the limit of `async` durability or an operator has accepted
+ * it. Unless the old primary has voted, this waits until its lease has expired and it must have fenced itself. Returns
+ * null if there is no such winner yet.
+ */
+function chooseWinnerWithLoss(
+  view: AgentView,
+  rule: ReplicationRule,
+  votes: readonly Vote[],
+  electable: readonly Vote[],
+  nowMs: number,
+): ElectionOutcome | null {
+  const intent = view.state.intent;
+  const isLossAccepted = intent?.kind === 'failover' && intent.acceptDataLoss && intent.fromTerm === rule.term;
+  if (!isLossAccepted && !isAsync(view, rule)) return null;
+  if (
+    !getVoterIds(votes).has(rule.primary) &&
+    msSinceLastReport(view, rule.primary) < view.config.leaseMs + leaseMarginMs(view)
+  )
+    return null;
+  if (isLossAccepted && nowMs - view.local.seen.proposalAtMs < 4 * view.config.heartbeatMs) return null;
+  const ready = electable.filter(vote => vote.ready && (vote.id !== rule.primary || electable.length === 1));
+  const end = findFurthestWalEnd(ready);
+  if (end === null) return null;
+  const requested = isLossAccepted ? ready.find(vote => vote.id === intent.to) : undefined;
+  const winner =
+    requested ??
+    breakTie(
+      view,
+      ready.filter(vote => compareWalPositions(vote.end, end) === 0),
+    )!;
+  const knownLoss = estimateLossBytes(view, rule, winner.end);
+  const lostBytes = Math.max(knownLoss ?? 0, lagBytes(end.lsn, winner.end.lsn));
+  if (isLossAccepted)
+    return {
+      kind: 'winner',
+      winner,
+      lostBytes,
+      why: `the operator accepted the loss of ${knownLoss === null ? 'an unknown number of' : lostBytes} bytes`,
+    };
+  if (knownLoss === null || knownLoss > view.state.durability.maxLossBytes) return null;
+  return { kind: 'winner', winner, lostBytes, why: `asynchronous durability allows the loss of ${lostBytes} bytes` };
+}
+
+function isAsync(view: AgentView, rule: ReplicationRule): boolean {
+  return view.state.durability.mode === 'async' && rule.acks === 0 && rule.before.every(older => older.acks === 0);
+}
+
+/**
+ * Returns true if `async` durability would allow a live replica to replace a lost primary, because its lag is within
+ * `maxLossBytes`.
+ */
+export function canReplacePrimaryWithLoss(view: AgentView, rule: ReplicationRule, nowMs: number): boolean {
+  if (!isAsync(view, rule)) return false;
+  return listLiveCandidates(view, rule, nowMs).some(id => {
+    const server = getMemberReport(view, id)?.server;
+    if (server?.kind !== 'replica' || !canBecomePrimary(view.state.members[id])) return false;
+    const end = server.walEnd ?? {
+      timeline: server.timeline,
+      lsn: server.receiveLsn ?? server.replayLsn ?? 0n,
+      history: server.history,
+    };
+    const lossBytes = estimateLossBytes(view, rule, end);
+    return lossBytes !== null && lossBytes <= view.state.durability.maxLossBytes;
+  });
+}
+
+function recordWinner(
+  view: AgentView,
+  rule: ReplicationRule,
+  outcome: Extract<ElectionOutcome, { kind: 'winner' }>,
+  votes: readonly Vote[],
+): Decision {
+  const { state } = view;
+  const { winner, lostBytes, why } = outcome;
+  const next = buildNextRule(view, rule, winner, votes);
+  const reason = `${winner.id} is elected for term ${next.term}: it has the newest WAL of the candidates, and ${why}.`;
+  return updateClusterState(buildElectedState(state, next, reason, lostBytes, view.wallMs), reason, {
+    term: next.term,
+    primary: winner.id,
+    timeline: next.timeline,
+    cohort: next.cohort.join(','),
+    acks: next.acks,
+    recruits: votes.map(vote => vote.id).join(','),
+    lostBytes,
+  });
+}
+
+function buildNextRule(view: AgentView, rule: ReplicationRule, winner: Vote, votes: readonly Vote[]): ReplicationRule {
+  const { cohort, acks } = chooseInitialCohort(view, winner, votes);
+  return {
+    term: getHighestTerm(view.state),
+    primary: winner.id,
+    cohort,
+    acks,
+    timeline: 1 + Math.max(rule.timeline, ...votes.map(vote => vote.end.timeline)),
+    established: false,
+    before: [...(rule.established ? [] : rule.before), toAckRule(rule)],
+  };
+}
+
+/**
+ * Returns the new term's cohort: the running voters that can follow the winner without a rewind. A member that needs a
+ * rewind would delay establishing the term.
+ */
+function chooseInitialCohort(
+  view: AgentView,
+  winner: Vote,
+  votes: readonly Vote[],
+): { readonly cohort: readonly MemberId[]; readonly acks: number } {
+  const { durability, members } = view.state;
+  if (durability.mode === 'async') return { cohort: [], acks: 0 };
+  const follows = (end: WalPosition): boolean => isAncestor(end, winner.end);
+  const promotable = votes
+    .filter(vote => vote.id !== winner.id && vote.ready && canJoinCohort(members[vote.id]) && follows(vote.end))
+    .map(vote => vote.id);
+  let cohort = filterByAckZone(view.state, winner.id, promotable);
+  if (cohort.length === 0 && durability.whenAlone === 'block') {
+    const all = Object.keys(members).filter(id => id !== winner.id && canJoinCohort(members[id]));
+    cohort = filterByAckZone(view.state, winner.id, all);
+  }
+  return { cohort: cohort.toSorted(), acks: Math.min(durability.acks, cohort.length) };
+}
+
+function buildElectedState(
+  state: ClusterState,
+  rule: ReplicationRule,
+  reason: string,
+  lostBytes: number,
+  wallMs: number,
+): ClusterState {
+  const { proposal } = state;
+  const record: TermRecord = {
+    term: rule.term,
+    primary: rule.primary,
+    timeline: rule.timeline,
+    trigger: proposal?.trigger ?? 'operator',
+    reason,
+    detectMs: proposal?.noticedMs ?? null,
+    raisedAtMs: proposal?.atMs ?? wallMs,
+    electedAtMs: wallMs,
+    promotedAtMs: null,
+    establishedAtMs: null,
+    lostBytes,
+  };
+  return { ...state, rule, intent: null, history: [...state.history, record].slice(-MAX_TERM_HISTORY) };
+}

@@ -1,0 +1,98 @@
+// The safety actions that take priority over everything else and need no agreement: promising a newly proposed term,
+// and fencing a server that must not keep running.
+
+import type { ReplicationRule } from '../../cluster/index.ts';
+import type { Decision } from '../model/action.ts';
+import type { AgentView } from '../model/view.ts';
+import { createDecision, getHighestTerm, getOwnReport } from '../model/view-queries.ts';
+
+/**
+ * Returns the promise and fence actions that are due. They apply even while the agent is busy with another operation.
+ */
+export function decidePromiseAndFence(view: AgentView, nowMs: number): readonly Decision[] {
+  const highestTerm = getHighestTerm(view.state);
+  const decisions: Decision[] = [];
+  if (highestTerm > view.local.promisedTerm)
+    decisions.push(
+      createDecision(
+        { kind: 'promise', term: highestTerm },
+        `Term ${highestTerm} was proposed: promise to reject WAL from older terms.`,
+        {
+          promisedTerm: view.local.promisedTerm,
+          askedTerm: highestTerm,
+        },
+      ),
+    );
+  const reason = findFenceReason(view, nowMs);
+  if (reason !== null)
+    decisions.push(
+      createDecision({ kind: 'fence' }, reason, {
+        ruleTerm: view.state.rule?.term ?? null,
+        promisedTerm: view.local.promisedTerm,
+        askedTerm: highestTerm,
+      }),
+    );
+  return decisions;
+}
+
+function findFenceReason(view: AgentView, nowMs: number): string | null {
+  const rule = view.state.rule;
+  const server = getOwnReport(view)?.server;
+  if (rule === null || server === undefined) return null;
+  switch (server.kind) {
+    case 'absent':
+    case 'stopped':
+    case 'replica':
+      return null;
+    case 'starting':
+      return rule.primary === view.self ? checkLeaseExpired(view, rule, nowMs) : null;
+    case 'primary':
+      if (rule.primary === view.self && server.timeline !== rule.timeline)
+        return `This server writes timeline ${server.timeline}, but term ${rule.term} was given timeline ${rule.timeline}.`;
+      return checkStalePrimary(view, rule) ?? checkLeaseExpired(view, rule, nowMs);
+    case 'unresponsive':
+      if (server.was === 'replica') return checkHungReplica(view, rule, server.forMs);
+      return checkStalePrimary(view, rule) ?? checkLeaseExpired(view, rule, nowMs);
+    case 'failing':
+      return server.was === 'primary' ? (checkStalePrimary(view, rule) ?? checkLeaseExpired(view, rule, nowMs)) : null;
+    default:
+      return server satisfies never;
+  }
+}
+
+/**
+ * A hung replica is killed and restarted. During an election its vote is needed, so it gets the same timeout as a
+ * primary. Otherwise it gets longer, because it may still be streaming and acknowledging, and a restart would cost more
+ * than waiting.
+ */
+function checkHungReplica(view: AgentView, rule: ReplicationRule, forMs: number): string | null {
+  const { hangTimeoutMs, replicaTimeoutMs } = view.config;
+  const timeoutMs = getHighestTerm(view.state) > rule.term ? hangTimeoutMs : Math.max(hangTimeoutMs, replicaTimeoutMs);
+  return forMs >= timeoutMs ? `This replica has not answered for ${Math.round(forMs)} ms.` : null;
+}
+
+/** A running primary is fenced unless it holds the newest term. The mere proposal of a newer term is enough. */
+function checkStalePrimary(view: AgentView, rule: ReplicationRule): string | null {
+  const newest = Math.max(getHighestTerm(view.state), view.local.promisedTerm);
+  if (newest > rule.term) return `Term ${newest} was proposed: the primary of term ${rule.term} steps down.`;
+  return rule.primary === view.self
+    ? null
+    : `Member ${rule.primary} leads term ${rule.term}: this primary belongs to an older term.`;
+}
+
+/** With `acks` 0, only the lease prevents split brain, so the primary is fenced when it expires. */
+function checkLeaseExpired(view: AgentView, rule: ReplicationRule, nowMs: number): string | null {
+  return isLeaseValid(view, rule, nowMs)
+    ? null
+    : `The lease expired, and no replica acknowledges the commits of this primary (acks 0).`;
+}
+
+/**
+ * Returns true if the primary needs no lease or its lease has not expired. A lease is needed only with `acks` 0 and
+ * when other members exist. It counts from the time at which the renewal was sent.
+ */
+export function isLeaseValid(view: AgentView, rule: ReplicationRule, nowMs: number): boolean {
+  if (rule.acks > 0) return true;
+  const isOnlyMember = Object.keys(view.state.members).every(id => id === view.self);
+  return isOnlyMember || nowMs - view.local.leaseSentAtMs <= view.config.leaseMs;
+}

@@ -1,0 +1,93 @@
+// Detects a primary that is running and reaches the store, but is partitioned from its replicas, so that its commits
+// cannot be acknowledged.
+
+import type { MemberId, PeerReachability, ReplicaServer, ReplicationRule } from '../../cluster/index.ts';
+import { lagBytes, maxLsn, parseStreamName } from '../../cluster/index.ts';
+import type { AgentView } from '../model/view.ts';
+import {
+  canBecomePrimary,
+  canJoinCohort,
+  didTermBeginRecently,
+  getMemberReport,
+  isMemberLive,
+  listLiveCandidates,
+  msSinceLastParticipation,
+} from '../model/view-queries.ts';
+
+/**
+ * A replica that lags by more than this would delay commits for longer than the primary takes to continue without
+ * replicas.
+ */
+const MAX_CATCH_UP_BYTES = 16 * 1024 * 1024;
+
+export interface PrimaryPartition {
+  /** How long all of these replicas have received nothing from the primary. */
+  readonly silentMs: number;
+  readonly replicas: readonly MemberId[];
+}
+
+/**
+ * Returns the partition if too few cohort members can reach the primary to acknowledge a commit, and every possible
+ * successor is reachable by enough replicas. Otherwise returns null.
+ *
+ * Missing messages alone prove little, because a replica with a stalled disk receives none either. The replicas must
+ * also have probed the primary and got no response from its machine.
+ */
+export function detectPartitionedPrimary(
+  view: AgentView,
+  rule: ReplicationRule,
+  nowMs: number,
+): PrimaryPartition | null {
+  if (!rule.established || rule.acks === 0) return null;
+  // On a flapping network, do not fail over again. The primary then handles the loss of its replicas according to
+  // `whenAlone`.
+  if (didTermBeginRecently(view, nowMs, trigger => trigger === 'primary-unheard')) return null;
+  const replicas = rule.cohort.filter(id => hasLostPrimary(view, rule, id, nowMs));
+  // A cohort member that has not reported a partition may still be acknowledging commits.
+  if (rule.cohort.length - replicas.length >= rule.acks) return null;
+  if (!canCandidatesReachQuorum(view, rule, nowMs)) return null;
+  return { replicas, silentMs: Math.min(...replicas.map(id => getReachability(view, id)!.silentMs)) };
+}
+
+function hasLostPrimary(view: AgentView, rule: ReplicationRule, id: MemberId, nowMs: number): boolean {
+  const replica = getLiveReplica(view, id, nowMs);
+  const sight = getReachability(view, id);
+  if (replica === null || sight === null || parseStreamName(replica.followsAs ?? '')?.term !== rule.term) return false;
+  // A replica that receives nothing from the store would not vote, and the election could then only choose the same
+  // primary again.
+  if (msSinceLastParticipation(view, id) > view.config.leaseMs) return false;
+  return sight.silentMs >= view.config.streamVetoMs && sight.lost.includes(rule.primary);
+}
+
+/**
+ * Returns true if every member that an election could choose is reachable by at least `acks` replicas with little lag.
+ */
+function canCandidatesReachQuorum(view: AgentView, rule: ReplicationRule, nowMs: number): boolean {
+  const replicas = Object.keys(view.state.members).flatMap(id => {
+    const server = id === rule.primary ? null : getLiveReplica(view, id, nowMs);
+    return server === null || server.timeline !== rule.timeline ? [] : [{ id, lsn: getWalEndLsn(server) }];
+  });
+  const furthest = replicas.reduce((max, { lsn }) => maxLsn(max, lsn), 0n);
+  const caughtUp = replicas.filter(({ lsn }) => lagBytes(furthest, lsn) <= MAX_CATCH_UP_BYTES).map(({ id }) => id);
+  const countReachingReplicas = (to: MemberId): number =>
+    caughtUp.filter(
+      id => id !== to && canJoinCohort(view.state.members[id]) && getReachability(view, id)?.reached.includes(to),
+    ).length;
+  const electable = listLiveCandidates(view, rule, nowMs).filter(
+    id => canBecomePrimary(view.state.members[id]) && caughtUp.includes(id),
+  );
+  return electable.length > 0 && electable.every(id => countReachingReplicas(id) >= rule.acks);
+}
+
+function getLiveReplica(view: AgentView, id: MemberId, nowMs: number): ReplicaServer | null {
+  const server = getMemberReport(view, id)?.server;
+  return server?.kind === 'replica' && isMemberLive(view, id, nowMs) ? server : null;
+}
+
+function getReachability(view: AgentView, id: MemberId): PeerReachability | null {
+  return getMemberReport(view, id)?.sight ?? null;
+}
+
+function getWalEndLsn({ walEnd, receiveLsn, replayLsn }: ReplicaServer): bigint {
+  return walEnd?.lsn ?? maxLsn(receiveLsn ?? 0n, replayLsn ?? 0n);
+}

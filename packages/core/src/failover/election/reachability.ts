@@ -1,0 +1,113 @@
+// Decides when a replica probes the other members' servers, and summarizes the results for its report. The probes
+// distinguish a network partition from a primary that is merely slow. The agent makes the connections.
+
+import type { FailoverConfig, MemberId, PeerReachability } from '../../cluster/index.ts';
+import type { AgentView } from '../model/view.ts';
+import { getMemberReport, isMemberLive, msSinceLastParticipation } from '../model/view-queries.ts';
+
+/**
+ * The outcome of one attempt to connect to another member's server. `refused` means that the machine is reachable but
+ * no server listens. `untried` means that the attempt failed locally and shows nothing about the peer.
+ */
+export type PeerProbeOutcome = 'reached' | 'refused' | 'lost' | 'untried';
+
+/** A summary of the successive probes of one member. */
+export interface PeerProbeHistory {
+  readonly last: PeerProbeOutcome;
+  /** Number of consecutive probes, up to the last one, that got no response at all. */
+  readonly consecutiveLost: number;
+}
+
+/** A single packet can be lost, so a peer counts as unreachable only after this many consecutive lost probes. */
+const LOST_PROBE_THRESHOLD = 2;
+
+/** Returns a member's probe history after one more probe. */
+export function recordPeerProbe(previous: PeerProbeHistory | undefined, outcome: PeerProbeOutcome): PeerProbeHistory {
+  return { last: outcome, consecutiveLost: outcome === 'lost' ? (previous?.consecutiveLost ?? 0) + 1 : 0 };
+}
+
+/**
+ * Summarizes the probe histories for the member's report. `silentMs` is the time since the last message from the
+ * primary.
+ */
+export function summarizeReachability(
+  silentMs: number,
+  probes: ReadonlyMap<MemberId, PeerProbeHistory>,
+): PeerReachability {
+  const membersWhere = (matches: (history: PeerProbeHistory) => boolean): readonly MemberId[] =>
+    [...probes].flatMap(([id, history]) => (matches(history) ? [id] : [])).sort();
+  return {
+    silentMs,
+    reached: membersWhere(({ last }) => last === 'reached'),
+    refused: membersWhere(({ last }) => last === 'refused'),
+    lost: membersWhere(({ consecutiveLost }) => consecutiveLost >= LOST_PROBE_THRESHOLD),
+  };
+}
+
+interface PeerProbeTimings {
+  /** A replica probes all peers when it has received nothing from the primary for this long. */
+  readonly silentMs: number;
+  /** A replica also probes when the primary has not reported for this long. */
+  readonly overdueMs: number;
+  /** Interval between probes. */
+  readonly intervalMs: number;
+  /** Timeout of one probe. */
+  readonly timeoutMs: number;
+}
+
+/**
+ * Derives the probe timings from the configured timeouts, so that raising those for a slow network also relaxes the
+ * probes.
+ */
+export function computePeerProbeTimings({ streamVetoMs, heartbeatMs, leaseMs }: FailoverConfig): PeerProbeTimings {
+  return {
+    silentMs: streamVetoMs * 0.75,
+    overdueMs: heartbeatMs + Math.max(heartbeatMs, leaseMs - 3 * heartbeatMs) / 2,
+    intervalMs: streamVetoMs / 16,
+    timeoutMs: streamVetoMs / 6,
+  };
+}
+
+/**
+ * Returns the monotonic time at which the primary's next report is overdue. Returns infinity on the primary itself, and
+ * if the primary has never reported.
+ */
+export function primaryReportOverdueAtMs({ state: { rule }, members, self, config }: AgentView): number {
+  const primary = rule === null || rule.primary === self ? undefined : members[rule.primary];
+  return primary === undefined
+    ? Number.POSITIVE_INFINITY
+    : primary.lastSeenAtMs + computePeerProbeTimings(config).overdueMs;
+}
+
+/**
+ * Returns the members that this member should probe now: either all others or none.
+ *
+ * Only replicas probe, and only if commits need acknowledgements. They do so while any replica receives nothing from
+ * the primary, while the primary is out of contact with the store, or while its report is overdue.
+ *
+ * @param silentMs Time since this replica last received a message from the primary.
+ */
+export function selectPeersToProbe(view: AgentView, silentMs: number, nowMs: number): readonly MemberId[] {
+  const { rule, members } = view.state;
+  if (
+    rule === null ||
+    rule.acks === 0 ||
+    rule.primary === view.self ||
+    getMemberReport(view, view.self)?.server.kind !== 'replica'
+  )
+    return [];
+  const thresholdMs = computePeerProbeTimings(view.config).silentMs;
+  const missesPrimary = (id: MemberId): boolean =>
+    isMemberLive(view, id, nowMs) && (getMemberReport(view, id)?.sight?.silentMs ?? 0) >= thresholdMs;
+  const others = Object.keys(members).filter(id => id !== view.self);
+  if (
+    silentMs >= thresholdMs ||
+    msSinceLastParticipation(view, rule.primary) >= thresholdMs ||
+    others.some(missesPrimary)
+  )
+    return others;
+  // Probe for at most one lease. If it is the store that is down, the primary should not be probed for the whole
+  // outage.
+  const lateMs = nowMs - primaryReportOverdueAtMs(view);
+  return lateMs >= 0 && lateMs < view.config.leaseMs ? others : [];
+}

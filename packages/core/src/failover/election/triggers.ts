@@ -1,0 +1,164 @@
+// Failure detection: decides when a member starts an election by raising the term. A wrong suspicion costs an
+// unnecessary failover, but never safety, which the election itself guarantees.
+
+import type { ElectionTrigger, ReplicationRule } from '../../cluster/index.ts';
+import { parseStreamName } from '../../cluster/index.ts';
+import type { Decision } from '../model/action.ts';
+import { raiseAlarm } from '../model/alarms.ts';
+import type { AgentView } from '../model/view.ts';
+import {
+  canJoinCohort,
+  canReplacePrimary,
+  getActivePrimary,
+  getHighestTerm,
+  getMemberReport,
+  hasStaggerDelayElapsed,
+  isInFailoverCooldown,
+  isMemberLive,
+  isMemberLost,
+  leaseMarginMs,
+  listLiveCandidates,
+  msSinceLastParticipation,
+  msSinceLastReport,
+  updateClusterState,
+} from '../model/view-queries.ts';
+import { filterByAckZone } from '../replication/zones.ts';
+import { canReplacePrimaryWithLoss } from './election.ts';
+import { detectPartitionedPrimary } from './partitioned-primary.ts';
+import { isPrimaryUnreachable } from './unreachable-primary.ts';
+
+/** Returns the decision to propose the next term, which starts an election. */
+export function raiseTerm(view: AgentView, trigger: ElectionTrigger, noticedMs: number, reason: string): Decision {
+  const term = getHighestTerm(view.state) + 1;
+  const proposal = { term, by: view.self, trigger, atMs: view.wallMs, noticedMs: Math.round(noticedMs) };
+  return updateClusterState({ ...view.state, proposal }, reason, { term, trigger, noticedMs: proposal.noticedMs });
+}
+
+/** A failure of the primary, as detected by another member. */
+interface PrimaryFailure {
+  readonly trigger: ElectionTrigger;
+  readonly noticedMs: number;
+  /** Monotonic time from which the members may act on the failure, each in its turn. */
+  readonly sinceMs: number;
+  readonly reason: string;
+}
+
+/**
+ * Runs on every member except the primary. Raises the term if the primary is lost, or has failed without stepping down.
+ * Raises an alarm instead if the primary is lost and cannot be replaced.
+ */
+export function monitorPrimary(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
+  const failure = detectPrimaryFailure(view, rule, nowMs);
+  if (failure === null) return [];
+  if (
+    canReplacePrimary(view, rule, nowMs) ||
+    (failure.trigger === 'primary-lost' && canReplacePrimaryWithLoss(view, rule, nowMs))
+  ) {
+    if (!hasStaggerDelayElapsed(view, failure.sinceMs, nowMs)) return [];
+    return [raiseTerm(view, failure.trigger, failure.noticedMs, failure.reason)];
+  }
+  if (failure.trigger !== 'primary-lost') return [];
+  const inputs = { primary: rule.primary, silentMs: Math.round(failure.noticedMs) };
+  return [raiseAlarm(isMemberLost(view, rule.primary) ? 'needs-accept-data-loss' : 'primary-away', inputs)];
+}
+
+function detectPrimaryFailure(view: AgentView, rule: ReplicationRule, nowMs: number): PrimaryFailure | null {
+  const { config, local } = view;
+  // With `acks` 0, only the lease stops the primary from acknowledging commits, and any report that reached the store
+  // may have renewed it.
+  const primarySilentMs =
+    rule.acks === 0 ? msSinceLastReport(view, rule.primary) : msSinceLastParticipation(view, rule.primary);
+  const leaseMs = config.leaseMs + (rule.acks === 0 ? leaseMarginMs(view) : 0);
+  if (isPrimaryUnreachable(view, rule, nowMs) && canReplacePrimary(view, rule, nowMs)) {
+    const reason = `The primary ${rule.primary} has been silent for ${Math.round(primarySilentMs)} ms, and no replica can connect to it.`;
+    // Skip the stagger delay: the primary still counts as live, and would take the first turn.
+    return { trigger: 'primary-lost', noticedMs: primarySilentMs, sinceMs: Number.NEGATIVE_INFINITY, reason };
+  }
+  if (primarySilentMs > leaseMs) {
+    const veto = findVetoingReplica(view, rule, nowMs);
+    if (veto !== null) return null;
+    return {
+      trigger: 'primary-lost',
+      noticedMs: primarySilentMs,
+      sinceMs: view.storeSyncedAtMs - primarySilentMs + leaseMs,
+      reason: `The primary ${rule.primary} has been silent for ${Math.round(primarySilentMs)} ms, and no replica streams from it.`,
+    };
+  }
+  if (!isMemberLive(view, rule.primary, nowMs)) return null;
+  if (getActivePrimary(getMemberReport(view, rule.primary), rule)) return detectPartitionFailure(view, rule, nowMs);
+  if (getMemberReport(view, rule.primary)?.server.kind === 'failing' && isInFailoverCooldown(view, nowMs)) return null;
+  // The primary's own agent reacts immediately. The other members step in only if it does not.
+  const sinceMs = Math.max(local.seen.leadingAtMs, local.seen.ruleAtMs, local.startedAtMs) + config.electionTimeoutMs;
+  if (nowMs < sinceMs) return null;
+  return {
+    trigger: rule.established ? 'primary-unresponsive' : 'election-stalled',
+    noticedMs: nowMs - sinceMs + config.electionTimeoutMs,
+    sinceMs,
+    reason: `The primary ${rule.primary} has not led term ${rule.term} for ${Math.round(nowMs - sinceMs + config.electionTimeoutMs)} ms.`,
+  };
+}
+
+/** Detects a healthy primary that is partitioned from the replicas that its commits wait for. */
+function detectPartitionFailure(view: AgentView, rule: ReplicationRule, nowMs: number): PrimaryFailure | null {
+  const partition = detectPartitionedPrimary(view, rule, nowMs);
+  if (partition === null) return null;
+  const { replicas, silentMs } = partition;
+  return {
+    trigger: 'primary-unheard',
+    noticedMs: silentMs,
+    sinceMs: nowMs - silentMs + view.config.streamVetoMs,
+    reason: `${replicas.join(', ')} lost the primary ${rule.primary} ${Math.round(silentMs)} ms ago but can reach each other: no replica is left to acknowledge its commits.`,
+  };
+}
+
+/**
+ * Returns a replica that vetoes the failover, or null. A live replica that recently received a message from this term's
+ * primary proves that PostgreSQL is running there, even if the agent is not.
+ *
+ * Two kinds of replica cannot veto. A replica on an older timeline may be streaming from a member that was elected but
+ * never promoted. And in a one-way partition, keepalives still arrive from a primary that receives nothing, so once the
+ * primary has been absent for `streamVetoMs`, a replica whose probes of it are lost is ignored.
+ */
+function findVetoingReplica(view: AgentView, rule: ReplicationRule, nowMs: number): string | null {
+  const isLongAbsent = rule.acks > 0 && msSinceLastParticipation(view, rule.primary) >= view.config.streamVetoMs;
+  for (const [id, member] of Object.entries(view.members)) {
+    if (isLongAbsent && member.report.sight?.lost.includes(rule.primary)) continue;
+    const { server } = member.report;
+    if (server.kind !== 'replica' || !server.receiver?.streaming || !isMemberLive(view, id, nowMs)) continue;
+    if (parseStreamName(server.followsAs ?? '')?.term !== rule.term || server.timeline < rule.timeline) continue;
+    const arrivedAtMs = member.lastSeenAtMs - (member.report.restMs ?? 0);
+    if (server.receiver.lastMessageAgeMs + Math.max(0, nowMs - arrivedAtMs) < view.config.streamVetoMs) return id;
+  }
+  return null;
+}
+
+/** The cap on the backoff for consecutive terms that are not established, as a multiple of the first timeout. */
+const MAX_STALL_BACKOFF_FACTOR = 16;
+
+/**
+ * Raises the term if the primary has failed to establish it in time, so that the next term can have a different cohort.
+ * Returns null to keep waiting.
+ *
+ * If no other replica could join the cohort, the timeout doubles with each consecutive term, because every new term
+ * restarts any clone that is in progress.
+ */
+export function raiseTermIfStalled(view: AgentView, rule: ReplicationRule, nowMs: number): Decision | null {
+  const waitedMs = nowMs - view.local.seen.ruleAtMs;
+  const minWaitMs = 2 * view.config.electionTimeoutMs;
+  if (rule.established || waitedMs < minWaitMs) return null;
+  // Count only running replicas. A member that is still cloning or starting would not vote in time to join the next
+  // cohort.
+  const eligible = listLiveCandidates(view, rule, nowMs).filter(
+    id => canJoinCohort(view.state.members[id]) && getMemberReport(view, id)?.server.kind === 'replica',
+  );
+  const newCandidates = filterByAckZone(view.state, rule.primary, eligible).filter(id => !rule.cohort.includes(id));
+  const isAlone = newCandidates.length === 0;
+  if (isAlone && view.state.durability.whenAlone === 'block') return null;
+  if (isAlone && waitedMs < minWaitMs * Math.min(MAX_STALL_BACKOFF_FACTOR, 2 ** (rule.before.length - 1))) return null;
+  return raiseTerm(
+    view,
+    'election-stalled',
+    waitedMs,
+    `Term ${rule.term} was not established for ${Math.round(waitedMs)} ms.`,
+  );
+}

@@ -1,0 +1,102 @@
+// Derives election votes from member reports, and estimates the data loss of electing a member without a quorum.
+
+import type { MemberId, MemberReport, ReplicationRule, WalPosition } from '../../cluster/index.ts';
+import { compareWalPositions, findLastCommonLsn, lagBytes, maxLsn } from '../../cluster/index.ts';
+import type { AgentView } from '../model/view.ts';
+import {
+  getIsolatedWalEnd,
+  getMemberReport,
+  hasForeignSystemId,
+  isDiskFull,
+  isMemberLive,
+} from '../model/view-queries.ts';
+
+/**
+ * A member's vote in an election. It states that the member no longer acknowledges commits of older terms, and that its
+ * WAL ends at `end`.
+ */
+export interface Vote {
+  readonly id: MemberId;
+  readonly end: WalPosition;
+  /** True if the member is live and its server is running, so that it could be promoted now. */
+  readonly ready: boolean;
+  /** True if the member's disk is not full. */
+  readonly hasFreeSpace: boolean;
+}
+
+/**
+ * Returns the vote that a report represents, or null if it is not a vote in `term`.
+ *
+ * A report is a vote if the member has promised exactly this term, runs no operation that could still promote or
+ * connect its server, and is an isolated replica whose end of WAL is certain. A primary that was shut down cleanly
+ * votes without being started, because its last record is the shutdown checkpoint.
+ */
+export function extractVote(
+  report: MemberReport,
+  term: number,
+): { readonly end: WalPosition; readonly running: boolean } | null {
+  if (report.promisedTerm !== term || report.operation !== null) return null;
+  const { server } = report;
+  if (server.kind === 'replica') {
+    const end = getIsolatedWalEnd(server);
+    return end && { end, running: true };
+  }
+  if (server.kind === 'stopped' && server.cleanShutdown && !server.crashed)
+    return { end: { timeline: server.timeline, lsn: server.checkpointLsn + 1n, history: [] }, running: false };
+  return null;
+}
+
+/** Returns the votes of all members in `term`, sorted by member name. */
+export function collectVotes(view: AgentView, term: number, nowMs: number): readonly Vote[] {
+  return Object.keys(view.state.members)
+    .sort()
+    .flatMap(id => {
+      const report = getMemberReport(view, id);
+      const vote = report === null || hasForeignSystemId(view.state, report) ? null : extractVote(report, term);
+      return vote === null
+        ? []
+        : [
+            {
+              id,
+              end: vote.end,
+              ready: vote.running && isMemberLive(view, id, nowMs),
+              hasFreeSpace: !isDiskFull(report),
+            },
+          ];
+    });
+}
+
+export function getVoterIds(votes: readonly Vote[]): ReadonlySet<MemberId> {
+  return new Set(votes.map(vote => vote.id));
+}
+
+/** Returns the most advanced end of WAL among the votes, or null if there are no votes. */
+export function findFurthestWalEnd(votes: readonly Vote[]): WalPosition | null {
+  return votes.reduce<WalPosition | null>(
+    (best, { end }) => (best === null || compareWalPositions(end, best) > 0 ? end : best),
+    null,
+  );
+}
+
+/**
+ * Returns how many bytes of WAL the rule's primary is known to have had beyond `end`.
+ *
+ * Returns null if the primary's position is unknown, if the histories cannot be compared, or if the loss is unbounded:
+ * a primary that last reported during a pause keeps running without a lease.
+ */
+export function estimateLossBytes(view: AgentView, rule: ReplicationRule, end: WalPosition): number | null {
+  const { server, isPaused } = getMemberReport(view, rule.primary) ?? {};
+  if (isPaused && server?.kind !== 'stopped' && server?.kind !== 'replica') return null;
+  const reportedFlushLsn = view.local.primaryFlush?.term === rule.term ? view.local.primaryFlush.lsn : null;
+  if (server?.kind === 'replica' && server.walEnd !== null && reportedFlushLsn === null)
+    return lagBytes(server.walEnd.lsn, end.lsn);
+  if (server?.kind === 'primary' && server.timeline === rule.timeline) {
+    const primaryEnd = {
+      timeline: server.timeline,
+      lsn: maxLsn(server.flushLsn, reportedFlushLsn ?? 0n),
+      history: server.history,
+    };
+    return lagBytes(primaryEnd.lsn, findLastCommonLsn(end, primaryEnd));
+  }
+  return reportedFlushLsn !== null && end.timeline === rule.timeline ? lagBytes(reportedFlushLsn, end.lsn) : null;
+}

@@ -1,0 +1,43 @@
+// Detects that the whole cluster is idle, so that agents can poll and report less often.
+
+import type { Lsn, MemberReport, ReplicationRule } from '../cluster/index.ts';
+import { primaryReportOverdueAtMs } from './election/reachability.ts';
+import type { AgentView } from './model/view.ts';
+import { getActivePrimary, getMemberReport, isElectionInProgress, isMemberLive } from './model/view-queries.ts';
+
+/**
+ * Returns the LSN at which the cluster is idle: every member is healthy and has replayed all WAL, and no operation is
+ * pending. Returns null otherwise. An agent that sees the same LSN for a while may enter idle mode.
+ */
+export function findIdleLsn(view: AgentView, nowMs: number): Lsn | null {
+  const { state, self, local } = view;
+  const { rule } = state;
+  if (!rule?.established || isElectionInProgress(state) || state.intent !== null || state.standby || local.busy)
+    return null;
+  const members = Object.keys(state.members);
+  // A primary without synchronous standbys depends on the lease that its reports renew. Even a single member needs the
+  // lease as soon as a replica is added.
+  if (rule.primary === self && rule.acks === 0) return null;
+  // Stay active once the primary's report is overdue. With `acks` 0 no replica probes the primary, so the expiry of its
+  // lease must not be missed.
+  if (nowMs >= primaryReportOverdueAtMs(view)) return null;
+  const lsn = getActivePrimary(getMemberReport(view, rule.primary), rule)?.flushLsn;
+  if (lsn === undefined) return null;
+  return members.every(id => isMemberLive(view, id, nowMs) && isIdleAt(getMemberReport(view, id), rule, lsn))
+    ? lsn
+    : null;
+}
+
+function isIdleAt(report: MemberReport | null, rule: ReplicationRule, lsn: Lsn): boolean {
+  if (
+    report === null ||
+    report.operation !== null ||
+    report.sight ||
+    report.findings ||
+    report.diskFullForMs !== undefined
+  )
+    return false;
+  const { id, server, openTerm } = report;
+  if (id === rule.primary) return openTerm === rule.term;
+  return server.kind === 'replica' && server.receiver?.streaming === true && server.replayLsn === lsn;
+}

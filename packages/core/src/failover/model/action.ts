@@ -1,0 +1,118 @@
+// The output of `decide`: the actions that an agent can be asked to execute.
+
+import type { ClusterState, Lsn, MemberId, SourceSpec, WalPosition } from '../../cluster/index.ts';
+
+/** An action for the agent to execute. Every action is idempotent, and safe to interrupt at any point. */
+export type AgentAction =
+  /**
+   * Replace the cluster state by compare-and-swap. A conflict is not an error: the agent decides again from the newer
+   * state.
+   */
+  | { readonly kind: 'change-store'; readonly next: ClusterState }
+  /** Persist the promise with fsync. The promise counts as a vote only once the server is also isolated. */
+  | { readonly kind: 'promise'; readonly term: number }
+  | { readonly kind: 'initdb' }
+  /** Start the stopped server as a standby with no upstream, and with synchronous names that no replica can satisfy. */
+  | { readonly kind: 'start-isolated' }
+  /**
+   * Start the stopped server as the primary of the term that it already holds, without a promotion. If its
+   * configuration has synchronous names of this term, they are kept, because a state change whose outcome this agent
+   * never learned may depend on them. Otherwise `synchronousNames` is set first.
+   */
+  | { readonly kind: 'start-primary'; readonly term: number; readonly synchronousNames: string }
+  /** Clear primary_conninfo and wait for the walreceiver to exit. */
+  | { readonly kind: 'isolate' }
+  /** Start the server if necessary, and stream from the given member under this term's application_name. */
+  | {
+      readonly kind: 'follow';
+      readonly from: MemberId;
+      readonly host: string;
+      readonly port: number;
+      readonly applicationName: string;
+      readonly slot: string;
+    }
+  /**
+   * Promote the server onto the given timeline. Synchronous names that no replica can satisfy stay in force until
+   * `synchronousNames` replaces them.
+   */
+  | { readonly kind: 'promote'; readonly term: number; readonly timeline: number; readonly synchronousNames: string }
+  /**
+   * Change synchronous_standby_names on the running primary. When every walsender has loaded the new value, the agent
+   * records the insert LSN in `LocalAgentState.namesInForceSince`.
+   */
+  | { readonly kind: 'set-synchronous-names'; readonly synchronousNames: string }
+  /** Record the primary's current insert LSN as the barrier that its cohort must flush (`LocalAgentState.open`). */
+  | { readonly kind: 'begin-confirm'; readonly term: number }
+  /** Report to the routers that this primary's earlier commits can no longer be lost. */
+  | { readonly kind: 'confirm'; readonly term: number }
+  /** Kill the postmaster and all its children with SIGKILL. */
+  | { readonly kind: 'fence' }
+  /** Shut the server down cleanly, and fence it if that exceeds the timeout. */
+  | { readonly kind: 'shutdown'; readonly timeoutMs: number }
+  /** Save the diverged WAL after `fromLsn`, then rewind if that is safe, or else clone again. */
+  | {
+      readonly kind: 'rejoin';
+      readonly primary: MemberId;
+      readonly host: string;
+      readonly port: number;
+      readonly fromLsn: Lsn;
+      /** The end of this member's WAL. */
+      readonly toLsn: Lsn;
+    }
+  /**
+   * On the standby leader: ensure its slot on a server of the source, start if necessary, and stream from that server.
+   */
+  | {
+      readonly kind: 'follow-source';
+      readonly host: string;
+      readonly port: number;
+      readonly source: SourceSpec;
+      readonly applicationName: string;
+      readonly slot: string;
+    }
+  /**
+   * On the standby leader: save any WAL after the fork point, then clone the given server of the source. The existing
+   * data is kept until the clone is complete.
+   */
+  | {
+      readonly kind: 'copy-source';
+      readonly host: string;
+      readonly port: number;
+      readonly source: SourceSpec;
+      readonly slot: string;
+      readonly forkLsn: Lsn | null;
+    }
+  /** Clone the term's primary, or a replica that streams in that term. */
+  | {
+      readonly kind: 'clone';
+      readonly from: MemberId;
+      readonly host: string;
+      readonly port: number;
+      /**
+       * The primary's timeline history, if it has one. WAL of the old data directory that is not part of this history
+       * is saved first.
+       */
+      readonly lineage?: Omit<WalPosition, 'lsn'>;
+    }
+  /**
+   * Create the physical slots in `ensure` on this member. Other managed slots are dropped only if they are listed in
+   * `drop`.
+   */
+  | { readonly kind: 'slots'; readonly ensure: readonly string[]; readonly drop: readonly string[] }
+  /** Alert the operator. An alarm is logged once, and stays active until its cause is gone. */
+  | { readonly kind: 'alarm'; readonly code: string }
+  | { readonly kind: 'leave' }
+  /** Reconfigure the server as an unmanaged PostgreSQL server, without a restart. */
+  | { readonly kind: 'release' }
+  /** Stop managing the server and leave it running. */
+  | { readonly kind: 'end-release' };
+
+/**
+ * An action, with a reason for the operator and the inputs that led to it. Together they form an entry in the event
+ * log.
+ */
+export interface Decision {
+  readonly action: AgentAction;
+  readonly reason: string;
+  readonly inputs: Readonly<Record<string, string | number | boolean | null>>;
+}

@@ -1,0 +1,37 @@
+// Updates an agent's record of a member when a report from that member arrives.
+
+import type { MemberReport } from '../../cluster/index.ts';
+import type { ObservedMember } from './view.ts';
+
+/** The receiving agent's own contact with the store. */
+export interface StoreContact {
+  readonly leaseMs: number;
+  /**
+   * Monotonic time at which the store responded again after an outage longer than a lease. The agent's start time if
+   * there was no outage.
+   */
+  readonly storeReconnectedAtMs: number;
+}
+
+/**
+ * Returns the updated record of a member after its report has arrived.
+ *
+ * A sender that has had no response from the store for a whole lease does not count as participating: in a one-way
+ * partition its reports arrive, but it cannot see an election. The exception is just after this agent's own store
+ * outage, which probably affected all members.
+ */
+export function recordMemberReport(
+  previous: ObservedMember | undefined,
+  report: MemberReport,
+  arrivedAtMs: number,
+  { leaseMs, storeReconnectedAtMs }: StoreContact,
+): ObservedMember {
+  const isParticipating = (report.unansweredMs ?? 0) <= leaseMs || arrivedAtMs - storeReconnectedAtMs <= leaseMs;
+  const lastSeenAtMs = arrivedAtMs + (report.restMs ?? 0);
+  return {
+    report,
+    lastSeenAtMs,
+    lastParticipatedAtMs:
+      isParticipating || !previous ? lastSeenAtMs : (previous.lastParticipatedAtMs ?? previous.lastSeenAtMs),
+  };
+}

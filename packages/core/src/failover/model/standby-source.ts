@@ -1,0 +1,64 @@
+// What a member of a standby cluster has observed of its source cluster, and the choice of the source server to stream
+// from.
+
+import {
+  findLastCommonLsn,
+  isAncestor,
+  type Lsn,
+  type SourceAddress,
+  type SourceFault,
+  type SourceServer,
+  type TimelineHistory,
+  type WalPosition,
+} from '../../cluster/index.ts';
+
+/** A server of the source, with the details that only the observing member needs and does not publish. */
+export interface ObservedSourceServer extends SourceServer {
+  readonly history: TimelineHistory;
+  /**
+   * The LSN from which this cluster's slot retains WAL on the server. Null if the slot does not exist or has been
+   * invalidated.
+   */
+  readonly slotLsn: Lsn | null;
+}
+
+/** The result of this agent's last observation of the source. */
+export interface ObservedSourceCluster {
+  /** The source's system identifier in decimal, or null until one of its servers has responded. */
+  readonly systemId: string | null;
+  /** The servers that responded and can be followed. */
+  readonly servers: readonly ObservedSourceServer[];
+  readonly faults: readonly SourceFault[];
+}
+
+/**
+ * Chooses the source server to stream from, or returns null if there is none. Among the servers on the newest timeline
+ * it prefers the primary, then the current upstream, then the most advanced. A primary on an older timeline has been
+ * replaced, and its new WAL may not be part of the source's history.
+ */
+export function chooseSourceServer(
+  servers: readonly ObservedSourceServer[],
+  current: SourceAddress | null,
+): ObservedSourceServer | null {
+  const newest = Math.max(...servers.map(({ timeline }) => timeline));
+  const rank = (server: ObservedSourceServer): number =>
+    (server.role === 'primary' ? 2 : 0) + (current && isSameAddress(server, current) ? 1 : 0);
+  const onNewestTimeline = servers.filter(({ timeline }) => timeline === newest);
+  return (
+    onNewestTimeline.toSorted((a, b) => rank(b) - rank(a) || (b.lsn > a.lsn ? 1 : b.lsn < a.lsn ? -1 : 0))[0] ?? null
+  );
+}
+
+export function isSameAddress(a: SourceAddress, b: SourceAddress): boolean {
+  return a.host === b.host && a.port === b.port;
+}
+
+/**
+ * Returns the LSN at which the upstream's history (`ahead`) forks off before the local end of WAL, or null if the local
+ * WAL has not diverged. An upstream that is behind on the same timeline, or on an older timeline, is not a fork: it
+ * only has to catch up.
+ */
+export function findForkPoint(end: WalPosition, ahead: WalPosition): Lsn | null {
+  if (end.timeline >= ahead.timeline || isAncestor(end, ahead)) return null;
+  return findLastCommonLsn(end, ahead);
+}

@@ -1,0 +1,225 @@
+// Small queries on an agent's view that all failover logic shares (liveness, terms, eligibility, backoff), and the
+// constructors of decisions.
+
+import type {
+  AckRule,
+  ClusterState,
+  ElectionTrigger,
+  MemberId,
+  MemberReport,
+  MemberSpec,
+  OperatorIntent,
+  PrimaryServer,
+  ReplicaServer,
+  ReplicationRule,
+  WalPosition,
+} from '../../cluster/index.ts';
+import { hasElectionQuorum, isElectable, isSyncEligible } from '../../cluster/index.ts';
+import type { AgentAction, Decision } from './action.ts';
+import type { AgentView } from './view.ts';
+
+/** Combines an action with the reason and inputs that are logged for it. */
+export function createDecision(action: AgentAction, reason: string, inputs: Decision['inputs'] = {}): Decision {
+  return { action, reason, inputs };
+}
+
+/** Returns the decision to replace the cluster state with `next` by compare-and-swap. */
+export function updateClusterState(next: ClusterState, reason: string, inputs: Decision['inputs'] = {}): Decision {
+  return createDecision({ kind: 'change-store', next }, reason, inputs);
+}
+
+export function getMemberReport(view: AgentView, id: MemberId): MemberReport | null {
+  return view.members[id]?.report ?? null;
+}
+
+export function getOwnReport(view: AgentView): MemberReport | null {
+  return getMemberReport(view, view.self);
+}
+
+/**
+ * Returns how long the member had gone without reporting when this agent was last in sync with the store. For a member
+ * that has never reported, the time counts from this agent's start.
+ */
+export function msSinceLastReport(view: AgentView, id: MemberId): number {
+  return msSinceSeen(view, id, view.members[id]?.lastSeenAtMs);
+}
+
+/**
+ * Like `msSinceLastReport`, but ignores reports from a member that receives no responses from the store. Do not use
+ * this for leases: any report that reached the store may still renew one.
+ */
+export function msSinceLastParticipation(view: AgentView, id: MemberId): number {
+  return msSinceSeen(view, id, view.members[id]?.lastParticipatedAtMs ?? view.members[id]?.lastSeenAtMs);
+}
+
+function msSinceSeen(view: AgentView, id: MemberId, lastSeenAtMs: number = view.local.startedAtMs): number {
+  if (id === view.self) return 0;
+  return Math.max(0, view.storeSyncedAtMs - Math.max(lastSeenAtMs, view.local.startedAtMs));
+}
+
+/** Returns true if the member has reported within `leaseMs`. An agent always considers itself live. */
+export function isMemberLive(view: AgentView, id: MemberId, nowMs: number): boolean {
+  if (id === view.self) return true;
+  const member = view.members[id];
+  return member !== undefined && nowMs - member.lastSeenAtMs <= view.config.leaseMs;
+}
+
+/** A member counts as lost after this many replica timeouts without a report. */
+const MEMBER_LOST_TIMEOUTS = 3;
+
+/**
+ * Returns true if the member has not reported for a long time, or has no data of this cluster. Only then may an alarm
+ * advise the operator to continue without the member's data.
+ */
+export function isMemberLost(view: AgentView, id: MemberId): boolean {
+  const report = getMemberReport(view, id);
+  if (report !== null && (report.server.kind === 'absent' || hasForeignSystemId(view.state, report))) return true;
+  return msSinceLastReport(view, id) >= MEMBER_LOST_TIMEOUTS * view.config.replicaTimeoutMs;
+}
+
+/**
+ * Returns the margin for clock drift. Other members wait this much beyond the lease before they assume that a primary
+ * with `acks` 0 has fenced itself.
+ */
+export function leaseMarginMs(view: AgentView): number {
+  return Math.max(view.config.heartbeatMs, view.config.leaseMs / 4);
+}
+
+/** Returns the highest term in the state, whether proposed or already in force. */
+export function getHighestTerm(state: ClusterState): number {
+  return Math.max(state.proposal?.term ?? 0, state.rule?.term ?? 0);
+}
+
+export function isElectionInProgress(state: ClusterState): boolean {
+  return getHighestTerm(state) > (state.rule?.term ?? 0);
+}
+
+/**
+ * Returns the member's server if it is the current term's primary: the rule names the member, and its server writes the
+ * term's timeline. Otherwise returns null.
+ */
+export function getActivePrimary(report: MemberReport | null, rule: ReplicationRule): PrimaryServer | null {
+  if (report === null || report.id !== rule.primary || report.server.kind !== 'primary') return null;
+  return report.server.timeline === rule.timeline ? report.server : null;
+}
+
+/**
+ * Returns the end of WAL of a replica that has no upstream, and whose WAL therefore cannot grow. Returns null if the
+ * replica has an upstream or its end of WAL is not certain yet.
+ */
+export function getIsolatedWalEnd(server: ReplicaServer): WalPosition | null {
+  return server.followsAs === null && server.receiver === null ? server.walEnd : null;
+}
+
+/**
+ * Returns true for a delayed replica that still has local WAL to replay. PostgreSQL requests more WAL only when none is
+ * left, so until then the replica may not be streaming and its end of WAL may be unknown.
+ */
+export function isDelayingReplay(
+  spec: MemberSpec | undefined,
+  { receiver, replayLsn, walEnd }: ReplicaServer,
+): boolean {
+  if (spec === undefined || spec.applyDelayMs === 0 || receiver?.streaming) return false;
+  return walEnd === null || (replayLsn ?? 0n) < walEnd.lsn;
+}
+
+export function toAckRule(rule: ReplicationRule): AckRule {
+  return { term: rule.term, primary: rule.primary, cohort: rule.cohort, acks: rule.acks };
+}
+
+/** Returns the target of a switchover or failover intent, or null if there is none. */
+export function getRequestedPrimary(intent: OperatorIntent | null): MemberId | null {
+  return intent?.kind === 'switchover' || intent?.kind === 'failover' ? intent.to : null;
+}
+
+/** Returns true if the member is electable and is not leaving the cluster. */
+export function canBecomePrimary(spec: MemberSpec | undefined): boolean {
+  return spec !== undefined && spec.lifecycle === 'member' && isElectable(spec);
+}
+
+/** Returns true if the member may be a synchronous standby and is not leaving the cluster. */
+export function canJoinCohort(spec: MemberSpec | undefined): boolean {
+  return spec !== undefined && spec.lifecycle === 'member' && isSyncEligible(spec);
+}
+
+/**
+ * Returns true if the member's disk is full. Such a member can still vote, but has no space for the WAL of a new term.
+ */
+export function isDiskFull(report: MemberReport | null): boolean {
+  return report?.diskFullForMs !== undefined;
+}
+
+/** Returns the live members, other than the primary, that have data and can vote without a repair. Sorted by name. */
+export function listLiveCandidates(view: AgentView, rule: ReplicationRule, nowMs: number): readonly MemberId[] {
+  return Object.keys(view.state.members)
+    .filter(id => {
+      if (id === rule.primary || !isMemberLive(view, id, nowMs)) return false;
+      const report = getMemberReport(view, id);
+      if (report === null || hasForeignSystemId(view.state, report)) return false;
+      return report.server.kind === 'replica' || report.server.kind === 'starting' || report.server.kind === 'stopped';
+    })
+    .sort();
+}
+
+/**
+ * Returns true if an election could succeed without the current primary. A primary must never be fenced for an election
+ * that cannot.
+ */
+export function canReplacePrimary(view: AgentView, rule: ReplicationRule, nowMs: number): boolean {
+  const candidates = listLiveCandidates(view, rule, nowMs);
+  return (
+    hasElectionQuorum(rule, new Set(candidates)) &&
+    candidates.some(id => canBecomePrimary(view.state.members[id]) && !isDiskFull(getMemberReport(view, id)))
+  );
+}
+
+/** Returns true if the member's data directory belongs to another cluster. */
+export function hasForeignSystemId(state: ClusterState, report: MemberReport): boolean {
+  return state.systemId !== null && report.systemId !== null && report.systemId !== state.systemId;
+}
+
+/**
+ * Staggers a step that any agent may take: the first live member (or `first`) acts at `sinceMs`, and each further
+ * member one heartbeat later. This only avoids needless races; compare-and-swap makes them harmless anyway.
+ */
+export function hasStaggerDelayElapsed(
+  view: AgentView,
+  sinceMs: number,
+  nowMs: number,
+  first: MemberId | null = null,
+): boolean {
+  const live = Object.keys(view.state.members)
+    .filter(id => isMemberLive(view, id, nowMs))
+    .sort((a, b) => Number(b === first) - Number(a === first) || (a < b ? -1 : 1));
+  const rank = Math.max(0, live.indexOf(view.self));
+  return nowMs - sinceMs >= rank * view.config.heartbeatMs;
+}
+
+/** Returns true if the next repair attempt may start. Attempts use exponential backoff, capped at 30 seconds. */
+export function isRepairDue(view: AgentView, nowMs: number): boolean {
+  const { attempts, lastAtMs } = view.local.repair;
+  if (attempts === 0) return true;
+  return nowMs - lastAtMs >= Math.min(30_000, 250 * 2 ** Math.min(attempts, 10));
+}
+
+/**
+ * Returns true if the current term began with an automatic failover less than `flapBlockMs` ago. Callers use it to
+ * prevent flapping while the primary still responds.
+ */
+export function isInFailoverCooldown(view: AgentView, nowMs: number): boolean {
+  return didTermBeginRecently(view, nowMs, trigger => trigger.startsWith('primary-'));
+}
+
+/** Returns true if the current term began less than `flapBlockMs` ago with a matching trigger. */
+export function didTermBeginRecently(
+  view: AgentView,
+  nowMs: number,
+  matchesTrigger: (trigger: ElectionTrigger) => boolean,
+): boolean {
+  const last = view.state.history.at(-1);
+  if (last === undefined || !matchesTrigger(last.trigger)) return false;
+  const { seen, startedAtMs } = view.local;
+  const sawTermBegin = seen.ruleAtMs > startedAtMs;
+  const ageMs = sawTermBegin ? nowMs - seen.ruleAtMs : view.wallMs - last.electedAtMs;
+  return ageMs < view.config.flapBlockMs;
+}

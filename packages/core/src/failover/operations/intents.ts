@@ -1,0 +1,172 @@
+// Carries out or refuses operator intents: switchover, forced failover and restart. An intent stays in the cluster
+// state until it has succeeded or an agent drops it with a reason.
+
+import type { MemberId, OperatorIntent, PrimaryServer, ReplicationRule } from '../../cluster/index.ts';
+import { lagBytes } from '../../cluster/index.ts';
+import { raiseTerm } from '../election/triggers.ts';
+import type { Decision } from '../model/action.ts';
+import type { AgentView } from '../model/view.ts';
+import {
+  canBecomePrimary,
+  canReplacePrimary,
+  createDecision,
+  getMemberReport,
+  getRequestedPrimary,
+  hasStaggerDelayElapsed,
+  isDiskFull,
+  isMemberLive,
+  listLiveCandidates,
+  updateClusterState,
+} from '../model/view-queries.ts';
+import { getStreamingMembers } from '../replication/cohort.ts';
+import { filterByAckZone } from '../replication/zones.ts';
+import { handleRestartOnPrimary } from './restart-intent.ts';
+
+/**
+ * A switchover to a replica that lags by more than this is refused, because clients would have to wait for it to catch
+ * up.
+ */
+const MAX_SWITCHOVER_LAG_BYTES = 16 * 1024 * 1024;
+
+/** Returns the decision to remove the pending intent from the state without carrying it out. */
+export function dropIntent(view: AgentView, reason: string): Decision {
+  const { intent } = view.state;
+  return updateClusterState({ ...view.state, intent: null }, reason, {
+    intent: intent?.kind ?? null,
+    to: getRequestedPrimary(intent),
+  });
+}
+
+/** Handles the pending intent, if any, on the agent of a running primary. */
+export function handleIntent(
+  view: AgentView,
+  rule: ReplicationRule,
+  server: PrimaryServer,
+  nowMs: number,
+): readonly Decision[] {
+  const { intent } = view.state;
+  if (intent === null) return [];
+  if (intent.fromTerm < rule.term)
+    return [
+      dropIntent(
+        view,
+        `The ${intent.kind} was requested in term ${intent.fromTerm}, but the current term is ${rule.term}.`,
+      ),
+    ];
+  switch (intent.kind) {
+    case 'switchover':
+      return handleSwitchoverIntent(view, rule, server, intent, nowMs);
+    case 'failover':
+      return handleFailoverIntent(view, rule, intent, nowMs);
+    case 'restart':
+      return handleRestartOnPrimary(view, intent, nowMs);
+    default:
+      // An intent from a newer release. Leave it for a member that supports it.
+      intent satisfies never;
+      return [];
+  }
+}
+
+type SwitchoverIntent = Extract<OperatorIntent, { kind: 'switchover' }>;
+
+function handleSwitchoverIntent(
+  view: AgentView,
+  rule: ReplicationRule,
+  server: PrimaryServer,
+  intent: SwitchoverIntent,
+  nowMs: number,
+): readonly Decision[] {
+  const target = intent.to ?? chooseSwitchoverTarget(view, rule, server, nowMs);
+  const refusal =
+    target === null ? 'no replica may take over now' : findSwitchoverBlocker(view, rule, server, target, nowMs);
+  if (target === null || refusal !== null)
+    return [dropIntent(view, `Switchover refused: ${refusal}. Nothing was changed.`)];
+  const waitedMs = nowMs - view.local.seen.intentAtMs;
+  const { drainTimeoutMs } = view.config;
+  if (!view.local.routersDrained && waitedMs < drainTimeoutMs) return [];
+  const reason = `Switchover to ${target}: ${view.local.routersDrained ? 'no transaction is open' : 'open transactions have run out of time'}; shut down cleanly.`;
+  return [
+    createDecision({ kind: 'shutdown', timeoutMs: drainTimeoutMs }, reason, { target, waitedMs: Math.round(waitedMs) }),
+  ];
+}
+
+/** Returns why `target` cannot take over without a delay or data loss, or null if it can. */
+function findSwitchoverBlocker(
+  view: AgentView,
+  rule: ReplicationRule,
+  server: PrimaryServer,
+  target: MemberId,
+  nowMs: number,
+): string | null {
+  const spec = view.state.members[target];
+  if (spec === undefined) return `there is no member ${target}`;
+  if (target === rule.primary) return `${target} is already the primary`;
+  if (spec.applyDelayMs > 0) return `${target} is a delayed replica`;
+  if (!canBecomePrimary(spec)) return `${target} is marked ${spec.nofailover ? 'nofailover' : 'leaving'}`;
+  if (!isMemberLive(view, target, nowMs)) return `${target} does not answer`;
+  if (isDiskFull(getMemberReport(view, target))) return `the disk of ${target} is full`;
+  const sender = getStreamingMembers(server, rule).get(target);
+  if (sender === undefined) return `${target} does not stream from the primary`;
+  const behind = lagBytes(server.flushLsn, sender.flushLsn ?? 0n);
+  if (behind > MAX_SWITCHOVER_LAG_BYTES) return `${target} is ${behind} bytes behind`;
+  // A replica that is outside the cohort only because of its zone may still take over: it receives the primary's last
+  // record during the clean shutdown.
+  const isInAckZone = filterByAckZone(view.state, rule.primary, [...rule.cohort, target]).includes(target);
+  if (rule.acks > 0 && isInAckZone && !rule.cohort.includes(target)) return `${target} is not in the cohort`;
+  return null;
+}
+
+function chooseSwitchoverTarget(
+  view: AgentView,
+  rule: ReplicationRule,
+  server: PrimaryServer,
+  nowMs: number,
+): MemberId | null {
+  const eligible = Object.values(view.state.members).filter(
+    spec => findSwitchoverBlocker(view, rule, server, spec.id, nowMs) === null,
+  );
+  return eligible.toSorted((a, b) => b.priority - a.priority || (a.id < b.id ? -1 : 1))[0]?.id ?? null;
+}
+
+/**
+ * Starts the election after the primary has shut down for a switchover. The election ensures that the winner has the
+ * primary's last record. Returns null if no switchover is pending.
+ */
+export function handOverAfterShutdown(view: AgentView, rule: ReplicationRule, nowMs: number): Decision | null {
+  const { intent } = view.state;
+  if (intent?.kind !== 'switchover' || intent.fromTerm !== rule.term) return null;
+  const target = intent.to ?? listLiveCandidates(view, rule, nowMs)[0];
+  if (target === undefined || !listLiveCandidates(view, rule, nowMs).includes(target))
+    return dropIntent(view, `Switchover cancelled: ${target ?? 'no replica'} no longer answers.`);
+  return raiseTerm(view, 'switchover', 0, `Switchover to ${target}: the primary is shut down.`);
+}
+
+/**
+ * Handles a failover that an operator requested: raises the term if an election could succeed, and otherwise drops the
+ * intent. Any agent may do this.
+ */
+export function handleFailoverIntent(
+  view: AgentView,
+  rule: ReplicationRule,
+  intent: OperatorIntent,
+  nowMs: number,
+): readonly Decision[] {
+  if (intent.kind !== 'failover' || intent.fromTerm !== rule.term) return [];
+  if (!hasStaggerDelayElapsed(view, view.local.seen.intentAtMs, nowMs)) return [];
+  const others = listLiveCandidates(view, rule, nowMs).filter(id => canBecomePrimary(view.state.members[id]));
+  const isPossible = intent.acceptDataLoss ? others.length > 0 : canReplacePrimary(view, rule, nowMs);
+  if (!isPossible) {
+    const advice = intent.acceptDataLoss
+      ? 'no other member can become the primary'
+      : 'too few members answer to be sure of every commit (see --accept-data-loss)';
+    return [dropIntent(view, `Failover refused: ${advice}. Nothing was changed.`)];
+  }
+  return [
+    raiseTerm(
+      view,
+      'operator',
+      0,
+      `An operator requested a failover${intent.acceptDataLoss ? ' and accepted data loss' : ''}.`,
+    ),
+  ];
+}

@@ -1,0 +1,112 @@
+// Carries out a `restart` intent, which restarts the PostgreSQL server of one member. A rolling restart issues these
+// intents one at a time.
+
+import type { OperatorIntent, ReplicationRule } from '../../cluster/index.ts';
+import { parseReplicationName } from '../../cluster/index.ts';
+import type { Decision } from '../model/action.ts';
+import type { AgentView } from '../model/view.ts';
+import {
+  createDecision,
+  getMemberReport,
+  getOwnReport,
+  isDelayingReplay,
+  isMemberLive,
+  updateClusterState,
+} from '../model/view-queries.ts';
+
+type RestartIntent = Extract<OperatorIntent, { kind: 'restart' }>;
+
+/** How many heartbeats routers get to stop sending reads to a replica before it is restarted. */
+const REPLICA_DRAIN_HEARTBEATS = 2;
+
+/**
+ * Handles a restart intent on the primary's agent. The primary restarts after draining, as in a switchover. Intents for
+ * other members are left to their agents.
+ */
+export function handleRestartOnPrimary(view: AgentView, intent: RestartIntent, nowMs: number): readonly Decision[] {
+  if (intent.member !== view.self) {
+    const spec = view.state.members[intent.member];
+    return spec?.lifecycle === 'member' ? [] : [refuseRestart(view, intent, `${intent.member} is no longer a member`)];
+  }
+  const completion = completeIfRestarted(view, intent);
+  if (completion !== null) return completion;
+  const waitedMs = nowMs - view.local.seen.intentAtMs;
+  const { drainTimeoutMs } = view.config;
+  if (!view.local.routersDrained && waitedMs < drainTimeoutMs) return [];
+  const reason = `Restart of the primary: ${view.local.routersDrained ? 'no transaction is open' : 'open transactions have run out of time'}; shut down cleanly.`;
+  return [createDecision({ kind: 'shutdown', timeoutMs: drainTimeoutMs }, reason, { waitedMs: Math.round(waitedMs) })];
+}
+
+/**
+ * Handles a restart intent for this replica. The intent is refused if commits could not be acknowledged without the
+ * replica.
+ */
+export function handleRestartOnReplica(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
+  const { intent } = view.state;
+  const server = getOwnReport(view)?.server;
+  if (
+    intent?.kind !== 'restart' ||
+    intent.member !== view.self ||
+    intent.fromTerm !== rule.term ||
+    server?.kind !== 'replica'
+  )
+    return [];
+  const follows = parseReplicationName(server.followsAs ?? '');
+  const isReplicating = server.receiver?.streaming === true || isDelayingReplay(view.state.members[view.self], server);
+  const hasRejoined = follows?.term === rule.term && isReplicating;
+  const completion = completeIfRestarted(view, intent);
+  if (completion !== null) return hasRejoined ? completion : [];
+  if (!canCommitWithoutSelf(view, rule, nowMs))
+    return [
+      refuseRestart(view, intent, `without ${view.self} fewer than ${rule.acks} replicas could acknowledge a commit`),
+    ];
+  if (nowMs - view.local.seen.intentAtMs < REPLICA_DRAIN_HEARTBEATS * view.config.heartbeatMs) return [];
+  return [
+    createDecision(
+      { kind: 'shutdown', timeoutMs: view.config.drainTimeoutMs },
+      'An operator requested a restart of this replica: shut down cleanly.',
+    ),
+  ];
+}
+
+/**
+ * Returns null while the old postmaster is still running. Otherwise returns the decision that completes the intent, or
+ * nothing if the new postmaster's start time is not known yet.
+ */
+function completeIfRestarted(view: AgentView, intent: RestartIntent): readonly Decision[] | null {
+  const startedAtMs = getOwnReport(view)?.startedAtMs ?? null;
+  if (startedAtMs === intent.startedAtMs) return null;
+  if (startedAtMs === null) return [];
+  return [
+    updateClusterState({ ...view.state, intent: null }, `PostgreSQL of ${intent.member} was restarted.`, {
+      member: intent.member,
+      restarted: true,
+    }),
+  ];
+}
+
+function refuseRestart(view: AgentView, { member }: RestartIntent, why: string): Decision {
+  return updateClusterState(
+    { ...view.state, intent: null },
+    `Restart of ${member} refused: ${why}. Nothing was changed.`,
+    {
+      member,
+      restarted: false,
+    },
+  );
+}
+
+/** Returns true if at least `acks` other cohort members are streaming, or if commits do not depend on this member. */
+function canCommitWithoutSelf(view: AgentView, rule: ReplicationRule, nowMs: number): boolean {
+  if (rule.acks === 0 || !rule.cohort.includes(view.self)) return true;
+  const streamingOthers = rule.cohort.filter(id => {
+    const server = getMemberReport(view, id)?.server;
+    return (
+      id !== view.self &&
+      isMemberLive(view, id, nowMs) &&
+      server?.kind === 'replica' &&
+      server.receiver?.streaming === true
+    );
+  });
+  return streamingOthers.length >= rule.acks;
+}

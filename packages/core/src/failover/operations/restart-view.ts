@@ -1,0 +1,144 @@
+// Condenses the cluster state and the members' reports into a `RestartView`, from which rolling restarts, moves and
+// releases are planned.
+
+import type { ClusterState, MemberId, MemberReport, MemberSpec, ReplicationRule } from '../../cluster/index.ts';
+import { parseReplicationName } from '../../cluster/index.ts';
+import {
+  canBecomePrimary,
+  getActivePrimary,
+  hasForeignSystemId,
+  isDelayingReplay,
+  isElectionInProgress,
+} from '../model/view-queries.ts';
+import { shouldBeInCohort } from '../replication/zones.ts';
+import type { RestartCandidate, RestartView } from './rolling-restart.ts';
+
+/** Selects the servers that a rolling restart restarts. */
+export type RestartScope =
+  /** Servers that have settings pending a restart. */
+  | { readonly kind: 'pending' }
+  /** Servers that run a different minor version from the installed one. */
+  | { readonly kind: 'upgrade' }
+  /** Specific postmasters, identified by member and start time. */
+  | { readonly kind: 'postmasters'; readonly startedAtMs: Readonly<Record<MemberId, number>> };
+
+/** The newest report of each member that has reported recently. */
+export type LiveReports = ReadonlyMap<MemberId, MemberReport>;
+
+/** Builds the input for `nextRestartStep` from the cluster state and the reports of live members. */
+export function buildRestartView(state: ClusterState, reports: LiveReports, scope: RestartScope): RestartView {
+  const { rule } = state;
+  const specs = Object.values(state.members).filter(({ lifecycle }) => lifecycle === 'member');
+  specs.sort((a, b) => b.priority - a.priority || (a.id < b.id ? -1 : 1));
+  const writablePrimary =
+    rule !== null && isAcceptingWrites(state, rule, reports.get(rule.primary)) ? rule.primary : null;
+  return {
+    primary: writablePrimary,
+    acks: rule?.acks ?? 0,
+    usesQuorum: state.durability.mode === 'quorum',
+    members: rule === null ? [] : specs.map(spec => toRestartCandidate(state, rule, spec, reports, scope)),
+  };
+}
+
+function isAcceptingWrites(state: ClusterState, rule: ReplicationRule, report: MemberReport | undefined): boolean {
+  return (
+    rule.established &&
+    !isElectionInProgress(state) &&
+    report?.openTerm === rule.term &&
+    getActivePrimary(report, rule) !== null
+  );
+}
+
+function toRestartCandidate(
+  state: ClusterState,
+  rule: ReplicationRule,
+  spec: MemberSpec,
+  reports: LiveReports,
+  scope: RestartScope,
+): RestartCandidate {
+  const report = reports.get(spec.id);
+  const detail =
+    report === undefined
+      ? 'not responding'
+      : (describeMissingData(scope, report) ?? describeHealthProblem(state, rule, spec, report));
+  return {
+    id: spec.id,
+    isDue: report !== undefined && isDue(scope, report),
+    isHealthy: detail === null,
+    detail,
+    inCohort: rule.cohort.includes(spec.id),
+    isElectable: canBecomePrimary(spec),
+    limits: report?.limits ?? null,
+    hasReplayedPrimaryLimits: hasReplayedPrimaryStart(report, reports.get(rule.primary)),
+  };
+}
+
+/** Returns a message if the report lacks the data that shows whether the member needs a restart, otherwise null. */
+function describeMissingData(scope: RestartScope, report: MemberReport): string | null {
+  return scope.kind === 'pending' && report.pendingRestart === undefined ? 'not checked yet' : null;
+}
+
+/** Returns a short description of what is wrong with the member, or null if it is healthy. */
+function describeHealthProblem(
+  state: ClusterState,
+  rule: ReplicationRule,
+  spec: MemberSpec,
+  report: MemberReport,
+): string | null {
+  const { server } = report;
+  if (hasForeignSystemId(state, report)) return 'of another cluster';
+  if (report.operation !== null && report.operation.kind !== 'reconfiguring') return report.operation.kind;
+  if (spec.id === rule.primary) return isAcceptingWrites(state, rule, report) ? null : 'not open yet';
+  if (server.kind !== 'replica') return server.kind;
+  const follows = server.followsAs === null ? null : parseReplicationName(server.followsAs);
+  if (follows?.term !== rule.term || !(server.receiver?.streaming || isDelayingReplay(spec, server)))
+    return 'not streaming yet';
+  return rule.cohort.includes(spec.id) || !shouldBeInCohort(state, rule, spec) ? null : 'not in the cohort yet';
+}
+
+function isDue(scope: RestartScope, report: MemberReport): boolean {
+  switch (scope.kind) {
+    case 'pending':
+      return (report.pendingRestart ?? []).length > 0;
+    case 'upgrade':
+      return isOutdated(report);
+    case 'postmasters':
+      return scope.startedAtMs[report.id] !== undefined && scope.startedAtMs[report.id] === report.startedAtMs;
+    default:
+      return scope satisfies never;
+  }
+}
+
+function isOutdated({ serverVersion, installedVersion = null }: MemberReport): boolean {
+  return serverVersion !== null && installedVersion !== null && serverVersion !== installedVersion;
+}
+
+/**
+ * A primary writes its hot standby limits to the WAL at startup, before `openLsn`. A replica is bound by those limits
+ * once it has replayed that far.
+ */
+function hasReplayedPrimaryStart(replica: MemberReport | undefined, primary: MemberReport | undefined): boolean {
+  if (replica?.server.kind !== 'replica') return true;
+  const openLsn = primary?.openLsn ?? null;
+  return openLsn === null || (replica.server.replayLsn !== null && replica.server.replayLsn >= openLsn);
+}
+
+/** Returns the PostgreSQL major version of a server_version_num. */
+export function toMajorVersion(version: number): number {
+  return Math.floor(version / 10_000);
+}
+
+/**
+ * Returns the first member whose installed binaries have a different major version from its running server, or null if
+ * there is none. Such a server could not start again on its data.
+ */
+export function findMajorVersionMismatch(
+  reports: LiveReports,
+): { readonly id: MemberId; readonly running: number; readonly installed: number } | null {
+  for (const [id, { serverVersion, installedVersion = null }] of reports) {
+    if (serverVersion === null || installedVersion === null) continue;
+    const [running, installed] = [toMajorVersion(serverVersion), toMajorVersion(installedVersion)];
+    if (running !== installed) return { id, running, installed };
+  }
+  return null;
+}

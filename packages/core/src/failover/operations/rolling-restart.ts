@@ -1,0 +1,224 @@
+// Plans a rolling restart: the replicas restart one at a time, and a switchover then restarts the primary.
+//
+// Two constraints shape the order. Enough synchronous standbys must stay up for commits to be acknowledged. And a
+// replica's limits (`HOT_STANDBY_SETTINGS`, such as max_connections) must never be below its primary's, so raised
+// limits reach the replicas first and lowered limits reach the primary first.
+
+import type { MemberId, StandbyLimits } from '../../cluster/index.ts';
+import { HOT_STANDBY_SETTINGS } from '../../cluster/index.ts';
+
+/** The state of one member, as far as it matters for a rolling restart. */
+export interface RestartCandidate {
+  readonly id: MemberId;
+  /** True if the member's server is in the restart's scope and has not been restarted yet. */
+  readonly isDue: boolean;
+  /**
+   * True if the member is the writable primary, or streams in the current term and is in the cohort if it should be. No
+   * other operation may be running on it.
+   */
+  readonly isHealthy: boolean;
+  /** Why the member is not healthy, for display. Null if it is. */
+  readonly detail: string | null;
+  readonly inCohort: boolean;
+  readonly isElectable: boolean;
+  readonly limits: StandbyLimits | null;
+  /** False for a replica that has not yet replayed the limits that its primary logged at startup. */
+  readonly hasReplayedPrimaryLimits: boolean;
+}
+
+/** The input of `nextRestartStep`. */
+export interface RestartView {
+  /** The primary, or null if none accepts writes at the moment. */
+  readonly primary: MemberId | null;
+  /** Number of cohort members that a commit waits for. */
+  readonly acks: number;
+  /** True if durability is `quorum`, so that commits must stay synchronously replicated. */
+  readonly usesQuorum: boolean;
+  /** The members that are not leaving, in order of preference as the primary. */
+  readonly members: readonly RestartCandidate[];
+}
+
+export type RestartStep =
+  /** Restart the member in place, in its current role. */
+  | { readonly kind: 'restart'; readonly member: MemberId }
+  /** Switch over to another member. The old primary comes back as a replica, which restarts it. */
+  | { readonly kind: 'switchover'; readonly from: MemberId; readonly to: MemberId }
+  | { readonly kind: 'wait'; readonly why: string }
+  | { readonly kind: 'refused'; readonly why: string }
+  | { readonly kind: 'done' };
+
+/**
+ * Returns the next step of a rolling restart. The step depends only on the view, so an interrupted restart can be
+ * resumed.
+ *
+ * No step takes down a replica that commits depend on, and no replica is started with a limit below its primary's,
+ * because it would refuse to start. A primary whose limits are being lowered restarts first, in place.
+ */
+export function nextRestartStep(view: RestartView): RestartStep {
+  const primaryMember = view.members.find(({ id }) => id === view.primary);
+  const unhealthy = view.members.find(({ isHealthy }) => !isHealthy);
+  if (primaryMember === undefined) return { kind: 'wait', why: 'no primary is accepting writes' };
+  if (unhealthy !== undefined) return { kind: 'wait', why: `${unhealthy.id} is ${unhealthy.detail ?? 'not back yet'}` };
+  const due = view.members
+    .filter(member => member.isDue && member !== primaryMember)
+    .map(member => withRaisedLimits(member, primaryMember));
+  const compatible = due.filter(member => canStartAsReplicaOf(member, primaryMember));
+  const next = compatible.find(isSafeToStart) ?? compatible[0];
+  if (next !== undefined) return restartReplica(view, next);
+  if (primaryMember.isDue)
+    return due.length > 0 ? restartInPlace(view, primaryMember) : restartPrimary(view, primaryMember);
+  return { kind: 'done' };
+}
+
+/**
+ * Returns the member with the limits that it will actually start with. If a replica's configuration is behind, its
+ * agent raises each limit to the value that the primary has and will keep.
+ */
+function withRaisedLimits(member: RestartCandidate, primaryMember: RestartCandidate | undefined): RestartCandidate {
+  if (member.limits === null || primaryMember === undefined || member.id === primaryMember.id) return member;
+  const primaryLimit = (name: string): number =>
+    Math.min(running(primaryMember)[name] ?? 0, (primaryMember.isDue ? configured : running)(primaryMember)[name] ?? 0);
+  const limits = Object.entries(configured(member)).map(
+    ([name, value]) => [name, Math.max(value, primaryLimit(name))] as const,
+  );
+  return { ...member, limits: { ...member.limits, configured: Object.fromEntries(limits) } };
+}
+
+function restartReplica(view: RestartView, member: RestartCandidate): RestartStep {
+  if (!keepsCommitQuorum(view, member)) return { kind: 'refused', why: formatQuorumRefusal(view, member) };
+  if (!isSafeToStart(member))
+    return { kind: 'wait', why: `${member.id} has not replayed the start of the primary yet` };
+  return { kind: 'restart', member: member.id };
+}
+
+/**
+ * A replica's running limits already satisfy the WAL that it has replayed. So it only has to wait for the primary's new
+ * limits if one of its own is being lowered, which takes longest on a delayed replica.
+ */
+function isSafeToStart(member: RestartCandidate): boolean {
+  return (
+    member.hasReplayedPrimaryLimits ||
+    (member.limits !== null && findLowerLimit(configured(member), running(member)) === null)
+  );
+}
+
+/**
+ * Prefers a switchover, which interrupts clients least. If no replica can take over while keeping the commit quorum,
+ * the primary restarts in place.
+ */
+function restartPrimary(view: RestartView, primaryMember: RestartCandidate): RestartStep {
+  const others = view.members.filter(member => member !== primaryMember);
+  const successor = others.find(
+    member =>
+      member.isElectable &&
+      (member.inCohort || view.acks === 0) &&
+      keepsCommitQuorum(view, member) &&
+      canStartAsReplicaOf(primaryMember, member) &&
+      others.every(other => areLimitsWithin(member, other)),
+  );
+  if (successor !== undefined) return { kind: 'switchover', from: primaryMember.id, to: successor.id };
+  return restartInPlace(view, primaryMember);
+}
+
+/** Refuses if the primary would come back with a limit above a replica's, because that replica would stop replaying. */
+function restartInPlace(view: RestartView, primaryMember: RestartCandidate): RestartStep {
+  const blockingReplica = view.members.find(
+    member => member !== primaryMember && findLowerLimit(running(member), configured(primaryMember)) !== null,
+  );
+  if (blockingReplica === undefined) return { kind: 'restart', member: primaryMember.id };
+  const name = findLowerLimit(running(blockingReplica), configured(primaryMember));
+  const why = `One limit is raised (${name}) and another one is lowered, so neither the primary ${primaryMember.id} nor its replica ${blockingReplica.id} can restart first. Change one limit first, then the other.`;
+  return { kind: 'refused', why };
+}
+
+/** Returns true if at least `acks` cohort members remain while this member is down or is the primary. */
+function keepsCommitQuorum({ usesQuorum, acks, members }: RestartView, without: RestartCandidate): boolean {
+  if (!usesQuorum || !without.inCohort) return true;
+  return acks > 0 && members.filter(member => member.inCohort && member.id !== without.id).length >= acks;
+}
+
+function formatQuorumRefusal({ acks }: RestartView, { id }: RestartCandidate): string {
+  return `While ${id} restarts, fewer replicas would be left than commits wait for (${acks}). Writes would block, or would not be protected.`;
+}
+
+/** Returns true if the member's configured limits allow it to start as a replica of `primary`. */
+function canStartAsReplicaOf(member: RestartCandidate, primary: RestartCandidate): boolean {
+  return findLowerLimit(configured(member), running(primary)) === null;
+}
+
+/** Returns true if no running limit of the prospective primary exceeds that of the replica. */
+function areLimitsWithin(primaryMember: RestartCandidate, replica: RestartCandidate): boolean {
+  return findLowerLimit(running(replica), running(primaryMember)) === null;
+}
+
+type Limits = Readonly<Record<string, number>>;
+
+function running({ limits }: RestartCandidate): Limits {
+  return limits?.running ?? {};
+}
+
+function configured({ limits }: RestartCandidate): Limits {
+  return limits?.configured ?? {};
+}
+
+/**
+ * Returns the name of the first limit that is lower on the replica than on the primary, or null if there is none.
+ * Unknown values are ignored.
+ */
+function findLowerLimit(replica: Limits, primary: Limits): string | null {
+  const getLimit = (limits: Limits, name: string): number | null => limits[name] ?? null;
+  return (
+    HOT_STANDBY_SETTINGS.find(
+      name => (getLimit(replica, name) ?? Number.POSITIVE_INFINITY) < (getLimit(primary, name) ?? 0),
+    ) ?? null
+  );
+}
+
+/** Returns the view that is expected after `step` has succeeded. */
+export function applyRestartStep(view: RestartView, step: RestartStep): RestartView {
+  const primaryMember = view.members.find(({ id }) => id === view.primary);
+  const restartMember = (id: MemberId): readonly RestartCandidate[] =>
+    view.members.map(member => (member.id === id ? asRestarted(withRaisedLimits(member, primaryMember)) : member));
+  switch (step.kind) {
+    case 'restart':
+      return { ...view, members: restartMember(step.member) };
+    case 'switchover': {
+      const swap = (member: RestartCandidate): RestartCandidate =>
+        member.id === step.to
+          ? { ...member, inCohort: false }
+          : member.id === step.from
+            ? { ...member, inCohort: view.acks > 0 }
+            : member;
+      return { ...view, primary: step.to, members: restartMember(step.from).map(swap) };
+    }
+    case 'wait':
+    case 'refused':
+    case 'done':
+      return view;
+    default:
+      return step satisfies never;
+  }
+}
+
+function asRestarted(member: RestartCandidate): RestartCandidate {
+  const { limits } = member;
+  return { ...member, isDue: false, limits: limits && { ...limits, running: limits.configured } };
+}
+
+/**
+ * Returns all remaining steps, assuming that each succeeds. The last step (`done`, `wait` or `refused`) gives the
+ * outcome.
+ */
+export function planRestartSteps(view: RestartView): readonly RestartStep[] {
+  const steps: RestartStep[] = [];
+  for (
+    let current = view;
+    steps.length <= 2 * view.members.length;
+    current = applyRestartStep(current, steps.at(-1)!)
+  ) {
+    const step = nextRestartStep(current);
+    steps.push(step);
+    if (step.kind !== 'restart' && step.kind !== 'switchover') break;
+  }
+  return steps;
+}

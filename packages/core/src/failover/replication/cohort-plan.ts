@@ -1,0 +1,65 @@
+// Plans a safe change of the cohort (the synchronous standbys).
+//
+// The cohort is recorded in two places that cannot be updated atomically. PostgreSQL's synchronous_standby_names
+// determines which replicas can acknowledge a commit: any `acks` members of its cohort. The rule in the store
+// determines which replicas can elect a new primary without the old one: any `cohort.length - acks + 1` members of its
+// cohort. (With `acks` 0 in the store, no election succeeds without the primary.)
+//
+// The two are changed one at a time, in an order that keeps this invariant: every set that can acknowledge intersects
+// every set that can elect. For example, a new member is added to the store first and to PostgreSQL second. A departing
+// member is removed from PostgreSQL first, and from the store only after the remaining members have flushed everything
+// that it may have acknowledged.
+
+import type { AckSet } from './synchronous-names.ts';
+
+/** One step of a cohort change: update the store, update PostgreSQL, or nothing left to do. */
+export type CohortStep =
+  | { readonly kind: 'store'; readonly set: AckSet; readonly barrier: boolean }
+  | { readonly kind: 'postgres'; readonly set: AckSet }
+  | { readonly kind: 'done' };
+
+/**
+ * Returns true if every commit acknowledged under `postgres` is visible to every election under `store`.
+ *
+ * PostgreSQL's cohort must be a subset of the store's, even if a higher `acks` would compensate for an extra member.
+ * During a reload each walsender has either the old or the new names, and one with a new, lower count may count an
+ * extra member whose walsender still has the old names (SyncRepGetCandidateStandbys in syncrep.c uses each walsender's
+ * own priority, but the count of the walsender that releases the waiters).
+ */
+export function coversAckSet(store: AckSet, postgres: AckSet): boolean {
+  if (store.acks === 0) return true;
+  return postgres.acks >= store.acks && postgres.cohort.every(id => store.cohort.includes(id));
+}
+
+/**
+ * Returns true if every election quorum of `to` contains an election quorum of `from`. The store can then be changed
+ * without a barrier, because elections still see every earlier acknowledged commit.
+ */
+export function widensElectionQuorum(from: AckSet, to: AckSet): boolean {
+  if (to.acks === 0) return true;
+  if (from.acks === 0) return false;
+  const dropped = from.cohort.filter(id => !to.cohort.includes(id)).length;
+  return from.acks - to.acks >= dropped;
+}
+
+export function isSameAckSet(a: AckSet, b: AckSet): boolean {
+  return a.acks === b.acks && a.cohort.length === b.cohort.length && a.cohort.every(id => b.cohort.includes(id));
+}
+
+/**
+ * Returns the next step that moves the store and PostgreSQL towards `target`. The function is level-triggered: the
+ * sequence may be interrupted after any step, and the target may change at any time.
+ *
+ * A step with `barrier` must wait until `acks` members of PostgreSQL's cohort have flushed the LSN at which the current
+ * names took effect.
+ */
+export function nextCohortStep(store: AckSet, postgres: AckSet, target: AckSet): CohortStep {
+  if (isSameAckSet(store, target))
+    return isSameAckSet(postgres, target) ? { kind: 'done' } : { kind: 'postgres', set: target };
+  if (widensElectionQuorum(store, target) && coversAckSet(target, postgres))
+    return { kind: 'store', set: target, barrier: false };
+  if (isSameAckSet(postgres, target)) return { kind: 'store', set: target, barrier: true };
+  if (coversAckSet(store, target)) return { kind: 'postgres', set: target };
+  const cohort = [...new Set([...store.cohort, ...target.cohort])].sort();
+  return { kind: 'store', set: { cohort, acks: Math.min(store.acks, target.acks) }, barrier: false };
+}

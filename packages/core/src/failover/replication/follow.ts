@@ -1,0 +1,391 @@
+// Keeps a replica streaming in the current term. It uses the least disruptive step that works: start the server, point
+// it at its upstream, rewind it if its WAL has diverged, or clone it again.
+
+import type {
+  MemberId,
+  PrimaryServer,
+  ReplicaServer,
+  ReplicationRule,
+  ServerReport,
+  WalPosition,
+} from '../../cluster/index.ts';
+import {
+  findLastCommonLsn,
+  formatLsn,
+  formatStreamName,
+  isAncestor,
+  lagBytes,
+  maxLsn,
+  parseReplicationName,
+} from '../../cluster/index.ts';
+import type { Decision } from '../model/action.ts';
+import { raiseAlarm } from '../model/alarms.ts';
+import type { AgentView } from '../model/view.ts';
+import {
+  createDecision,
+  getActivePrimary,
+  getIsolatedWalEnd,
+  getMemberReport,
+  getOwnReport,
+  isDelayingReplay,
+  isDiskFull,
+  isMemberLive,
+  isRepairDue,
+  updateClusterState,
+} from '../model/view-queries.ts';
+import { memberSlotName } from './slots.ts';
+import { chooseCloneUpstream, chooseStreamSource, type StreamSource } from './upstream.ts';
+
+/**
+ * A replica that receives no WAL from a healthy primary for this many replica timeouts is cloned again, on the
+ * assumption that the primary has removed the WAL it needs.
+ */
+export const WAL_STARVATION_TIMEOUTS = 6;
+
+/** How often a cascading replica tries to take its initial clone from its upstream before it uses the primary. */
+const MAX_UPSTREAM_CLONE_ATTEMPTS = 2;
+
+/** Returns the next steps that make this member a replica of the current term's primary. */
+export function followPrimary(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
+  const steps = chooseFollowSteps(view, rule, nowMs);
+  if (!isDiskFull(getOwnReport(view))) return steps;
+  // With a full disk a clone or rewind would fail, while the existing data can still serve reads. An initial clone is
+  // allowed, because an earlier attempt may be what fills the disk, and the next attempt removes it.
+  const hasData = getOwnReport(view)?.server.kind !== 'absent';
+  return [
+    raiseAlarm('replica-disk-full'),
+    ...steps.filter(({ action: { kind } }) => !hasData || (kind !== 'clone' && kind !== 'rejoin')),
+  ];
+}
+
+function chooseFollowSteps(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
+  const server = getOwnReport(view)?.server;
+  const primaryReport = getMemberReport(view, rule.primary);
+  const primary = isMemberLive(view, rule.primary, nowMs) ? getActivePrimary(primaryReport, rule) : null;
+  if (server === undefined) return [];
+  if (view.local.isDamaged && server.kind !== 'absent') return recloneCorruptReplica(view, rule, primary, nowMs);
+  switch (server.kind) {
+    case 'absent':
+      return primary === null || !isRepairDue(view, nowMs)
+        ? alarmIfRepairFailing(view)
+        : [cloneInitialData(view, rule, nowMs), ...alarmIfRepairFailing(view)];
+    case 'stopped':
+      return startReplica(view, rule, primary, nowMs);
+    case 'replica':
+      return followAsReplica(view, rule, server, primary, nowMs);
+    case 'failing':
+      return server.was === 'replica' ? [raiseAlarm('replica-failing')] : [];
+    case 'starting':
+      return restartIfClosedInOldTerm(rule, server);
+    case 'unresponsive':
+    case 'primary':
+      return [];
+    default:
+      return server satisfies never;
+  }
+}
+
+/**
+ * Returns true if another member is being cloned or rewound. Members are rebuilt one at a time, because each rebuild
+ * loads the primary and commits depend on the remaining replicas. Only initial clones run in parallel.
+ */
+function isAnotherMemberRebuilding(view: AgentView, nowMs: number): boolean {
+  const getOperationKind = (id: string): string | undefined => getMemberReport(view, id)?.operation?.kind;
+  return Object.keys(view.state.members).some(
+    id =>
+      id !== view.self &&
+      isMemberLive(view, id, nowMs) &&
+      (getOperationKind(id) === 'cloning' || getOperationKind(id) === 'rewinding'),
+  );
+}
+
+function recloneCorruptReplica(
+  view: AgentView,
+  rule: ReplicationRule,
+  primary: PrimaryServer | null,
+  nowMs: number,
+): readonly Decision[] {
+  if (primary === null || isAnotherMemberRebuilding(view, nowMs) || !isRepairDue(view, nowMs))
+    return alarmIfRepairFailing(view);
+  return [cloneFromMember(view, rule.primary, 'Its own data is damaged.'), ...alarmIfRepairFailing(view)];
+}
+
+/**
+ * Starts the server without an upstream. Only a running server can report where its WAL ends, which determines whether
+ * it can follow without a rewind.
+ */
+function startReplica(
+  view: AgentView,
+  rule: ReplicationRule,
+  primary: PrimaryServer | null,
+  nowMs: number,
+): readonly Decision[] {
+  const { attempts, fault } = view.local.repair;
+  if (!isRepairDue(view, nowMs)) return alarmIfRepairFailing(view);
+  // While the new term is being established, a member outside the cohort delays its start so as not to slow that down.
+  const isTermBeingEstablished =
+    !rule.established && nowMs - view.local.seen.ruleAtMs < view.config.electionTimeoutMs / 2;
+  if (isTermBeingEstablished && !rule.cohort.includes(view.self)) return [];
+  if (attempts >= 3 && primary !== null && fault === 'unknown' && !isAnotherMemberRebuilding(view, nowMs))
+    return [
+      cloneFromMember(view, rule.primary, `It failed to start ${attempts} times.`),
+      ...alarmIfRepairFailing(view),
+    ];
+  const alarms =
+    primary === null && attempts >= view.config.repairAttempts
+      ? [raiseAlarm('replica-cannot-start', { attempts })]
+      : alarmIfRepairFailing(view);
+  return [
+    createDecision({ kind: 'start-isolated' }, 'Start as a replica to see where its WAL ends.', { attempts }),
+    ...alarms,
+  ];
+}
+
+/** A replica that accepts no connections cannot confirm a change of its upstream, so it is restarted instead. */
+function restartIfClosedInOldTerm(
+  rule: ReplicationRule,
+  { closed }: Extract<ServerReport, { kind: 'starting' }>,
+): readonly Decision[] {
+  if (!closed || (closed.followsAs !== null && parseReplicationName(closed.followsAs)?.term === rule.term)) return [];
+  return [
+    createDecision(
+      { kind: 'fence' },
+      `It follows ${closed.followsAs ?? 'nobody'} and accepts no connections, but the current term is ${rule.term}.`,
+    ),
+  ];
+}
+
+function followAsReplica(
+  view: AgentView,
+  rule: ReplicationRule,
+  server: ReplicaServer,
+  primary: PrimaryServer | null,
+  nowMs: number,
+): readonly Decision[] {
+  if (server.followsAs !== null && parseReplicationName(server.followsAs)?.term !== rule.term)
+    return [
+      createDecision({ kind: 'isolate' }, `It streams as ${server.followsAs}, but the current term is ${rule.term}.`),
+    ];
+  if (primary === null) return server.receiver?.streaming ? [] : followElectedMember(view, rule, server, nowMs);
+  const source = chooseStreamSource(view, rule, server, nowMs);
+  if (source.kind === 'member' && server.followsAs !== null && server.followsAs !== source.applicationName)
+    return [
+      createDecision({ kind: 'isolate' }, `It streams as ${server.followsAs}, but should now follow ${source.id}.`),
+    ];
+  if (server.receiver?.streaming) return [];
+  const primaryEnd = estimatePrimaryWalEnd(primary, server);
+  const end = server.walEnd;
+  const hasUpstream = server.followsAs !== null;
+  if (isDelayingReplay(view.state.members[view.self], server)) {
+    // Divergence only shows once the delayed replica has replayed its local WAL. No commit depends on it, so it can be
+    // repaired then like any other replica.
+    return hasUpstream ? [] : followStreamSource(view, rule, source, end, 'once the local WAL has been replayed');
+  }
+  if (end === null) return [];
+  if (!isAncestor(end, primaryEnd)) return rejoin(view, rule, end, primaryEnd, nowMs);
+  return hasUpstream
+    ? recloneIfStarved(view, rule, nowMs)
+    : followStreamSource(view, rule, source, end, 'this server has not diverged from it');
+}
+
+function followStreamSource(
+  view: AgentView,
+  rule: ReplicationRule,
+  source: StreamSource,
+  end: WalPosition | null,
+  why: string,
+): readonly Decision[] {
+  if (source.kind === 'not-yet') return [];
+  const description = source.id === rule.primary ? 'the primary' : 'its upstream';
+  return followMember(view, rule, source, end, `Follow ${source.id}, ${description} in term ${rule.term}: ${why}.`);
+}
+
+/**
+ * Connects a cohort member to the elected member before that one is promoted. Connecting takes about as long as the
+ * promotion, and the stream continues across it.
+ *
+ * This is skipped if the elected member has received an incomplete record. Its new timeline would start before that
+ * fragment, and a replica that had flushed the fragment would appear to acknowledge the WAL that replaces it (a
+ * walsender keeps the reported positions across a timeline switch; see StartReplication in walsender.c).
+ */
+function followElectedMember(
+  view: AgentView,
+  rule: ReplicationRule,
+  server: ReplicaServer,
+  nowMs: number,
+): readonly Decision[] {
+  if (
+    rule.established ||
+    !rule.cohort.includes(view.self) ||
+    server.followsAs !== null ||
+    !isMemberLive(view, rule.primary, nowMs)
+  )
+    return [];
+  const elected = getMemberReport(view, rule.primary);
+  if (elected?.server.kind !== 'replica' || elected.promisedTerm !== rule.term) return [];
+  const { receiveLsn, replayLsn } = elected.server;
+  const electedEnd = getIsolatedWalEnd(elected.server);
+  const end = getIsolatedWalEnd(server);
+  if (electedEnd === null || end === null || !isAncestor(end, electedEnd)) return [];
+  if (replayLsn === null || (receiveLsn !== null && receiveLsn > replayLsn)) return [];
+  const source = { id: rule.primary, applicationName: formatStreamName(view.self, rule.term) };
+  const reason = `Follow ${rule.primary}, elected for term ${rule.term}, to be connected by the time it is promoted.`;
+  return followMember(view, rule, source, end, reason);
+}
+
+/** Returns the decision to stream from the given member, or nothing if that member is not in the cluster state. */
+export function followMember(
+  view: AgentView,
+  rule: ReplicationRule,
+  { id, applicationName }: Pick<Extract<StreamSource, { kind: 'member' }>, 'id' | 'applicationName'>,
+  end: WalPosition | null,
+  reason: string,
+): readonly Decision[] {
+  const spec = view.state.members[id];
+  if (spec === undefined) return [];
+  const action = {
+    kind: 'follow',
+    from: id,
+    host: spec.host,
+    port: spec.port,
+    applicationName,
+    slot: memberSlotName(view.self),
+  } as const;
+  return [
+    createDecision(action, reason, {
+      from: id,
+      term: rule.term,
+      walEnd: end && formatLsn(end.lsn),
+      timeline: end?.timeline ?? null,
+    }),
+  ];
+}
+
+/**
+ * The replica may have streamed WAL since the primary's last report. Only the primary writes its timeline, so it has at
+ * least as much of it as the replica.
+ */
+function estimatePrimaryWalEnd(primary: PrimaryServer, server: ReplicaServer): WalPosition {
+  const lsn =
+    server.walEnd?.timeline === primary.timeline ? maxLsn(primary.flushLsn, server.walEnd.lsn) : primary.flushLsn;
+  return { timeline: primary.timeline, lsn, history: primary.history };
+}
+
+/**
+ * Rewinds or clones a replica whose WAL has diverged. WAL after the fork point was never part of this term, and the
+ * caller has just verified that the term's primary has the data.
+ */
+function rejoin(
+  view: AgentView,
+  rule: ReplicationRule,
+  end: WalPosition,
+  primaryEnd: WalPosition,
+  nowMs: number,
+): readonly Decision[] {
+  const fromLsn = findLastCommonLsn(end, primaryEnd);
+  const divergedBytes = lagBytes(end.lsn, fromLsn);
+  const lossUpdate = recordExactLoss(view, end, fromLsn);
+  if (lossUpdate !== null) return [lossUpdate];
+  if (isAnotherMemberRebuilding(view, nowMs) || !isRepairDue(view, nowMs)) return alarmIfRepairFailing(view);
+  const spec = view.state.members[rule.primary];
+  if (spec === undefined) return [];
+  const action = {
+    kind: 'rejoin',
+    primary: rule.primary,
+    host: spec.host,
+    port: spec.port,
+    fromLsn,
+    toLsn: end.lsn,
+  } as const;
+  const reason = `Its WAL went ${divergedBytes} bytes past ${formatLsn(fromLsn)}, where the history of term ${rule.term} forked off: save that WAL, then rewind or clone.`;
+  return [
+    createDecision(action, reason, {
+      divergedBytes,
+      fromLsn: formatLsn(fromLsn),
+      walEnd: formatLsn(end.lsn),
+      attempts: view.local.repair.attempts,
+    }),
+    ...alarmIfRepairFailing(view),
+  ];
+}
+
+/**
+ * An asynchronous failover can only estimate its data loss. The diverged WAL gives the exact amount, so update the
+ * term's record if that is higher.
+ */
+function recordExactLoss(view: AgentView, end: WalPosition, fromLsn: bigint): Decision | null {
+  if (view.state.durability.mode !== 'async') return null;
+  const next = view.state.history.find(record => record.timeline > end.timeline);
+  const lost = lagBytes(end.lsn, fromLsn);
+  if (next === undefined || next.lostBytes >= lost) return null;
+  const history = view.state.history.map(record => (record === next ? { ...record, lostBytes: lost } : record));
+  return updateClusterState(
+    { ...view.state, history },
+    `The failover to term ${next.term} lost ${lost} bytes of WAL that only ${view.self} held.`,
+    {
+      term: next.term,
+      lostBytes: lost,
+      estimatedBytes: next.lostBytes,
+    },
+  );
+}
+
+/**
+ * Returns the monotonic time since which a replica has been waiting for WAL. The time before it had this upstream, or
+ * before there was a primary, does not count. Otherwise a long outage of either would trigger a clone before the
+ * replica had a chance to connect.
+ */
+export function walStarvedSinceMs({ local, self }: AgentView): number {
+  const { seen, startedAtMs, streamedAtMs, cascade } = local;
+  return Math.max(streamedAtMs[self] ?? 0, seen.ruleAtMs, seen.leadingSinceMs ?? 0, startedAtMs, cascade.sinceMs);
+}
+
+/** Clones the replica again if it has received nothing from a healthy primary for a long time. */
+function recloneIfStarved(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
+  const sinceMs = walStarvedSinceMs(view);
+  const isWithinTimeout = nowMs - sinceMs < WAL_STARVATION_TIMEOUTS * view.config.replicaTimeoutMs;
+  if (isWithinTimeout || isAnotherMemberRebuilding(view, nowMs) || !isRepairDue(view, nowMs))
+    return alarmIfRepairFailing(view);
+  return [
+    cloneFromMember(
+      view,
+      rule.primary,
+      `Nothing was streamed for ${Math.round(nowMs - sinceMs)} ms: the primary no longer has the WAL that it needs.`,
+    ),
+    ...alarmIfRepairFailing(view),
+  ];
+}
+
+/**
+ * A cascading replica clones its upstream, to spare the primary and the network link to it. If that fails repeatedly,
+ * it clones the primary.
+ */
+function cloneInitialData(view: AgentView, rule: ReplicationRule, nowMs: number): Decision {
+  const upstream =
+    view.local.repair.attempts < MAX_UPSTREAM_CLONE_ATTEMPTS ? chooseCloneUpstream(view, rule, nowMs) : null;
+  return cloneFromMember(view, upstream ?? rule.primary, 'It has no data yet.');
+}
+
+/** Returns the decision to clone member `from`. `why` is appended to the logged reason. */
+export function cloneFromMember(view: AgentView, from: MemberId, why: string): Decision {
+  const spec = view.state.members[from];
+  const { attempts } = view.local.repair;
+  const primary = view.state.rule === null ? undefined : getMemberReport(view, view.state.rule.primary)?.server;
+  const lineageFields =
+    primary?.kind === 'primary' && primary.timeline > 1
+      ? { lineage: { timeline: primary.timeline, history: primary.history } }
+      : {};
+  return createDecision(
+    { kind: 'clone', from, host: spec?.host ?? '', port: spec?.port ?? 0, ...lineageFields },
+    `Clone from ${from}. ${why}`,
+    {
+      attempts,
+    },
+  );
+}
+
+/** Returns the `repair-failed` alarm once `repairAttempts` attempts have failed, and nothing before that. */
+export function alarmIfRepairFailing(view: AgentView): readonly Decision[] {
+  const { attempts } = view.local.repair;
+  return attempts >= view.config.repairAttempts ? [raiseAlarm('repair-failed', { attempts })] : [];
+}

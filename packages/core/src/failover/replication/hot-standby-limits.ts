@@ -1,0 +1,31 @@
+// Restarts a replica that has paused replay because a setting such as max_connections is lower than on the primary.
+// Such a replica can neither catch up nor be promoted. The agent raises the settings when it starts the server again.
+
+import type { Decision } from '../model/action.ts';
+import type { AgentView } from '../model/view.ts';
+import {
+  createDecision,
+  getMemberReport,
+  getOwnReport,
+  isElectionInProgress,
+  isMemberLive,
+} from '../model/view-queries.ts';
+
+/**
+ * Returns the decision to shut this replica down if its settings are too low. Replicas restart one at a time so that
+ * commits continue, or all at once if an election is waiting for them.
+ */
+export function restartForHotStandbyLimits(view: AgentView, nowMs: number): readonly Decision[] {
+  const lacks = getInsufficientSettings(view, view.self);
+  if (lacks === null || view.local.busy || getOwnReport(view)?.operation != null) return [];
+  const restartsFirst = (id: string): boolean =>
+    id < view.self && isMemberLive(view, id, nowMs) && getInsufficientSettings(view, id) !== null;
+  if (!isElectionInProgress(view.state) && Object.keys(view.state.members).some(restartsFirst)) return [];
+  const reason = `PostgreSQL has stopped replaying, because some of its settings are lower than on the primary (${lacks.join('; ')}): restart it with matching values.`;
+  return [createDecision({ kind: 'shutdown', timeoutMs: view.config.drainTimeoutMs }, reason)];
+}
+
+function getInsufficientSettings(view: AgentView, id: string): readonly string[] | null {
+  const server = getMemberReport(view, id)?.server;
+  return server?.kind === 'replica' ? (server.lacks ?? null) : null;
+}

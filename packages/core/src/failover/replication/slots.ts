@@ -1,0 +1,75 @@
+// Manages physical replication slots. Every member keeps a slot for every other member and for the archive, so that
+// whichever member is promoted still has the WAL that the others need.
+
+import type { MemberId, MemberReport, ReplicationRule } from '../../cluster/index.ts';
+import { formatStreamName } from '../../cluster/index.ts';
+import type { Decision } from '../model/action.ts';
+import type { AgentView } from '../model/view.ts';
+import {
+  createDecision,
+  getActivePrimary,
+  getMemberReport,
+  getOwnReport,
+  isMemberLive,
+} from '../model/view-queries.ts';
+
+/** Returns the name of the physical replication slot that the other members keep for member `id`. */
+export function memberSlotName(id: MemberId): string {
+  return `understudy_${id}`;
+}
+
+/**
+ * The slot that every member keeps for the archive. It cannot collide with a member's slot, because member IDs contain
+ * no underscore.
+ */
+export const ARCHIVE_SLOT = 'understudy__archive';
+
+/**
+ * Returns the decision that creates missing slots and drops obsolete ones, if there are any. A slot is dropped only if
+ * its member or the archive is gone, or if it is a stale logical slot that prevents synchronization of the primary's
+ * slot with the same name.
+ */
+export function reconcileSlots(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
+  const report = getOwnReport(view);
+  const existing = view.local.slots;
+  if (report === null || existing === null || (report.server.kind !== 'primary' && report.server.kind !== 'replica'))
+    return [];
+  const memberSlots = Object.keys(view.state.members)
+    .filter(id => id !== view.self)
+    .map(memberSlotName);
+  const wanted = [...memberSlots, ...(view.state.archive?.to ? [ARCHIVE_SLOT] : [])].sort();
+  const missing = wanted.filter(name => !existing.includes(name));
+  const drop = [
+    ...existing.filter(name => !wanted.includes(name)),
+    ...findStaleFailoverSlots(view, report, rule, nowMs),
+  ].sort();
+  if (drop.length === 0 && missing.length === 0) return [];
+  const reason = `Keep a slot for each other member${drop.length > 0 ? '; drop those of members that are gone, and those that the primary has itself' : ''}.`;
+  return [
+    createDecision({ kind: 'slots', ensure: wanted, drop }, reason, {
+      missing: missing.join(','),
+      drop: drop.join(','),
+    }),
+  ];
+}
+
+/**
+ * Returns the logical slots that are left from this replica's time as a primary and are safe to drop, because the
+ * primary that it streams from has a slot of the same name.
+ */
+function findStaleFailoverSlots(
+  view: AgentView,
+  { server }: MemberReport,
+  rule: ReplicationRule,
+  nowMs: number,
+): readonly string[] {
+  const isFollower =
+    server.kind === 'replica' &&
+    server.receiver?.streaming &&
+    server.followsAs === formatStreamName(view.self, rule.term);
+  const primary = isMemberLive(view, rule.primary, nowMs)
+    ? getActivePrimary(getMemberReport(view, rule.primary), rule)
+    : null;
+  if (!isFollower || primary === null) return [];
+  return view.local.leftoverSlots.filter(name => primary.failoverSlots?.includes(name));
+}

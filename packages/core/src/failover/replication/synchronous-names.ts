@@ -1,0 +1,34 @@
+// Formats and parses synchronous_standby_names. The names include the term, so that only replicas that stream in that
+// term can acknowledge commits.
+
+import { formatStreamName, type MemberId, parseStreamName } from '../../cluster/index.ts';
+
+/** A commit quorum: any `acks` members of `cohort` (the synchronous standbys) must acknowledge each commit. */
+export interface AckSet {
+  /** Sorted by name. */
+  readonly cohort: readonly MemberId[];
+  readonly acks: number;
+}
+
+/** Returns the value of synchronous_standby_names for a term. It is empty if no acknowledgement is needed. */
+export function formatSynchronousNames(set: AckSet, term: number): string {
+  if (set.acks === 0) return '';
+  return `ANY ${set.acks} (${set.cohort.map(id => formatStreamName(id, term)).join(', ')})`;
+}
+
+const ANY_QUORUM_PATTERN = /^ANY (\d{1,4}) \(([^()]*)\)$/;
+
+/** Parses the output of `formatSynchronousNames`. Returns null for any other text, and for names of another term. */
+export function parseSynchronousNames(text: string, term: number): AckSet | null {
+  if (text === '') return { cohort: [], acks: 0 };
+  const match = ANY_QUORUM_PATTERN.exec(text);
+  if (!match) return null;
+  const names = match[2]!.split(',').map(name => parseStreamName(name.trim()));
+  const cohort: MemberId[] = [];
+  for (const name of names) {
+    if (name === null || name.term !== term) return null;
+    cohort.push(name.id);
+  }
+  const acks = Number(match[1]);
+  return acks >= 1 && acks <= cohort.length ? { cohort: cohort.sort(), acks } : null;
+}

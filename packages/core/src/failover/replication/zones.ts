@@ -1,0 +1,47 @@
+// Applies the `acksFrom` setting, which can restrict synchronous standbys to zones other than the primary's.
+
+import {
+  type ClusterState,
+  isSyncEligible,
+  type MemberId,
+  type MemberSpec,
+  type ReplicationRule,
+} from '../../cluster/index.ts';
+
+/**
+ * Returns those of `ids` whose zone allows them to acknowledge commits. With `acksFrom: other-zones` these are the
+ * replicas outside the primary's zone, or all of them if there are none. A member without a zone never counts as being
+ * in another zone.
+ */
+export function filterByAckZone(
+  { members, durability }: Pick<ClusterState, 'members' | 'durability'>,
+  primary: MemberId,
+  ids: readonly MemberId[],
+): readonly MemberId[] {
+  if (durability.acksFrom === 'any-zone') return ids;
+  const primaryZone = members[primary]?.zone ?? null;
+  const inOtherZones = ids.filter(id => {
+    const zone = members[id]?.zone ?? null;
+    return primaryZone !== null && zone !== null && zone !== primaryZone;
+  });
+  return inOtherZones.length > 0 ? inOtherZones : ids;
+}
+
+/**
+ * Returns true if the replica belongs in the cohort once it has caught up, given the durability mode, its configuration
+ * and its zone.
+ */
+export function shouldBeInCohort(
+  state: Pick<ClusterState, 'members' | 'durability'>,
+  rule: Pick<ReplicationRule, 'primary' | 'cohort'> | null,
+  spec: MemberSpec,
+): boolean {
+  if (state.durability.mode === 'async' || !isSyncEligible(spec)) return false;
+  if (rule === null || rule.cohort.includes(spec.id)) return true;
+  const eligible = Object.values(state.members).filter(
+    member =>
+      member.id !== rule.primary && isSyncEligible(member) && (member.lifecycle === 'member' || member === spec),
+  );
+  const ids = eligible.map(({ id }) => id);
+  return filterByAckZone(state, rule.primary, ids).includes(spec.id);
+}

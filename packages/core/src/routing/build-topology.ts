@@ -1,0 +1,182 @@
+// Derives the router's topology from the cluster state and the members' reports: whether the primary accepts work, and
+// which replicas may serve reads.
+
+import {
+  type ClusterState,
+  formatSourceHosts,
+  type MemberId,
+  type MemberReport,
+  type OperatorIntent,
+  parseReplicationName,
+  type ReplicationRule,
+  type StandbyClusterSpec,
+} from '../cluster/index.ts';
+import type { PrimaryState, RoutableServer, Topology } from './topology.ts';
+
+/**
+ * When the router must finish draining for an operator's intent. `untilMs` is on the router's monotonic clock and is
+ * set when the router first sees the intent.
+ */
+export interface DrainDeadline {
+  readonly intentId: string;
+  readonly untilMs: number;
+}
+
+/**
+ * Builds the topology from the cluster state and the members' reports. The primary is `open` only if its rule is
+ * established, no election for a newer term is in progress, and the primary has confirmed that its earlier commits
+ * cannot be lost.
+ */
+export function buildTopology(
+  state: ClusterState,
+  reports: ReadonlyMap<MemberId, MemberReport>,
+  drain: DrainDeadline | null,
+): Topology {
+  const { rule } = state;
+  if (state.standby) return buildStandbyTopology(state, state.standby, reports);
+  if (!rule)
+    return { term: 0, primary: { kind: 'absent', reason: 'the cluster is being created' }, replicas: [], history: [] };
+  const report = reports.get(rule.primary);
+  const primaryServer = report?.server;
+  return {
+    term: rule.term,
+    ...(isFull(report) ? { isFull: true } : {}),
+    ...(state.history.at(-1)?.trigger === 'primary-lost' ? { isFormerLost: true } : {}),
+    ...(report?.xidBoundary ? { xidBoundary: report.xidBoundary } : {}),
+    ...(report?.restart ? { restart: report.restart } : {}),
+    ...(primaryServer?.kind === 'primary' && typeof report?.startedAtMs === 'number'
+      ? { startedAtMs: report.startedAtMs }
+      : {}),
+    ...(primaryServer?.kind === 'starting' && rule.established && !isElecting(state, rule)
+      ? { restartsOn: rule.timeline }
+      : {}),
+    primary: computePrimaryState(state, rule, reports, drain),
+    replicas: Object.keys(state.members).flatMap(id => toReadableReplica(state, rule, id, reports) ?? []),
+    history: primaryServer?.kind === 'primary' && primaryServer.timeline === rule.timeline ? primaryServer.history : [],
+  };
+}
+
+/** In a standby cluster no member accepts writes. All members are replicas of data committed at the source. */
+function buildStandbyTopology(
+  state: ClusterState,
+  { source }: StandbyClusterSpec,
+  reports: ReadonlyMap<MemberId, MemberReport>,
+): Topology {
+  const elsewhere = formatSourceHosts(source);
+  const reason = `this is a standby cluster, and writes are taken by its source (${elsewhere})`;
+  return {
+    term: state.rule?.term ?? 0,
+    primary: { kind: 'absent', reason, elsewhere },
+    replicas: Object.keys(state.members).flatMap(id => toStandbyReplica(state, id, reports.get(id)) ?? []),
+    history: [],
+  };
+}
+
+/** A member that is cut off from the source keeps serving reads. Its lag is reported, so bounded reads avoid it. */
+function toStandbyReplica(state: ClusterState, id: MemberId, report: MemberReport | undefined): RoutableServer | null {
+  const server = report?.server;
+  if (server?.kind !== 'replica' || server.replayPaused || report?.isDamaged) return null;
+  if (state.members[id]?.lifecycle !== 'member' || report?.systemId !== state.systemId) return null;
+  return toRoutableServer(state, id, server.timeline);
+}
+
+/**
+ * Returns the operator's intent if it requires draining the primary (a switchover, or a restart of the primary),
+ * otherwise null.
+ */
+export function findDrainingIntent({ intent, rule }: ClusterState): OperatorIntent | null {
+  if (intent?.kind === 'switchover') return intent;
+  return intent?.kind === 'restart' && intent.member === rule?.primary ? intent : null;
+}
+
+/**
+ * The alarm is not raised while a member with free disk space is about to take over, so writes continue in the
+ * remaining space.
+ */
+function isFull(primaryReport: MemberReport | undefined): boolean {
+  return primaryReport?.diskFullForMs !== undefined && primaryReport.alarms.includes('primary-disk-full');
+}
+
+const isElecting = ({ proposal }: ClusterState, rule: ReplicationRule): boolean =>
+  proposal !== null && proposal.term > rule.term;
+
+function computePrimaryState(
+  state: ClusterState,
+  rule: ReplicationRule,
+  reports: ReadonlyMap<MemberId, MemberReport>,
+  drain: DrainDeadline | null,
+): PrimaryState {
+  if (state.proposal && state.proposal.term > rule.term) {
+    return { kind: 'absent', reason: `an election for term ${state.proposal.term} is under way` };
+  }
+  const spec = state.members[rule.primary];
+  const report = reports.get(rule.primary);
+  if (!spec || !report)
+    return { kind: 'absent', reason: `${rule.primary}, the primary of term ${rule.term}, has not been heard of yet` };
+  const { server } = report;
+  if (server.kind !== 'primary' || server.timeline !== rule.timeline) {
+    const reason = `${rule.primary}, elected for term ${rule.term}, is not open yet (${server.kind})`;
+    const isAboutToBePromoted = server.kind === 'replica' && report.promisedTerm === rule.term;
+    return {
+      kind: 'absent',
+      reason,
+      ...(isAboutToBePromoted ? { next: toRoutableServer(state, rule.primary, server.timeline) } : {}),
+    };
+  }
+  const target = toRoutableServer(state, rule.primary, server.timeline);
+  if (!rule.established || report.openTerm !== rule.term) return { kind: 'unconfirmed', server: target };
+  const intent = findDrainingIntent(state);
+  if (intent !== null && intent.fromTerm === rule.term && drain?.intentId === intent.id) {
+    return { kind: 'draining', server: target, drainUntilMs: drain.untilMs };
+  }
+  return { kind: 'open', server: target };
+}
+
+/**
+ * Returns the member as a routable replica, or null if it must not serve reads.
+ *
+ * Under an established rule a replica must follow the rule's primary, directly or by cascading. During an election,
+ * members of the old cohort (the synchronous standbys) that have stopped streaming keep serving reads. The old primary
+ * does not, because it may hold unacknowledged writes. Until the new rule is established no replica serves reads,
+ * because a write visible there could still be lost.
+ */
+function toReadableReplica(
+  state: ClusterState,
+  rule: ReplicationRule,
+  id: MemberId,
+  reports: ReadonlyMap<MemberId, MemberReport>,
+): RoutableServer | null {
+  const report = reports.get(id);
+  const server = report?.server;
+  if (
+    id === rule.primary ||
+    !rule.established ||
+    server?.kind !== 'replica' ||
+    server.replayPaused ||
+    report?.isDamaged
+  )
+    return null;
+  if (getCollationState(report) === 'otherwise' && getCollationState(reports.get(rule.primary)) === 'as-built')
+    return null;
+  // The replica is about to be shut down. Reads in flight may finish, but new ones go elsewhere.
+  if (state.intent?.kind === 'restart' && state.intent.member === id) return null;
+  if (state.members[id]?.lifecycle !== 'member' || report?.systemId !== state.systemId) return null;
+  const electing = isElecting(state, rule);
+  const follows = server.followsAs === null ? null : parseReplicationName(server.followsAs);
+  const isInCurrentTerm = follows ? follows.term === rule.term : electing && rule.cohort.includes(id);
+  return isInCurrentTerm ? toRoutableServer(state, id, server.timeline) : null;
+}
+
+/**
+ * Reports whether the member's machine may sort text differently from the one that built the indexes, in which case
+ * index scans can miss rows.
+ */
+function getCollationState(report: MemberReport | undefined): 'as-built' | 'otherwise' {
+  return report?.findings?.some(({ code }) => code === 'collation-changed') ? 'otherwise' : 'as-built';
+}
+
+function toRoutableServer(state: ClusterState, id: MemberId, timeline: number): RoutableServer {
+  const spec = state.members[id]!;
+  const { host, port, readWeight: weight, zone, applyDelayMs } = spec;
+  return { id, host, port, timeline, weight, zone, ...(applyDelayMs > 0 ? { applyDelayMs } : {}) };
+}

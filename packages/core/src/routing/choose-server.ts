@@ -1,0 +1,144 @@
+// The routing decision for one statement: send it to the primary, send it to a replica, wait, or fail. The decision is
+// a function of plain data; the router carries it out and calls again after each wait.
+//
+// A read first gets its freshness requirement. If that depends on a probe of the primary that has not returned yet, the
+// read waits for the probe. Otherwise the load balancer picks among the replicas that have replayed up to the floor. If
+// none has, the read policy decides whether the read waits for replay, falls back to the primary or fails.
+
+import type { MemberId } from '../cluster/member.ts';
+import type { SessionCausality } from './causality.ts';
+import type { ConsistencyLevel } from './consistency-levels.ts';
+import type { Floor } from './floors.ts';
+import { computeFreshnessRequirement } from './freshness-requirement.ts';
+import { findLastResortReplica, findUsableReplica, pickReplica } from './load-balancer.ts';
+import type { ReplicaState } from './replica-state.ts';
+import type { RouteReason } from './route-reasons.ts';
+import type { RouterView } from './router-view.ts';
+import { getStandbySource, type RoutableServer } from './topology.ts';
+
+/** A statement that needs a server, either outside a transaction or as the first statement of one. */
+export interface RouteRequest {
+  /** `replica` for a read, `primary` for anything else. */
+  readonly demand: 'replica' | 'primary';
+  /**
+   * The route that the session or a hint requests. `primary` sends a read to the primary; `replica` forbids falling
+   * back to the primary.
+   */
+  readonly preference: 'auto' | 'primary' | 'replica';
+  readonly level: ConsistencyLevel;
+  /** How long the statement has already waited for a fresh replica; 0 on the first call. */
+  readonly waitedMs: number;
+  /**
+   * A replica to use without load balancing, provided it can serve the read. Batching reads to one replica lets a
+   * single wake-up of its backend serve them all.
+   */
+  readonly batchReplicaId?: MemberId | null;
+}
+
+/** The result of {@link chooseServer}: a server to use, something to wait for, or an error. */
+export type RouteDecision =
+  | { readonly kind: 'primary'; readonly server: RoutableServer; readonly reason: RouteReason }
+  | { readonly kind: 'replica'; readonly replica: ReplicaState; readonly reason: RouteReason }
+  /**
+   * Wait until the primary has answered probe `probeId`, then choose again. The caller sends a probe if none is in
+   * flight.
+   */
+  | { readonly kind: 'wait-probe'; readonly probeId: number; readonly timeoutMs: number; readonly reason: RouteReason }
+  /**
+   * Wait until a replica's next position report satisfies the floor (earlier reports do not count), then choose again
+   * with `waitedMs` updated.
+   */
+  | { readonly kind: 'wait-replay'; readonly floor: Floor; readonly timeoutMs: number; readonly reason: RouteReason }
+  /** No server is available. Queue the statement until the topology or a replica's state changes. */
+  | { readonly kind: 'hold'; readonly reason: RouteReason }
+  | { readonly kind: 'error'; readonly reason: RouteReason };
+
+/** Chooses the server for one statement. `random` must return numbers in the range [0, 1). */
+export function chooseServer(
+  view: RouterView,
+  request: RouteRequest,
+  session: SessionCausality,
+  nowMs: number,
+  random: () => number,
+): RouteDecision {
+  if (request.demand === 'primary') return routeToPrimary(view, 'write');
+  if (request.preference === 'primary') return routeToPrimary(view, 'asked-for-primary');
+  const freshness = computeFreshnessRequirement(request.level, session, view, nowMs);
+  if (freshness.kind === 'impossible') return { kind: 'error', reason: 'standby-level' };
+  if (freshness.kind === 'pending') return routeWithUnknownFloor(view, request, freshness.probeId, nowMs);
+  const replica = pickReplica(
+    view,
+    request.level,
+    freshness.floor,
+    freshness.onlyReplica,
+    nowMs,
+    random,
+    request.batchReplicaId,
+  );
+  if (replica === null) return routeWithoutFreshReplica(view, request, freshness.floor, nowMs);
+  if (replica === view.primary) return routeToPrimary(view, 'shared-read');
+  return { kind: 'replica', replica, reason: 'fresh-replica' };
+}
+
+function routeToPrimary(view: RouterView, reason: RouteReason): RouteDecision {
+  const primary = view.topology.primary;
+  switch (primary.kind) {
+    case 'open':
+      return { kind: 'primary', server: primary.server, reason };
+    case 'unconfirmed':
+      return { kind: 'hold', reason: 'primary-unconfirmed' };
+    case 'draining':
+      return { kind: 'hold', reason: 'primary-draining' };
+    case 'absent':
+      return primary.elsewhere === undefined
+        ? { kind: 'hold', reason: 'primary-absent' }
+        : { kind: 'error', reason: 'standby-cluster' };
+    default:
+      return primary satisfies never;
+  }
+}
+
+function canFallBackToPrimary(view: RouterView, request: RouteRequest): boolean {
+  return request.preference !== 'replica' && view.policy.readsOnPrimary !== 'never';
+}
+
+/** Routes a read whose floor is unknown until the primary answers a probe. */
+function routeWithUnknownFloor(view: RouterView, request: RouteRequest, probeId: number, nowMs: number): RouteDecision {
+  const { kind } = view.topology.primary;
+  if (kind === 'absent' || kind === 'unconfirmed') return routeToPrimary(view, 'floor-unknown');
+  // The primary has every commit, so a read that will run there anyway need not wait for the probe.
+  if (kind === 'open' && canFallBackToPrimary(view, request) && findUsableReplica(view, nowMs) === null)
+    return routeToPrimary(view, 'no-replica');
+  const timeoutMs = remainingWaitMs(view, request);
+  if (timeoutMs > 0) return { kind: 'wait-probe', probeId, timeoutMs, reason: 'floor-unknown' };
+  return routeStaleRead(view, request, 'floor-unknown');
+}
+
+/** Routes a read that no replica can serve right now. */
+function routeWithoutFreshReplica(view: RouterView, request: RouteRequest, floor: Floor, nowMs: number): RouteDecision {
+  const timeoutMs = remainingWaitMs(view, request);
+  if (findUsableReplica(view, nowMs)) {
+    // A bounded read limits lag in milliseconds, so there is no WAL position to wait for.
+    if (timeoutMs > 0 && request.level.kind !== 'bounded')
+      return { kind: 'wait-replay', floor, timeoutMs, reason: 'replicas-stale' };
+    return routeStaleRead(view, request, 'replicas-stale');
+  }
+  if (canFallBackToPrimary(view, request) && getStandbySource(view.topology) === null)
+    return routeToPrimary(view, 'no-replica');
+  const ejected = findLastResortReplica(view, request.level, floor, nowMs);
+  return ejected
+    ? { kind: 'replica', replica: ejected, reason: 'last-resort' }
+    : { kind: 'hold', reason: 'no-replica' };
+}
+
+/** Returns how much longer the read may wait for a fresh replica, or 0 if it may not wait. */
+function remainingWaitMs(view: RouterView, request: RouteRequest): number {
+  return view.policy.onStale === 'wait' ? Math.max(0, view.policy.freshWaitMs - request.waitedMs) : 0;
+}
+
+function routeStaleRead(view: RouterView, request: RouteRequest, reason: RouteReason): RouteDecision {
+  const isStandbyCluster = getStandbySource(view.topology) !== null;
+  if (!isStandbyCluster && view.policy.onStale !== 'error' && canFallBackToPrimary(view, request))
+    return routeToPrimary(view, reason);
+  return { kind: 'error', reason };
+}

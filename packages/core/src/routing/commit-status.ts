@@ -1,0 +1,118 @@
+// Decides how to find the status of an in-doubt commit: one whose server was lost before it responded.
+//
+// The router knows the transaction ID, and pg_xact_status() on the current primary reports the status of that ID. But
+// if the transaction's WAL was lost in a failover or a crash, the ID may have been assigned to another transaction
+// since. Each promotion and restart therefore records an XID boundary, the first ID of which the server had no record.
+// An ID at or above the boundary was rolled back; for an ID below it, pg_xact_status() can be trusted. Without a
+// boundary the outcome is reported as unknown.
+
+import type { PrimaryRestart } from '../cluster/state.ts';
+import type { Topology } from './topology.ts';
+import type { XidBoundaries } from './xid-boundaries.ts';
+
+/**
+ * Identifies one run of a server without a restart or crash, during which no transaction ID is reused. Times are on the
+ * server's clock.
+ */
+export interface ServerIncarnation {
+  /** When the postmaster started. */
+  readonly startedAtMs: number;
+  /**
+   * When the background writer's statistics were last reset. A crash that the postmaster survives (restart_after_crash)
+   * resets them; see pgstat_reset_after_failure() in pgstat.c. A manual reset looks like a crash, which can make an
+   * outcome unknown but never wrong.
+   */
+  readonly statsResetAtMs: number;
+}
+
+/** The commit of a writing transaction whose server was lost before it responded. */
+export interface InDoubtCommit {
+  /** The transaction ID (xid8, in decimal). */
+  readonly id: string;
+  /** The term and timeline of the primary to which the commit was sent. */
+  readonly term: number;
+  readonly timeline: number;
+  /** The incarnation of the server to which the commit was sent, or null if unknown. */
+  readonly incarnation: ServerIncarnation | null;
+}
+
+/** The status of an in-doubt commit, or the next step to find it. `why` is a human-readable explanation. */
+export type CommitStatusStep =
+  | { readonly kind: 'rolled-back' }
+  | { readonly kind: 'unknown'; readonly why: string }
+  /** Query pg_xact_status() on the current primary. */
+  | { readonly kind: 'ask' }
+  /**
+   * The current primary is the one that received the commit. Whether its pg_xact_status() can be trusted depends on
+   * whether it has restarted; see {@link planCommitStatusCheckOnSamePrimary}.
+   */
+  | { readonly kind: 'ask-again' }
+  /** The status cannot be determined yet. Try again when the topology changes. */
+  | { readonly kind: 'wait' };
+
+const ROLLED_BACK: CommitStatusStep = { kind: 'rolled-back' };
+const QUERY_STATUS: CommitStatusStep = { kind: 'ask' };
+const QUERY_SAME_PRIMARY: CommitStatusStep = { kind: 'ask-again' };
+const WAIT: CommitStatusStep = { kind: 'wait' };
+
+/**
+ * Returns the status of an in-doubt commit if the XID boundaries already settle it, and otherwise the next step to find
+ * it.
+ */
+export function planCommitStatusCheck(
+  commit: InDoubtCommit,
+  topology: Topology,
+  boundaries: XidBoundaries,
+): CommitStatusStep {
+  if (topology.primary.kind !== 'open') return WAIT;
+  if (isSamePrimary(commit, topology)) return QUERY_SAME_PRIMARY;
+  const afterRestart = boundaries.classifyAfterRestarts(
+    commit.id,
+    commit.timeline,
+    commit.incarnation?.startedAtMs ?? null,
+  );
+  if (afterRestart === 'gone') return ROLLED_BACK;
+  switch (boundaries.classifyAfterFailover(commit.id, commit.timeline, topology)) {
+    case 'gone':
+      return ROLLED_BACK;
+    case 'ask':
+      return afterRestart === 'ask'
+        ? QUERY_STATUS
+        : { kind: 'unknown', why: 'its server was started again, and nobody knows what it had kept by then' };
+    case 'unknown':
+      return { kind: 'unknown', why: 'nobody knows how far the next primary was when it was promoted' };
+  }
+}
+
+/**
+ * Each timeline has exactly one primary, even if that primary was re-elected in a later term. If timelines are unknown,
+ * the terms are compared instead.
+ */
+function isSamePrimary(commit: Pick<InDoubtCommit, 'term' | 'timeline'>, { primary, term }: Topology): boolean {
+  const timeline = primary.kind === 'open' ? primary.server.timeline : 0;
+  return timeline === commit.timeline && (timeline !== 0 || term === commit.term);
+}
+
+/**
+ * Plans the status check when the commit was sent to the server that is still the primary.
+ * @param current The server's current incarnation.
+ * @param restart The server's last restart according to the topology.
+ */
+export function planCommitStatusCheckOnSamePrimary(
+  { id, incarnation }: InDoubtCommit,
+  current: ServerIncarnation | null,
+  restart: PrimaryRestart | undefined,
+): CommitStatusStep {
+  if (incarnation === null)
+    return { kind: 'unknown', why: 'the server had not told in time which of its lives this was' };
+  // A crash or restart loses unflushed WAL, and the lost transactions' IDs are assigned again.
+  if (current?.startedAtMs === incarnation.startedAtMs)
+    return current.statsResetAtMs === incarnation.statsResetAtMs
+      ? QUERY_STATUS
+      : {
+          kind: 'unknown',
+          why: 'the server has crashed and come back by itself, and nobody knows what it had kept by then',
+        };
+  if (restart?.before !== incarnation.startedAtMs) return WAIT;
+  return BigInt(id) >= BigInt(restart.xidBoundary) ? ROLLED_BACK : QUERY_STATUS;
+}

@@ -1,0 +1,105 @@
+// Infers the topology of an externally managed cluster from the role and timeline that each server reports.
+
+import type { PrimaryState, RoutableServer, Topology } from '../topology.ts';
+
+/** A server's role and identity, as reported by the server itself. */
+export interface ServerRoleReport {
+  readonly role: 'primary' | 'replica';
+  /** 0 if the server does not report its timeline. */
+  readonly timeline: number;
+  /** The system identifier from pg_control, or null if the server does not report it. */
+  readonly systemIdentifier: string | null;
+}
+
+/** A configured server and its latest report. `report` is null if the server is unreachable. */
+export interface DiscoveredServer {
+  readonly id: string;
+  readonly host: string;
+  readonly port: number;
+  readonly report: ServerRoleReport | null;
+}
+
+/** The topology before any server has been queried. */
+export const UNDISCOVERED_TOPOLOGY: Topology = {
+  term: 0,
+  primary: { kind: 'absent', reason: 'no server has answered yet' },
+  replicas: [],
+  history: [],
+};
+
+/**
+ * Returns the topology of an externally managed cluster. No cluster state names the primary, so the primary on the
+ * newest timeline is chosen. A primary on an older timeline than one seen earlier is never chosen, because it is a
+ * former primary that has come back. The term increases with each change of primary.
+ */
+export function inferTopology(servers: readonly DiscoveredServer[], previous: Topology): Topology {
+  const newestTimeline = previous.primary.kind === 'absent' ? lastTimeline(previous) : previous.primary.server.timeline;
+  const primary = selectPrimary(servers, previous, newestTimeline);
+  const systemIdentifier = primary?.report?.systemIdentifier ?? null;
+  const replicas = servers.filter(
+    ({ report }) => report?.role === 'replica' && isSameCluster(report.systemIdentifier, systemIdentifier),
+  );
+  const previousPrimary = lastPrimary(previous);
+  const changed =
+    primary !== null &&
+    (previousPrimary === null ||
+      previousPrimary.id !== primary.id ||
+      previousPrimary.timeline !== (primary.report?.timeline ?? 0));
+  return {
+    term: changed ? previous.term + 1 : previous.term,
+    primary:
+      primary === null
+        ? absentPrimaryState(servers, previous, newestTimeline)
+        : { kind: 'open', server: toRoutableServer(primary) },
+    replicas: replicas.map(toRoutableServer),
+    history: primary === null && previousPrimary !== null ? previous.history : NO_HISTORY,
+  };
+}
+
+const NO_HISTORY: Topology['history'] = [];
+
+function selectPrimary(
+  servers: readonly DiscoveredServer[],
+  previous: Topology,
+  newestTimeline: number,
+): DiscoveredServer | null {
+  const previousPrimary = lastPrimary(previous);
+  let best: DiscoveredServer | null = null;
+  for (const server of servers) {
+    if (server.report?.role !== 'primary' || server.report.timeline < newestTimeline) continue;
+    const timelineLead = server.report.timeline - (best?.report?.timeline ?? -1);
+    if (timelineLead > 0 || (timelineLead === 0 && server.id === previousPrimary?.id)) best = server;
+  }
+  return best;
+}
+
+/** Returns the current primary or, while there is none, the last known one. Null if there has never been one. */
+function lastPrimary(topology: Topology): RoutableServer | null {
+  return topology.primary.kind === 'absent' ? (topology.primary.last ?? null) : topology.primary.server;
+}
+
+function lastTimeline(topology: Topology): number {
+  return lastPrimary(topology)?.timeline ?? 0;
+}
+
+function absentPrimaryState(
+  servers: readonly DiscoveredServer[],
+  previous: Topology,
+  newestTimeline: number,
+): PrimaryState {
+  const last = lastPrimary(previous);
+  const formerPrimary = servers.find(server => server.report?.role === 'primary');
+  const unreachable = servers.filter(server => server.report === null).map(server => server.id);
+  const reason = formerPrimary
+    ? `${formerPrimary.id} says that it is one, on timeline ${formerPrimary.report?.timeline}, but timeline ${newestTimeline} has begun elsewhere`
+    : `no server says that it is one${unreachable.length > 0 ? ` (${unreachable.join(', ')} cannot be reached)` : ''}`;
+  return last === null ? { kind: 'absent', reason } : { kind: 'absent', reason, last };
+}
+
+function isSameCluster(a: string | null, b: string | null): boolean {
+  return a === null || b === null || a === b;
+}
+
+function toRoutableServer({ id, host, port, report }: DiscoveredServer): RoutableServer {
+  return { id, host, port, timeline: report?.timeline ?? 0, weight: 100, zone: null };
+}

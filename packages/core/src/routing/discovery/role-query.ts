@@ -1,0 +1,36 @@
+// The queries that determine the role, position and identity of a server in an externally managed cluster.
+
+import { endOfLastRecord, parseLsn } from '../../cluster/lsn.ts';
+import type { TimelinePosition } from '../floors.ts';
+import type { ServerRoleReport } from './infer-topology.ts';
+
+/**
+ * Returns whether the server is in recovery, its replay or insert LSN, and its timeline. For a role that may not see
+ * the WAL receiver, a replica's timeline comes from its last restartpoint and may therefore be older than the actual
+ * one.
+ */
+export const SERVER_ROLE_QUERY: string = `SELECT pg_catalog.pg_is_in_recovery(), CASE WHEN pg_catalog.pg_is_in_recovery()
+    THEN pg_catalog.pg_last_wal_replay_lsn() ELSE pg_catalog.pg_current_wal_insert_lsn() END::text,
+  CASE WHEN pg_catalog.pg_is_in_recovery()
+    THEN coalesce((SELECT received_tli FROM pg_catalog.pg_stat_get_wal_receiver()), (SELECT timeline_id FROM pg_catalog.pg_control_checkpoint()))
+    ELSE ('x' || substr(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()), 1, 8))::bit(32)::int END`;
+
+/**
+ * Returns the system identifier, which is the same on all servers of a cluster, as decimal text. The query fails for a
+ * role without the required privilege.
+ */
+export const SYSTEM_IDENTIFIER_QUERY: string = 'SELECT system_identifier::text FROM pg_catalog.pg_control_system()';
+
+/** A server's role and WAL position: replayed on a replica, inserted on a primary. */
+export interface RoleAndPosition extends Pick<ServerRoleReport, 'role'>, TimelinePosition {}
+
+/**
+ * Parses the text-format row of {@link SERVER_ROLE_QUERY}. Returns null if the server has not replayed anything yet.
+ */
+export function parseServerRole(row: readonly (string | null)[]): RoleAndPosition | null {
+  const [inRecovery, lsn, timeline] = row;
+  if (!lsn) return null;
+  const position = { timeline: Number(timeline ?? 0) };
+  if (inRecovery === 't') return { role: 'replica', ...position, lsn: parseLsn(lsn) };
+  return { role: 'primary', ...position, lsn: endOfLastRecord(parseLsn(lsn)) };
+}

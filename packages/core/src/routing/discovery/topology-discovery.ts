@@ -1,0 +1,53 @@
+// Maintains the topology of an externally managed cluster as reports from its servers arrive.
+
+import { type Address, formatAddress } from '../address.ts';
+import type { Topology } from '../topology.ts';
+import { inferTopology, type ServerRoleReport, UNDISCOVERED_TOPOLOGY } from './infer-topology.ts';
+
+/**
+ * Holds the latest report of each server in an externally managed cluster, and the topology inferred from them. The
+ * caller polls the servers and passes in the results.
+ */
+export class TopologyDiscovery {
+  readonly #reports: Map<string, ServerRoleReport | null> = new Map();
+  #addresses: readonly Address[];
+  #topology: Topology = UNDISCOVERED_TOPOLOGY;
+
+  constructor(addresses: readonly Address[]) {
+    this.#addresses = addresses;
+  }
+
+  get topology(): Topology {
+    return this.#topology;
+  }
+
+  /** Records a server's report, or null if the server is unreachable. Returns true if the topology changed. */
+  report(id: string, report: ServerRoleReport | null): boolean {
+    this.#reports.set(id, report);
+    return this.#update();
+  }
+
+  /** Replaces the list of servers. Returns true if the topology changed. */
+  setAddresses(addresses: readonly Address[]): boolean {
+    this.#addresses = addresses;
+    const ids = new Set(addresses.map(formatAddress));
+    for (const id of this.#reports.keys()) if (!ids.has(id)) this.#reports.delete(id);
+    return this.#update();
+  }
+
+  #update(): boolean {
+    const found = this.#addresses.map(address => {
+      const id = formatAddress(address);
+      return { id, ...address, report: this.#reports.get(id) ?? null };
+    });
+    const topology = inferTopology(found, this.#topology);
+    if (topologySignature(topology) === topologySignature(this.#topology)) return false;
+    this.#topology = topology;
+    return true;
+  }
+}
+
+/** Serializes a topology so that two topologies can be compared for equality. */
+export function topologySignature(topology: Topology): string {
+  return JSON.stringify(topology, (_key, value: unknown) => (typeof value === 'bigint' ? String(value) : value));
+}

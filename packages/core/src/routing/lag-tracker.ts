@@ -1,0 +1,81 @@
+// Measures replication lag in milliseconds by comparing a replica's replay position with timestamped samples of the
+// primary's position.
+
+import type { Lsn } from '../cluster/lsn.ts';
+
+/**
+ * When this many samples are exceeded, every second sample in the older half is dropped. Older history gets coarser,
+ * and the error never exceeds the gap between two samples.
+ */
+const MAX_SAMPLES = 1024;
+
+interface Sample {
+  readonly lsn: Lsn;
+  /** When the primary was first and last seen at this LSN. */
+  readonly firstMs: number;
+  lastMs: number;
+}
+
+/**
+ * Converts a replica's replay position into a lag in milliseconds. Unlike the age of the last replayed commit, this lag
+ * stays 0 on an idle system, and it grows while replay is paused or delayed. All times are on the caller's monotonic
+ * clock.
+ */
+export class LagTracker {
+  #samples: Sample[] = [];
+
+  /**
+   * Records the primary's position. A new timeline may start below the end of the old one, in which case all earlier
+   * samples are discarded.
+   */
+  sample(lsn: Lsn, atMs: number): void {
+    const last = this.#samples.at(-1);
+    if (last && lsn < last.lsn) this.#samples = [];
+    if (last && lsn === last.lsn) {
+      last.lastMs = atMs;
+      return;
+    }
+    this.#samples.push({ lsn, firstMs: atMs, lastMs: atMs });
+    if (this.#samples.length > MAX_SAMPLES)
+      this.#samples = this.#samples.filter((_, i) => i >= MAX_SAMPLES / 2 || i % 2 === 0);
+  }
+
+  /** The primary's latest position, or null before the first sample. */
+  get newest(): Lsn | null {
+    return this.#samples.at(-1)?.lsn ?? null;
+  }
+
+  /** When the primary was last sampled, or -Infinity before the first sample. */
+  get sampledAtMs(): number {
+    return this.#samples.at(-1)?.lastMs ?? Number.NEGATIVE_INFINITY;
+  }
+
+  /**
+   * Returns the lag for display: milliseconds since the primary was first seen past `replayed`, or 0 if it has not
+   * been.
+   */
+  lagMs(replayed: Lsn, nowMs: number): number {
+    const firstUnreplayed = this.#samples[this.#countReached(replayed)];
+    return firstUnreplayed ? Math.max(0, Math.round(nowMs - firstUnreplayed.firstMs)) : 0;
+  }
+
+  /**
+   * Returns an upper bound on staleness, for consistency guarantees: a read at `replayed` sees everything committed at
+   * least this many milliseconds ago. Infinity if unknown.
+   */
+  ageMs(replayed: Lsn, nowMs: number): number {
+    const lastReplayed = this.#samples[this.#countReached(replayed) - 1];
+    return lastReplayed ? Math.max(0, nowMs - lastReplayed.lastMs) : Number.POSITIVE_INFINITY;
+  }
+
+  /** Counts the samples at or before `replayed`, by binary search. */
+  #countReached(replayed: Lsn): number {
+    let [low, high] = [0, this.#samples.length];
+    while (low < high) {
+      const middle = (low + high) >> 1;
+      if ((this.#samples[middle] as Sample).lsn <= replayed) low = middle + 1;
+      else high = middle;
+    }
+    return low;
+  }
+}

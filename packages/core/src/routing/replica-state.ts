@@ -1,0 +1,265 @@
+// The router's state for each replica: replay position, lag, load, latency and health. The load balancer reads it; the
+// functions here update it and eject replicas that fail or are unusually slow.
+
+import { lagBytes } from '../cluster/lsn.ts';
+import type { TimelinePosition } from './floors.ts';
+import { newProbeCounters, type ProbeCounters, recordProbeAnswered } from './probes.ts';
+import type { RoutableServer } from './topology.ts';
+
+/** Load-balancing limits and tuning. Times are in milliseconds. */
+export interface BalancePolicy {
+  /**
+   * A replica that lags more than this takes no reads; null means no limit. It is readmitted at half the limit, to
+   * avoid flapping.
+   */
+  readonly maxLagMs: number | null;
+  readonly maxLagBytes: number | null;
+  /** A replica that has not reported its position for this long takes no reads. */
+  readonly maxSilenceMs: number;
+  /** How long a new or readmitted replica takes to ramp up to its full share of reads. */
+  readonly slowStartMs: number;
+  /** Number of consecutive failures after which a replica is ejected. */
+  readonly ejectAfterFailures: number;
+  /** Duration of the first ejection. It doubles with each further ejection, up to `maxEjectionMs`. */
+  readonly ejectionMs: number;
+  readonly maxEjectionMs: number;
+  /**
+   * A replica is also ejected if it is slower than the median by this factor and by at least `outlierFloorMs`. 0
+   * disables the check.
+   */
+  readonly outlierFactor: number;
+  readonly outlierFloorMs: number;
+  /** Multiplier for the expected wait on a replica in another zone. 1 disables zone preference. */
+  readonly zonePenalty: number;
+}
+
+export const DEFAULT_BALANCE_POLICY: BalancePolicy = {
+  maxLagMs: null,
+  maxLagBytes: null,
+  maxSilenceMs: 1_500,
+  slowStartMs: 5_000,
+  ejectAfterFailures: 3,
+  ejectionMs: 1_000,
+  maxEjectionMs: 30_000,
+  outlierFactor: 10,
+  outlierFloorMs: 100,
+  zonePenalty: 3,
+};
+
+/**
+ * The router's state for one replica. It is mutated in place because it is updated twice per statement, and copying it
+ * would be the router's largest source of garbage. Times are on the router's monotonic clock.
+ */
+export interface ReplicaState {
+  server: RoutableServer;
+  /** The last reported replay position. The actual position can only be further ahead. */
+  position: TimelinePosition;
+  /** The last reported lag behind the primary. */
+  lagMs: number;
+  lagBytes: number;
+  /** When the last report arrived, or -Infinity before the first. */
+  observedAtMs: number;
+  /** True if an operator paused replay or the server is being cloned. The replica then takes no reads. */
+  replayPaused: boolean;
+  /** True if the lag exceeds `maxLagMs` or `maxLagBytes`. */
+  lagging: boolean;
+  /** Counts the probes for this replica's replay position. */
+  readonly probes: ProbeCounters;
+  /** Number of statements sent and not yet answered. */
+  inFlight: number;
+  /**
+   * Moving average of recent response times. During the first {@link WARMUP_RESPONSES} responses it is their minimum,
+   * and before the first it is 0.
+   */
+  latencyMs: number;
+  /** Number of responses behind `latencyMs`, capped at {@link WARMUP_RESPONSES}. */
+  responseCount: number;
+  lastFinishAtMs: number;
+  /** When the replica last got a trial read to refresh its latency estimate. */
+  triedAtMs: number;
+  consecutiveFailures: number;
+  /** The replica takes no reads before this time. */
+  ejectedUntilMs: number;
+  consecutiveEjections: number;
+  /** When the replica began to take reads. Its share ramps up from this time over `slowStartMs`. */
+  admittedAtMs: number;
+}
+
+/** The result of one probe of a replica. */
+export interface ReplayObservation {
+  readonly position: TimelinePosition;
+  /** The primary's insert position at about the same time. */
+  readonly primaryLsn: bigint;
+  readonly lagMs: number;
+  readonly replayPaused: boolean;
+  /** ID of the probe that produced this result. */
+  readonly probe: number;
+}
+
+/**
+ * Creates the state for a replica. Pass `warm` for a replica that was already in the cluster when the router started;
+ * it skips slow start.
+ */
+export function newReplicaState(server: RoutableServer, nowMs: number, start: 'warm' | 'slow'): ReplicaState {
+  return {
+    server,
+    position: { timeline: 0, lsn: 0n },
+    lagMs: 0,
+    lagBytes: 0,
+    observedAtMs: Number.NEGATIVE_INFINITY,
+    replayPaused: false,
+    lagging: false,
+    probes: newProbeCounters(),
+    inFlight: 0,
+    latencyMs: 0,
+    responseCount: 0,
+    lastFinishAtMs: nowMs,
+    triedAtMs: Number.NEGATIVE_INFINITY,
+    consecutiveFailures: 0,
+    ejectedUntilMs: Number.NEGATIVE_INFINITY,
+    consecutiveEjections: 0,
+    admittedAtMs: start === 'warm' ? Number.NEGATIVE_INFINITY : nowMs,
+  };
+}
+
+/**
+ * Updates a replica's position and lag from a probe result. A replica that stops being paused or lagging goes through
+ * slow start again.
+ */
+export function observeReplay(
+  replica: ReplicaState,
+  observation: ReplayObservation,
+  nowMs: number,
+  policy: BalancePolicy,
+): void {
+  const wasExcluded = replica.replayPaused || replica.lagging;
+  replica.position = observation.position;
+  replica.lagMs = observation.lagMs;
+  replica.lagBytes = lagBytes(observation.primaryLsn, observation.position.lsn);
+  replica.observedAtMs = nowMs;
+  replica.replayPaused = observation.replayPaused;
+  replica.lagging = isLagging(replica, policy);
+  recordProbeAnswered(replica.probes, observation.probe);
+  if (wasExcluded && !replica.replayPaused && !replica.lagging) replica.admittedAtMs = nowMs;
+}
+
+function isLagging(replica: ReplicaState, policy: BalancePolicy): boolean {
+  const share = replica.lagging ? 0.5 : 1;
+  const byTime = policy.maxLagMs !== null && replica.lagMs > policy.maxLagMs * share;
+  const byBytes = policy.maxLagBytes !== null && replica.lagBytes > policy.maxLagBytes * share;
+  return byTime || byBytes;
+}
+
+/** Records that a statement was sent to the replica. */
+export function recordRequestStart(replica: ReplicaState): void {
+  replica.inFlight++;
+}
+
+/**
+ * Weights of the newest response in the moving average when responses arrive close together. Fast responses weigh more:
+ * a slow server never responds quickly, but a fast server is sometimes slow (a long statement, a cold cache).
+ */
+const SLOWER_GAIN = 0.1;
+const FASTER_GAIN = 0.5;
+/**
+ * The latency estimate halves after this long without a response, so a replica that was slow once is eventually tried
+ * and measured again.
+ */
+const LATENCY_HALF_LIFE_MS = 5_000;
+
+/**
+ * The first responses come over new connections and from cold caches, so the latency counts as unknown until this many
+ * have arrived. Rated by its first response alone, a replica would be skipped for as long as the others can handle the
+ * load.
+ */
+const WARMUP_RESPONSES = 4;
+
+/** Returns the replica's expected latency, or 0 if it is not known yet. */
+export function expectedLatencyMs(replica: ReplicaState, nowMs: number): number {
+  if (replica.responseCount < WARMUP_RESPONSES) return 0;
+  return replica.latencyMs * latencyDecayFactor(nowMs - replica.lastFinishAtMs);
+}
+
+/** Returns the weight, from 0 to 1, that the latency estimate retains after `idleMs` without a response. */
+function latencyDecayFactor(idleMs: number): number {
+  return idleMs < 50 ? 1 : 2 ** (-idleMs / LATENCY_HALF_LIFE_MS);
+}
+
+/**
+ * Records a response. An SQL error counts too, because it shows that the server works. `latencyMs` runs from sending
+ * the statement to the end of the response.
+ */
+export function recordRequestFinish(replica: ReplicaState, latencyMs: number, nowMs: number): void {
+  if (replica.inFlight > 0) replica.inFlight--;
+  if (replica.responseCount < WARMUP_RESPONSES) {
+    replica.latencyMs = replica.responseCount === 0 ? latencyMs : Math.min(replica.latencyMs, latencyMs);
+    replica.responseCount++;
+  } else updateLatencyAverage(replica, latencyMs, nowMs);
+  replica.lastFinishAtMs = nowMs;
+  replica.consecutiveFailures = 0;
+  replica.consecutiveEjections = 0;
+}
+
+function updateLatencyAverage(replica: ReplicaState, latencyMs: number, nowMs: number): void {
+  const minGain = latencyMs < replica.latencyMs ? FASTER_GAIN : SLOWER_GAIN;
+  const gain = Math.max(minGain, 1 - latencyDecayFactor(nowMs - replica.lastFinishAtMs));
+  replica.latencyMs += (latencyMs - replica.latencyMs) * gain;
+}
+
+/**
+ * Records that the client cancelled a statement or disconnected before the response. This does not affect the replica's
+ * health or latency.
+ */
+export function recordRequestAbandoned(replica: ReplicaState): void {
+  if (replica.inFlight > 0) replica.inFlight--;
+}
+
+/**
+ * Records that a connection to the replica broke, could not be opened or timed out, and ejects the replica after too
+ * many consecutive failures. Pass `started` if the statement was counted by {@link recordRequestStart}.
+ */
+export function recordReplicaFailure(
+  replica: ReplicaState,
+  sent: 'started' | 'not-started',
+  nowMs: number,
+  policy: BalancePolicy,
+): void {
+  if (sent === 'started' && replica.inFlight > 0) replica.inFlight--;
+  replica.consecutiveFailures++;
+  if (replica.consecutiveFailures >= policy.ejectAfterFailures && nowMs >= replica.ejectedUntilMs)
+    eject(replica, nowMs, policy);
+}
+
+function eject(replica: ReplicaState, nowMs: number, policy: BalancePolicy): void {
+  const durationMs = Math.min(
+    policy.ejectionMs * 2 ** Math.min(replica.consecutiveEjections, 16),
+    policy.maxEjectionMs,
+  );
+  replica.consecutiveEjections++;
+  replica.consecutiveFailures = 0;
+  replica.ejectedUntilMs = nowMs + durationMs;
+  replica.admittedAtMs = nowMs + durationMs;
+}
+
+/**
+ * Ejects replicas whose latency exceeds the median by both `outlierFactor` and `outlierFloorMs`. At most half of the
+ * replicas are ejected, because if most are slow the cause lies elsewhere. Call it about once a second.
+ */
+export function ejectOutliers(replicas: readonly ReplicaState[], nowMs: number, policy: BalancePolicy): void {
+  if (policy.outlierFactor <= 0 || replicas.length < 2) return;
+  const active = replicas.filter(replica => nowMs >= replica.ejectedUntilMs && replica.latencyMs > 0);
+  const latencies = active.map(replica => replica.latencyMs).sort((a, b) => a - b);
+  // Use the lower median, so that the slower of two replicas can be an outlier.
+  const median = latencies[(latencies.length - 1) >> 1] ?? 0;
+  let ejectionsLeft = Math.floor(replicas.length / 2) - (replicas.length - active.length);
+  for (const replica of active) {
+    if (ejectionsLeft <= 0) return;
+    if (replica.latencyMs <= median * policy.outlierFactor || replica.latencyMs <= median + policy.outlierFloorMs)
+      continue;
+    eject(replica, nowMs, policy);
+    // Discard the latency that caused the ejection, so that the replica is measured again when it returns.
+    replica.latencyMs = 0;
+    replica.responseCount = 0;
+    ejectionsLeft--;
+  }
+}

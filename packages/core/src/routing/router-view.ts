@@ -1,0 +1,132 @@
+// The inputs of a routing decision that all statements share: topology, replica states and read policy. They are
+// precomputed so that routing one read takes constant time.
+
+import type { MemberId } from '../cluster/member.ts';
+import type { RouterCausality } from './causality.ts';
+import { currentTimeline } from './floors.ts';
+import type { ReadBarrier } from './read-barrier.ts';
+import { type BalancePolicy, DEFAULT_BALANCE_POLICY, newReplicaState, type ReplicaState } from './replica-state.ts';
+import type { RoutableServer, Topology } from './topology.ts';
+
+/** The operator's configuration for routing reads. */
+export interface ReadPolicy {
+  readonly balance: BalancePolicy;
+  /**
+   * When the primary serves reads: `never`, as a `fallback` when no replica can, or always as one of the load-balanced
+   * servers (`share`).
+   */
+  readonly readsOnPrimary: 'never' | 'fallback' | 'share';
+  /**
+   * The action when no replica is fresh enough: `wait` up to `freshWaitMs` and then use the primary, use the `primary`
+   * at once, or return an `error`.
+   */
+  readonly onStale: 'wait' | 'primary' | 'error';
+  readonly freshWaitMs: number;
+  /** The router's zone, or null to ignore zones. */
+  readonly zone: string | null;
+}
+
+export const DEFAULT_READ_POLICY: ReadPolicy = {
+  balance: DEFAULT_BALANCE_POLICY,
+  readsOnPrimary: 'fallback',
+  onStale: 'wait',
+  freshWaitMs: 20,
+  zone: null,
+};
+
+/**
+ * Everything a routing decision depends on besides the statement and the session. It is rebuilt when the topology or
+ * the policy changes.
+ */
+export interface RouterView {
+  readonly topology: Topology;
+  /**
+   * The servers that can be picked for a read, those in the router's zone first. Includes the primary if it shares the
+   * reads.
+   */
+  readonly candidates: readonly ReplicaState[];
+  /**
+   * The candidates by member ID, so that finding a session's last replica does not scan a large fleet on every read.
+   */
+  readonly byId: ReadonlyMap<MemberId, ReplicaState>;
+  /** Number of leading candidates that are in the router's zone. Without zones, all of them. */
+  readonly localCount: number;
+  /** The largest weight of any candidate. */
+  readonly maxWeight: number;
+  /** The primary's entry among the candidates, or null if it does not share the reads. */
+  readonly primary: ReplicaState | null;
+  readonly causality: RouterCausality;
+  /** The barrier of the read being routed. If null, the read must see every commit acknowledged so far. */
+  readonly barrier: ReadBarrier | null;
+  readonly policy: ReadPolicy;
+}
+
+export interface RouterViewInput {
+  readonly topology: Topology;
+  /** The states of the topology's replicas, which carry over from one view to the next. */
+  readonly replicas: readonly ReplicaState[];
+  /** The primary's load state, from {@link primaryAsCandidate}. Needed only for `readsOnPrimary: share`. */
+  readonly primary: ReplicaState | null;
+  readonly causality: RouterCausality;
+  readonly policy: ReadPolicy;
+}
+
+/**
+ * Precomputes what {@link chooseServer} needs, so that the cost of a decision does not depend on the number of
+ * replicas.
+ */
+export function buildRouterView(input: RouterViewInput): RouterView {
+  const { topology, causality, policy } = input;
+  const primarySharesReads = policy.readsOnPrimary === 'share' && topology.primary.kind === 'open';
+  const primary = primarySharesReads ? input.primary : null;
+  const all = primary ? [...input.replicas, primary] : input.replicas;
+  const isLocal = ({ server }: ReplicaState): boolean => policy.zone === null || server.zone === policy.zone;
+  const local = all.filter(isLocal);
+  const candidates = [...local, ...all.filter(candidate => !isLocal(candidate))];
+  const byId = new Map(candidates.map(candidate => [candidate.server.id, candidate]));
+  const maxWeight = Math.max(0, ...candidates.map(candidate => candidate.server.weight));
+  return { topology, candidates, byId, localCount: local.length, maxWeight, primary, causality, barrier: null, policy };
+}
+
+/**
+ * Returns a copy of the view for one read. It runs for every read, so the fields are copied one by one: a spread would
+ * give the object a different hidden class.
+ */
+export function withReadBarrier(view: RouterView, barrier: NonNullable<RouterView['barrier']>): RouterView {
+  const { topology, candidates, byId, localCount, maxWeight, primary, causality, policy } = view;
+  return { topology, candidates, byId, localCount, maxWeight, primary, causality, barrier, policy };
+}
+
+const MAX_LSN = 0xffff_ffff_ffff_ffffn;
+
+/**
+ * Creates a state that lets the primary be picked like a replica that is always available and never stale. Reuse it
+ * across views, because it tracks the primary's load.
+ */
+export function primaryAsCandidate(server: RoutableServer, topology: Topology, nowMs: number): ReplicaState {
+  const state = newReplicaState(server, nowMs, 'warm');
+  state.position = { timeline: currentTimeline(topology), lsn: MAX_LSN };
+  state.observedAtMs = Number.POSITIVE_INFINITY;
+  return state;
+}
+
+/**
+ * Returns the replica states for a new topology. Remaining replicas keep their state, new ones get a new state, and
+ * removed ones are dropped. Pass `warm` for the router's first topology and `slow` (slow start) afterwards.
+ */
+export function reconcileReplicaStates(
+  topology: Topology,
+  previous: readonly ReplicaState[],
+  nowMs: number,
+  start: 'warm' | 'slow',
+): ReplicaState[] {
+  return topology.replicas.map(server => {
+    const existing = previous.find(
+      replica =>
+        replica.server.id === server.id && replica.server.host === server.host && replica.server.port === server.port,
+    );
+    if (!existing) return newReplicaState(server, nowMs, start);
+    existing.server = server;
+    return existing;
+  });
+}

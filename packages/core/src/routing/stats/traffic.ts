@@ -1,0 +1,118 @@
+// A router's traffic metrics, and the functions that sum them over workers and routers.
+
+import { addHistograms, type Histogram } from './histogram.ts';
+
+/** Counters keyed by name. The names are members or come from fixed lists, which keeps the cardinality low. */
+export type CountsByName = Readonly<Record<string, number>>;
+
+/** The connections to one member in one role, summed over all users and databases. */
+export interface PoolUsage {
+  readonly member: string;
+  readonly role: 'primary' | 'replica';
+  readonly connections: number;
+  readonly idle: number;
+  /** Number of clients waiting for a connection. */
+  readonly waiting: number;
+}
+
+/**
+ * A router's detailed metrics, beyond the basic read and write counts. Counters run from the router's start, and all
+ * values can be summed over workers and routers.
+ */
+export interface RouterTraffic {
+  /** Number of reads sent on lanes (multiplexed connections), and the current number of lanes. */
+  readonly laneReads: number;
+  readonly lanes: number;
+  /** Number of retried requests by cause: an SQLSTATE, `lost`, or the reason why they could not run on a lane. */
+  readonly retries: CountsByName;
+  readonly refusedLogins: number;
+  readonly cancels: number;
+  /** Number of clients in each state. `pinned` counts those that hold a dedicated connection. */
+  readonly sessions: {
+    readonly active: number;
+    readonly idle: number;
+    readonly inTransaction: number;
+    readonly pinned: number;
+  };
+  readonly pools: readonly PoolUsage[];
+  /**
+   * Number of Parse messages sent to a backend, and of those answered by the router because the backend had already
+   * prepared the statement.
+   */
+  readonly prepared: { readonly sent: number; readonly reused: number };
+  /** Response times by member. */
+  readonly answers: Readonly<Record<string, Histogram>>;
+  /** How long reads waited for a floor or for a replica, by kind of wait. */
+  readonly waits: Readonly<Record<string, Histogram>>;
+  /** How long statements were held while no primary was available. */
+  readonly holds: Histogram;
+  /** Number of held statements that failed, by cause. */
+  readonly holdFailures: CountsByName;
+}
+
+/** Sums the metrics of two routers. */
+export function addTraffic(a: RouterTraffic, b: RouterTraffic): RouterTraffic {
+  return {
+    laneReads: a.laneReads + b.laneReads,
+    lanes: a.lanes + b.lanes,
+    retries: addCounts(a.retries, b.retries),
+    refusedLogins: a.refusedLogins + b.refusedLogins,
+    cancels: a.cancels + b.cancels,
+    sessions: {
+      active: a.sessions.active + b.sessions.active,
+      idle: a.sessions.idle + b.sessions.idle,
+      inTransaction: a.sessions.inTransaction + b.sessions.inTransaction,
+      pinned: a.sessions.pinned + b.sessions.pinned,
+    },
+    pools: mergePoolUsage([...a.pools, ...b.pools]),
+    prepared: { sent: a.prepared.sent + b.prepared.sent, reused: a.prepared.reused + b.prepared.reused },
+    answers: mergeByKey(a.answers, b.answers, addHistograms),
+    waits: mergeByKey(a.waits, b.waits, addHistograms),
+    holds: addHistograms(a.holds, b.holds),
+    holdFailures: addCounts(a.holdFailures, b.holdFailures),
+  };
+}
+
+/** Sums two sets of counters by name. */
+export function addCounts(a: CountsByName, b: CountsByName): CountsByName {
+  return mergeByKey(a, b, (one, other) => one + other);
+}
+
+/** Sums pool usage into one entry per member and role. */
+export function mergePoolUsage(pools: readonly PoolUsage[]): readonly PoolUsage[] {
+  const byRoleAndMember = new Map<string, PoolUsage>();
+  for (const pool of pools) {
+    const key = `${pool.role} ${pool.member}`;
+    const before = byRoleAndMember.get(key);
+    byRoleAndMember.set(
+      key,
+      before === undefined
+        ? pool
+        : {
+            ...pool,
+            connections: before.connections + pool.connections,
+            idle: before.idle + pool.idle,
+            waiting: before.waiting + pool.waiting,
+          },
+    );
+  }
+  return [...byRoleAndMember.values()];
+}
+
+/**
+ * Returns the metrics to keep for a router that has exited: its counters, with the gauges for lanes, pools and sessions
+ * cleared.
+ */
+export function withoutGauges(traffic: RouterTraffic): RouterTraffic {
+  return { ...traffic, lanes: 0, pools: [], sessions: { active: 0, idle: 0, inTransaction: 0, pinned: 0 } };
+}
+
+function mergeByKey<T>(
+  a: Readonly<Record<string, T>>,
+  b: Readonly<Record<string, T>>,
+  add: (a: T, b: T) => T,
+): Record<string, T> {
+  const sum: Record<string, T> = { ...a };
+  for (const [name, value] of Object.entries(b)) sum[name] = name in sum ? add(sum[name] as T, value) : value;
+  return sum;
+}

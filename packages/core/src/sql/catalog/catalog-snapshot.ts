@@ -1,0 +1,355 @@
+// Builds an immutable snapshot of what a database's functions, relations, operators and types mean for routing.
+//
+// The catalog rows become a dependency graph. A node ID is a letter followed by an OID or a name: `r` for reading a
+// relation, `w` for writing to it, `f` for a function, `t` for a type and `b` for a built-in function. `*` stands for
+// any statement and `d` for any DDL. PostgreSQL records no dependencies for most function bodies, so those edges come
+// from matching the words in the source against the catalog's names. The transitive closure of the graph then answers
+// the classifier's lookups.
+
+import { getRelationScope } from '../builtins/functions.ts';
+import type { FunctionCall } from '../statement/parsed-query.ts';
+import { type SessionSideEffect, worseSideEffect } from '../statement/side-effects.ts';
+import { type DatabaseFacts, PLAIN_RELATION_FACTS, type RelationFacts } from './database-facts.ts';
+import {
+  computeDependencyClosure,
+  type DependencyClosure,
+  type DirectEffects,
+  NO_EFFECTS,
+  type TransitiveEffects,
+} from './dependency-closure.ts';
+import {
+  DYNAMIC_SQL_EXTENSION_FUNCTIONS,
+  HIDDEN_STATE_EXTENSION_FUNCTIONS,
+  REPLICA_SAFE_EXTENSION_FUNCTIONS,
+} from './extensions.ts';
+import {
+  analyzeFunctionSource,
+  type FunctionSourceFacts,
+  getBuiltinPrimaryReason,
+  getBuiltinSideEffect,
+} from './function-source.ts';
+import { hasMislabeledImmutableFunction } from './mislabeled-immutable.ts';
+import {
+  type CatalogRows,
+  CURRENT_TIME_MARKER,
+  type FunctionRow,
+  type RelationKind,
+  type RelationNameRow,
+  SEQUENCE_STATE_MARKER,
+  STATEMENT_TIME_MARKER,
+} from './queries.ts';
+
+/** Why a relation of each kind cannot be read on a replica. */
+const PRIMARY_REASON_BY_KIND: Readonly<Record<RelationKind, string | null>> = {
+  '': null,
+  sequence: 'a sequence, of which replicas are told ahead',
+  foreign: 'a foreign table',
+  unlogged: 'an unlogged table, which replicas do not have',
+  storage: 'a table of an access method of its own',
+};
+
+/** Combines the effects of two objects, such as two of the same name, keeping the worse of each. */
+const mergeEffects = (a: TransitiveEffects, b: TransitiveEffects): TransitiveEffects => ({
+  primaryReason: a.primaryReason ?? b.primaryReason,
+  sideEffects: worseSideEffect(a.sideEffects, b.sideEffects),
+  dependsOnTime: a.dependsOnTime === true || b.dependsOnTime === true,
+});
+
+/** An immutable snapshot of one database's catalog, reduced to the facts that routing and pooling need. */
+export class CatalogSnapshot implements DatabaseFacts {
+  readonly implicitCasts: TransitiveEffects;
+  readonly worstSideEffect: SessionSideEffect;
+  /** The names of the custom settings that the database's code sets. */
+  readonly settings: ReadonlySet<string>;
+  /** The settings that the database's code resets to their login values. `all` stands for any setting. */
+  readonly resets: ReadonlySet<string>;
+  /** True if a function, policy or view reads a setting. */
+  readonly readsSettings: boolean;
+  /** True if a function, policy, view or default calls currval() or lastval(). */
+  readonly readsSequenceState: boolean;
+  /**
+   * True if a function or definition calls statement_timestamp(), which equals the transaction's start time only for a
+   * simple query.
+   */
+  readonly readsStatementTime: boolean;
+  /**
+   * True if cached plans can contain values from the time of planning, because a function is wrongly declared immutable
+   * or code contains a time literal such as `'today'`. On a dedicated connection such a value comes from the same
+   * session; on a shared connection it could come from another client.
+   */
+  readonly hasSessionDependentPlans: boolean;
+  /**
+   * True if code with session side effects may also leave cached plans that other clients must not use, for example
+   * plans made under a role that the code assumes for its transaction.
+   */
+  readonly leavesPrivatePlans: boolean;
+  /**
+   * True if code declares variables using a table or type name that exists in several schemas. PL/pgSQL resolves such a
+   * name once per connection, with the first caller's search path.
+   */
+  readonly hasAmbiguousDeclarations: boolean;
+  /** The session side effects that any DDL may have through event triggers. */
+  readonly ddlSideEffects: SessionSideEffect;
+  /** True if the database has foreign tables. A commit may then commit on other servers before it does locally. */
+  readonly hasForeignTables: boolean;
+  readonly #names: NameIndex;
+  readonly #closure: DependencyClosure;
+  /**
+   * The relations that depend on something that needs the primary, whatever their own kind. An example is an unlogged
+   * table whose policy calls a function that writes.
+   */
+  readonly #hasPrimaryOnlyDependency: ReadonlySet<string>;
+
+  constructor(catalog: CatalogRows) {
+    const names = new NameIndex(catalog);
+    const nodes = new Map<string, DirectEffects>(names.relations());
+    const edges: [string, string][] = catalog.edges.map(([from, to]) => [names.toNodeId(from), names.toNodeId(to)]);
+    const sources = [...catalog.sources.values()];
+    const settingReaders = catalog.builtins.filter(([, name]) => name === 'current_setting');
+    this.readsSettings = settingReaders.length > 0 || sources.some(({ calls }) => calls.has('current_setting'));
+    this.readsSequenceState =
+      catalog.builtins.some(([, name]) => SEQUENCE_STATE_READERS.has(name)) ||
+      sources.some(({ calls }) => calls.has('currval') || calls.has('lastval'));
+    this.readsStatementTime =
+      catalog.builtins.some(([, name]) => name === STATEMENT_TIME_MARKER) ||
+      sources.some(({ calls }) => calls.has('statement_timestamp'));
+    this.hasSessionDependentPlans =
+      sources.some(({ hasTimeLiteral, changesParseContext }) => hasTimeLiteral || changesParseContext) ||
+      hasMislabeledImmutableFunction(catalog, names);
+    this.leavesPrivatePlans = sources.some(({ leavesPrivatePlans }) => leavesPrivatePlans);
+    this.hasAmbiguousDeclarations = sources.some(({ declaredNames }) =>
+      [...declaredNames].some(name => names.isAmbiguous(name)),
+    );
+    for (const [from, name] of catalog.builtins) {
+      if (name === 'current_setting' || name === SEQUENCE_STATE_MARKER || name === STATEMENT_TIME_MARKER) continue;
+      nodes.set(
+        `b${name}`,
+        name === CURRENT_TIME_MARKER
+          ? TIME_DEPENDENT
+          : { primaryReason: getBuiltinPrimaryReason(name) ?? name, sideEffects: getBuiltinSideEffect(name) },
+      );
+      edges.push([names.toNodeId(from), `b${name}`]);
+    }
+    // Most relations have no effects or dependencies and can be left out of the graph.
+    const relevantIds = new Set([...nodes.keys(), ...edges.map(([from]) => from)]);
+    // Dynamic SQL may use any relation.
+    for (const id of relevantIds) if (id.startsWith('r') || id.startsWith('w')) edges.push([ANY_RELATION, id]);
+    const settings = new Set<string>();
+    for (const row of catalog.functions) {
+      const id = `f${row[0]}`;
+      edges.push([ANY_FUNCTION, id]);
+      const source = catalog.sources.get(row[0]) ?? null;
+      nodes.set(id, getFunctionEffects(row, source));
+      if (source === null) continue;
+      for (const to of names.findReferencedIds(source))
+        if (to.startsWith('f') || WILDCARD_IDS.has(to) || relevantIds.has(to)) edges.push([id, to]);
+      for (const name of source.settings) settings.add(name);
+    }
+    this.settings = settings;
+    this.resets = new Set(sources.flatMap(({ resets }) => [...resets]));
+    this.hasForeignTables = catalog.relations.some(([, kind]) => kind === 'foreign');
+    this.#names = names;
+    this.#closure = computeDependencyClosure(nodes, edges, id => names.getLabel(id));
+    this.#hasPrimaryOnlyDependency = new Set(
+      edges.flatMap(([from, to]) =>
+        from.startsWith('r') && this.#closure.getEffects(to).primaryReason !== null ? [from] : [],
+      ),
+    );
+    this.implicitCasts = this.#closure.getEffects('*');
+    this.worstSideEffect = this.#closure.worstSideEffect;
+    this.ddlSideEffects = this.#closure.getEffects('d').sideEffects;
+  }
+
+  function({ schema, name }: FunctionCall): TransitiveEffects | null {
+    const found = this.#names.functions.get(schema === null ? name : `${schema}.${name}`);
+    return found === undefined ? null : this.#mergeEffectsOf(found);
+  }
+
+  relation(schema: string | null, name: string): RelationFacts | null {
+    const schemas = this.#names.schemas.get(name);
+    if (schemas === undefined || (schema !== null && !schemas.includes(schema))) return null;
+    let facts = PLAIN_RELATION_FACTS;
+    let dependsOnPrimaryOnly = false;
+    for (const candidate of schema === null ? schemas : [schema]) {
+      const read = this.#closure.getEffects(`r${candidate}.${name}`);
+      const written = this.#closure.getEffects(`w${candidate}.${name}`);
+      if (read === NO_EFFECTS && written === NO_EFFECTS) continue;
+      const { primaryReason, sideEffects, dependsOnTime = false } = mergeEffects(facts, read);
+      dependsOnPrimaryOnly ||= this.#hasPrimaryOnlyDependency.has(`r${candidate}.${name}`);
+      const isPrimaryOnly =
+        !dependsOnPrimaryOnly && (facts.isPrimaryOnly || this.#names.getKind(candidate, name) !== '');
+      facts = {
+        primaryReason,
+        sideEffects,
+        dependsOnTime,
+        isPrimaryOnly,
+        writeSideEffects: worseSideEffect(facts.writeSideEffects, worseSideEffect(sideEffects, written.sideEffects)),
+      };
+    }
+    return facts;
+  }
+
+  operator(name: string): TransitiveEffects {
+    return this.#mergeEffectsOf(this.#names.operators.get(name) ?? []);
+  }
+
+  /** A relation's name is also the name of its row type. */
+  type(name: string): TransitiveEffects {
+    return mergeEffects(
+      this.#mergeEffectsOf(this.#names.types.get(name) ?? []),
+      this.relation(null, name) ?? NO_EFFECTS,
+    );
+  }
+
+  field(name: string): TransitiveEffects {
+    return this.#mergeEffectsOf(this.#names.fields.get(name) ?? []);
+  }
+
+  source(text: string): TransitiveEffects {
+    const source = analyzeFunctionSource(text, 'plpgsql');
+    return mergeEffects(source, this.#mergeEffectsOf([...this.#names.findReferencedIds(source)]));
+  }
+
+  #mergeEffectsOf(ids: readonly string[]): TransitiveEffects {
+    let merged = NO_EFFECTS;
+    for (const id of ids) merged = mergeEffects(merged, this.#closure.getEffects(id));
+    return merged;
+  }
+}
+
+const TIME_DEPENDENT: DirectEffects = { ...NO_EFFECTS, dependsOnTime: true };
+const SEQUENCE_STATE_READERS: ReadonlySet<string> = new Set(['currval', 'lastval', SEQUENCE_STATE_MARKER]);
+
+const ANY_RELATION = 'anything';
+const ANY_FUNCTION = 'any function';
+const WILDCARD_IDS: ReadonlySet<string> = new Set([ANY_RELATION, ANY_FUNCTION]);
+
+function getFunctionEffects([, , name, kind]: FunctionRow, source: FunctionSourceFacts | null): DirectEffects {
+  switch (kind) {
+    case 'trusted':
+      return DYNAMIC_SQL_EXTENSION_FUNCTIONS.has(name)
+        ? { primaryReason: 'runs a text', sideEffects: 'state' }
+        : NO_EFFECTS;
+    case 'source':
+      return source ?? { primaryReason: 'too long to be read', sideEffects: 'unknown' };
+    case 'volatile':
+      return REPLICA_SAFE_EXTENSION_FUNCTIONS.has(name)
+        ? NO_EFFECTS
+        : { primaryReason: 'volatile', sideEffects: HIDDEN_STATE_EXTENSION_FUNCTIONS.has(name) ? 'unknown' : 'state' };
+    case 'trigger':
+      return { primaryReason: 'volatile', sideEffects: 'nothing' };
+    case 'opaque':
+      return { primaryReason: 'in a language that is not read', sideEffects: 'state' };
+    case 'keeping':
+      return { primaryReason: 'keeps variables for the session', sideEffects: 'unknown' };
+    default:
+      return kind satisfies never;
+  }
+}
+
+/** Resolves names to graph node IDs and back. Relations are identified by name, all other objects by OID. */
+class NameIndex {
+  /** For each relation name, the schemas that contain such a relation. */
+  readonly schemas: Map<string, readonly string[]> = new Map();
+  /** Function node IDs, keyed by both `name` and `schema.name`. */
+  readonly functions: Map<string, string[]> = new Map();
+  readonly fields: Map<string, string[]> = new Map();
+  readonly operators: Map<string, string[]> = new Map();
+  readonly types: Map<string, string[]> = new Map();
+  /** The kinds of the relations whose contents differ between servers, keyed by `schema.name`. */
+  readonly #kinds: Map<string, RelationKind> = new Map();
+  readonly #functionLabels: Map<string, string> = new Map();
+  readonly #labels: Map<string, string> = new Map();
+  readonly #labelRows: readonly RelationNameRow[];
+
+  constructor(catalog: CatalogRows) {
+    this.#labelRows = catalog.labels;
+    for (const [schema, kind, names] of catalog.relations) {
+      const singleSchema = [schema];
+      for (const name of names.split('\u0001')) {
+        // Most names occur in one schema only, so those relations share a single array.
+        const known = this.schemas.get(name);
+        this.schemas.set(name, known === undefined ? singleSchema : [...known, schema]);
+        if (kind !== '') this.#kinds.set(`${schema}.${name}`, kind);
+      }
+    }
+    for (const [id, schema, name] of catalog.labels) this.#labels.set(String(id), `${schema}.${name}`);
+    for (const [id, schema, name, , , isCallableAsField] of catalog.functions) {
+      addToIndex(this.functions, name, `f${id}`);
+      addToIndex(this.functions, `${schema}.${name}`, `f${id}`);
+      this.#functionLabels.set(`f${id}`, `${schema}.${name}()`);
+      if (isCallableAsField) addToIndex(this.fields, name, `f${id}`);
+    }
+    for (const [, name, functionId] of catalog.operators) addToIndex(this.operators, name, `f${functionId}`);
+    // PostgreSQL names the array type by prefixing an underscore.
+    for (const [id, , name] of catalog.types)
+      for (const candidate of [name, `_${name}`]) addToIndex(this.types, candidate, `t${id}`);
+  }
+
+  /** Returns true if several relations or types have this name, so that its meaning depends on the search path. */
+  isAmbiguous(name: string): boolean {
+    return (this.schemas.get(name)?.length ?? 0) > 1 || (this.types.get(name)?.length ?? 0) > 1;
+  }
+
+  getKind(schema: string, name: string): RelationKind {
+    return this.#kinds.get(`${schema}.${name}`) ?? '';
+  }
+
+  /** Converts an edge endpoint to a node ID by replacing a relation's OID with its qualified name. */
+  toNodeId(endpoint: string): string {
+    const letter = endpoint.charAt(0);
+    return letter === 'r' || letter === 'w'
+      ? letter + (this.#labels.get(endpoint.slice(1)) ?? endpoint.slice(1))
+      : endpoint;
+  }
+
+  getLabel(id: string): string {
+    const letter = id.charAt(0);
+    return letter === 'r' || letter === 'w' ? id.slice(1) : (this.#functionLabels.get(id) ?? '');
+  }
+
+  /** Yields the relations that need the primary in themselves, with their effects. */
+  *relations(): IterableIterator<readonly [id: string, thing: DirectEffects]> {
+    for (const [, schema, name] of this.#labelRows) {
+      const scope = schema === 'pg_catalog' ? getRelationScope(schema, name) : null;
+      if (scope !== null)
+        yield [`r${schema}.${name}`, { primaryReason: `tells of the ${scope}`, sideEffects: 'nothing' }];
+      // A built-in rule turns an UPDATE of pg_settings into a SET, even through a view.
+      if (scope !== null && name === 'pg_settings')
+        yield [`w${schema}.${name}`, { primaryReason: 'UPDATE', sideEffects: 'state' }];
+    }
+    for (const [full, kind] of this.#kinds) {
+      yield [`r${full}`, { primaryReason: PRIMARY_REASON_BY_KIND[kind], sideEffects: 'nothing' }];
+      // A write to a foreign table may be committed remotely regardless of the local transaction's outcome, so it must
+      // not be replayed.
+      if (kind === 'foreign') yield [`w${full}`, { primaryReason: PRIMARY_REASON_BY_KIND[kind], sideEffects: 'state' }];
+    }
+  }
+
+  /**
+   * Yields every node that the words in a function's source may refer to. A function that changes anything is assumed
+   * to write to every relation it names.
+   */
+  *findReferencedIds(source: FunctionSourceFacts): IterableIterator<string> {
+    for (const word of source.words) {
+      for (const schema of this.schemas.get(word) ?? []) {
+        yield `r${schema}.${word}`;
+        // Updates of pg_settings are detected by the source analysis itself.
+        if (source.primaryReason !== null && schema !== 'pg_catalog') yield `w${schema}.${word}`;
+      }
+      yield* this.types.get(word) ?? [];
+    }
+    for (const name of source.calls) yield* this.functions.get(name) ?? [];
+    for (const name of source.fields) yield* this.fields.get(name) ?? [];
+    for (const name of source.operators) yield* this.operators.get(name) ?? [];
+    if (source.mayRunDdl) yield 'd';
+    if (source.mayUseAnyRelation) yield ANY_RELATION;
+    if (source.mayCallAnyFunction) yield ANY_FUNCTION;
+  }
+}
+
+function addToIndex(to: Map<string, string[]>, name: string, id: string): void {
+  const known = to.get(name);
+  if (known === undefined) to.set(name, [id]);
+  else known.push(id);
+}

@@ -1,0 +1,142 @@
+// The interface through which the classifier looks up a database's objects, and the classification of a single function
+// call.
+
+import { getBuiltinCategory } from '../builtins/functions.ts';
+import type { FunctionCall } from '../statement/parsed-query.ts';
+import type { ReasonCode } from '../statement/reasons.ts';
+import type { SessionSideEffect } from '../statement/side-effects.ts';
+import { NO_EFFECTS, type TransitiveEffects } from './dependency-closure.ts';
+import { REPLICA_SAFE_EXTENSION_FUNCTIONS } from './extensions.ts';
+
+/**
+ * Facts from a database's catalog. An unqualified name is looked up in every schema, and the worst match wins. Lookups
+ * run for every new statement, so they must be fast and must not throw.
+ */
+export interface DatabaseFacts {
+  /** Returns the effects of a user-defined function, or null if no function of that name is known. */
+  function(call: FunctionCall): TransitiveEffects | null;
+  /** Returns the facts of a relation, or null if it is unknown. */
+  relation(schema: string | null, name: string): RelationFacts | null;
+  operator(name: string): TransitiveEffects;
+  /** Returns the effects of casting a value to the type. */
+  type(name: string): TransitiveEffects;
+  /** Returns the effects of `row.name`, which may call a function. */
+  field(name: string): TransitiveEffects;
+  /** Returns the effects of a PL/pgSQL block. */
+  source(source: string): TransitiveEffects;
+  /** The effects that any statement may have through implicit casts. */
+  readonly implicitCasts: TransitiveEffects;
+  /**
+   * The worst session side effect of any object in the database. It applies to commands that may run arbitrary
+   * user-defined code.
+   */
+  readonly worstSideEffect: SessionSideEffect;
+  /** The session side effects that any DDL may have through event triggers. */
+  readonly ddlSideEffects: SessionSideEffect;
+}
+
+/** The effects of reading a relation, and the side effects of writing to it. */
+export interface RelationFacts extends TransitiveEffects {
+  /**
+   * True if the relation needs the primary only because of its kind, such as a sequence, an unlogged table or a foreign
+   * table.
+   */
+  readonly isPrimaryOnly: boolean;
+  /** The session side effects that a write may have through triggers, defaults and check constraints. */
+  readonly writeSideEffects: SessionSideEffect;
+}
+
+/**
+ * Configured overrides of function classification. Entries are `name` or `schema.name`, in lower case unless the name
+ * was quoted when it was created. Functions in `allow` may run on a replica whatever their volatility; functions in
+ * `deny` always run on the primary. `deny` takes precedence.
+ */
+export interface FunctionOverrides {
+  readonly allow: ReadonlySet<string>;
+  readonly deny: ReadonlySet<string>;
+}
+
+/** The facts of an ordinary table. */
+export const PLAIN_RELATION_FACTS: RelationFacts = { ...NO_EFFECTS, isPrimaryOnly: false, writeSideEffects: 'nothing' };
+/** Facts for classifying statements by their text alone, without a catalog. */
+export const NO_DATABASE_FACTS: DatabaseFacts = {
+  function: () => null,
+  relation: () => PLAIN_RELATION_FACTS,
+  operator: () => NO_EFFECTS,
+  type: () => NO_EFFECTS,
+  field: () => NO_EFFECTS,
+  source: () => ({ primaryReason: 'DO', sideEffects: 'state' }),
+  implicitCasts: NO_EFFECTS,
+  worstSideEffect: 'nothing',
+  ddlSideEffects: 'nothing',
+};
+export const NO_FUNCTION_OVERRIDES: FunctionOverrides = { allow: new Set(), deny: new Set() };
+
+/**
+ * How a function call restricts its statement. A `plain` read can be multiplexed with other clients' reads; a
+ * `harmless` one can run on a replica but needs the backend to itself.
+ */
+export type FunctionClassification =
+  | { readonly kind: 'plain' }
+  | { readonly kind: 'harmless' }
+  | { readonly kind: 'primary'; readonly code: ReasonCode; readonly detail?: string }
+  | { readonly kind: 'unknown' };
+
+const PLAIN_FUNCTION: FunctionClassification = { kind: 'plain' };
+const REPLICA_SAFE_FUNCTION: FunctionClassification = { kind: 'harmless' };
+const UNKNOWN_FUNCTION: FunctionClassification = { kind: 'unknown' };
+const primaryOnly = (code: ReasonCode): FunctionClassification => ({ kind: 'primary', code });
+
+/** Classifies a function by the configured overrides first, then the table of built-ins, then the catalog facts. */
+export function classifyFunction(
+  call: FunctionCall,
+  facts: DatabaseFacts,
+  overrides: FunctionOverrides,
+): FunctionClassification {
+  const qualifiedName = call.schema === null ? call.name : `${call.schema}.${call.name}`;
+  if (overrides.deny.has(qualifiedName) || overrides.deny.has(call.name)) return primaryOnly('function-denied');
+  if (overrides.allow.has(qualifiedName) || overrides.allow.has(call.name)) return REPLICA_SAFE_FUNCTION;
+  // Tools call the qualified name and act on the result. For example, pg_dump omits the rows of unlogged tables if it
+  // is on a replica.
+  if (qualifiedName === 'pg_catalog.pg_is_in_recovery') return primaryOnly('function-of-server');
+  const userFunction = facts.function(call);
+  if (call.schema === null || call.schema === 'pg_catalog') {
+    const builtin = classifyBuiltin(call.name);
+    // The call may resolve to a user-defined overload with different argument types.
+    if (
+      builtin !== null &&
+      (builtin.kind === 'primary' || userFunction === null || userFunction.primaryReason === null)
+    )
+      return builtin;
+  }
+  if (call.schema !== null && /^pg_temp(_\d+)?$/.test(call.schema)) return primaryOnly('function-of-session');
+  if (userFunction === null)
+    return REPLICA_SAFE_EXTENSION_FUNCTIONS.has(call.name) ? REPLICA_SAFE_FUNCTION : UNKNOWN_FUNCTION;
+  return userFunction.primaryReason === null
+    ? PLAIN_FUNCTION
+    : { kind: 'primary', code: 'function-leads', detail: userFunction.primaryReason };
+}
+
+function classifyBuiltin(name: string): FunctionClassification | null {
+  const category = getBuiltinCategory(name);
+  switch (category) {
+    case null:
+      return null;
+    case 'plain':
+      return PLAIN_FUNCTION;
+    case 'harmless':
+      return REPLICA_SAFE_FUNCTION;
+    case 'writes':
+      return primaryOnly('function-writes');
+    case 'session':
+      return primaryOnly('function-of-session');
+    case 'server':
+      return primaryOnly('function-of-server');
+    case 'primary':
+      return primaryOnly('function-of-primary');
+    case 'volatile':
+      return primaryOnly('function-volatile');
+    default:
+      return category satisfies never;
+  }
+}

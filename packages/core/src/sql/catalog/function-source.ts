@@ -1,0 +1,544 @@
+// Analyzes the source of a SQL or PL/pgSQL function to find out whether it needs the primary and which session side
+// effects it may have.
+//
+// The analysis works on tokens rather than a parse tree and errs on the safe side: a word that only looks like a
+// command counts as one. It also collects the names in the source, which the catalog snapshot resolves to other
+// objects. If the function uses EXECUTE, its string literals are analyzed as possible fragments of SQL.
+
+import { getBuiltinCategory, getRelationScope, isCommandIdColumn } from '../builtins/functions.ts';
+import { isParserSetting, isRoleSetting } from '../builtins/parser-settings.ts';
+import { isServerSpecificSetting } from '../builtins/server-settings.ts';
+import { CURRENT_TIME_FUNCTIONS, isTimeDependentFunction } from '../builtins/time-functions.ts';
+import { normalizeSettingName, parseBooleanSetting } from '../statement/set-statement.ts';
+import { type SessionSideEffect, worseSideEffect } from '../statement/side-effects.ts';
+import { type SqlToken, tokenizeSql } from '../syntax/tokenizer.ts';
+import { hasNonTransactionalEffect } from '../transaction/replayable.ts';
+import { findFunctionAliases } from './function-aliases.ts';
+import { getTokenOperators } from './operators.ts';
+
+/**
+ * The result of analyzing a function's source. The names in it are later matched against user-defined objects in every
+ * schema.
+ */
+export interface FunctionSourceFacts {
+  /** Why the body itself needs the primary, regardless of the objects it names. Null if it does not. */
+  readonly primaryReason: string | null;
+  readonly sideEffects: SessionSideEffect;
+  /**
+   * True if the function may use any relation, because it runs dynamic SQL of which only the start is known, or
+   * TRUNCATE … CASCADE.
+   */
+  readonly mayUseAnyRelation: boolean;
+  /** True if the function may run DDL, which fires event triggers. */
+  readonly mayRunDdl: boolean;
+  /** All identifiers, some of which may name relations or types. */
+  readonly words: ReadonlySet<string>;
+  /** The names that are followed by an opening parenthesis. */
+  readonly calls: ReadonlySet<string>;
+  /** The names that follow a dot, since `row.f` can call f(row). */
+  readonly fields: ReadonlySet<string>;
+  readonly operators: ReadonlySet<string>;
+  /** The custom settings that the function sets for the session. */
+  readonly settings: ReadonlySet<string>;
+  /** The settings that the function resets to their login values. `all` stands for any setting. */
+  readonly resets: ReadonlySet<string>;
+  /** True if the function's dynamic SQL may call any function. */
+  readonly mayCallAnyFunction: boolean;
+  /** True if the result may depend on the time, the user or the settings. */
+  readonly dependsOnContext: boolean;
+  /** True if the function reads the current time. */
+  readonly dependsOnTime: boolean;
+  /**
+   * True if the source has a literal such as `'today'::date`, which PostgreSQL evaluates at parse time and keeps with
+   * the cached plan.
+   */
+  readonly hasTimeLiteral: boolean;
+  /**
+   * True if the function runs with different parser settings or as another role. The plans cached during the call
+   * remain afterwards.
+   */
+  readonly changesParseContext: boolean;
+  /**
+   * True if plans cached after the call must not be shared with other clients, for example because the function assumes
+   * a role for the transaction. Such a function also has a side effect, so only its callers' plans are affected.
+   */
+  readonly leavesPrivatePlans: boolean;
+  /**
+   * The table, column and type names that variable declarations may use. PL/pgSQL resolves them on the function's first
+   * call on a connection.
+   */
+  readonly declaredNames: ReadonlySet<string>;
+}
+
+/** The language matters because `SELECT … INTO` assigns a variable in PL/pgSQL but creates a table in SQL. */
+export type SourceLanguage = 'sql' | 'plpgsql';
+
+/** The first keywords of the commands that fire event triggers. */
+const DDL_COMMANDS: ReadonlySet<string> = new Set(
+  'alter comment create drop grant import refresh reindex revoke security'.split(' '),
+);
+/** The first keywords of the commands that write. */
+const WRITE_COMMANDS: ReadonlySet<string> = new Set([
+  ...DDL_COMMANDS,
+  ...'analyze call cluster lock notify reassign truncate vacuum'.split(' '),
+]);
+/** The first keywords of the commands that change session state. */
+const SESSION_COMMANDS: ReadonlySet<string> = new Set([
+  'reset',
+  'listen',
+  'unlisten',
+  'load',
+  'discard',
+  'prepare',
+  'deallocate',
+]);
+/** A PL/pgSQL statement can start after these tokens. */
+const TOKENS_BEFORE_STATEMENT: ReadonlySet<string> = new Set(['begin', 'then', 'else', 'loop', 'atomic', ';', '>>']);
+/** Dynamic SQL that starts with one of these keywords has no side effects beyond those of the relations it uses. */
+const ROW_COMMANDS: ReadonlySet<string> = new Set([
+  'select',
+  'insert',
+  'update',
+  'delete',
+  'merge',
+  'with',
+  'truncate',
+  'values',
+  'table',
+  'copy',
+]);
+/** The built-in functions that take session-level advisory locks. */
+const SESSION_LOCK_FUNCTIONS = /^pg_(try_)?advisory_lock(_shared)?$/;
+/** The built-in functions that create session state that an audit cannot reliably detect. */
+const HIDDEN_STATE_FUNCTIONS: ReadonlySet<string> = new Set([
+  'set_config',
+  'setseed',
+  'pg_replication_origin_session_setup',
+]);
+
+/**
+ * Analyzes the source of a SQL or PL/pgSQL function.
+ * @param settings The function's SET clauses, as `name=value`.
+ */
+export function analyzeFunctionSource(
+  source: string,
+  language: SourceLanguage,
+  settings: readonly string[] = [],
+): FunctionSourceFacts {
+  const analyzer = new SourceAnalyzer(tokenizeSql(source), language);
+  analyzer.runWithSettings(settings);
+  const {
+    primaryReason,
+    sideEffects,
+    mayUseAnyRelation,
+    mayRunDdl,
+    mayCallAnyFunction,
+    dependsOnContext,
+    dependsOnTime,
+    hasTimeLiteral,
+    changesParseContext,
+    leavesPrivatePlans,
+    declaredNames,
+    words,
+    calls,
+    fields,
+    operators,
+  } = analyzer;
+  return {
+    primaryReason,
+    sideEffects,
+    mayUseAnyRelation,
+    mayRunDdl,
+    mayCallAnyFunction,
+    dependsOnContext,
+    dependsOnTime,
+    hasTimeLiteral,
+    changesParseContext,
+    leavesPrivatePlans,
+    declaredNames,
+    words,
+    calls,
+    fields,
+    operators,
+    settings: analyzer.settings,
+    resets: analyzer.resets,
+  };
+}
+
+/** Returns the session side effect of a built-in function when its arguments are unknown. */
+export function getBuiltinSideEffect(name: string): SessionSideEffect {
+  if (HIDDEN_STATE_FUNCTIONS.has(name) || getBuiltinCategory(name) === 'volatile') return 'unknown';
+  // An action that a rollback does not undo counts as a side effect, which prevents the statement from being replayed.
+  return SESSION_LOCK_FUNCTIONS.test(name) || hasNonTransactionalEffect(name) ? 'state' : 'nothing';
+}
+
+/** Returns why a built-in function needs the primary, or null if a replica can run it. */
+export function getBuiltinPrimaryReason(name: string): string | null {
+  const category = getBuiltinCategory(name);
+  return category === null || category === 'plain' || category === 'harmless' ? null : `${name}()`;
+}
+
+/** A single pass over the tokens of a function body or, with the language `part`, of a fragment of dynamic SQL. */
+class SourceAnalyzer implements FunctionSourceFacts {
+  readonly #tokens: readonly SqlToken[];
+  readonly #language: SourceLanguage | 'part';
+  readonly #functionAliases: ReadonlySet<string>;
+  primaryReason: string | null = null;
+  sideEffects: SessionSideEffect = 'nothing';
+  mayUseAnyRelation = false;
+  mayRunDdl = false;
+  mayCallAnyFunction = false;
+  dependsOnContext = false;
+  dependsOnTime = false;
+  hasTimeLiteral = false;
+  changesParseContext = false;
+  leavesPrivatePlans = false;
+  readonly declaredNames: Set<string> = new Set();
+  #inDeclareSection = false;
+  #usesExecute = false;
+  readonly words: Set<string> = new Set();
+  readonly calls: Set<string> = new Set();
+  readonly fields: Set<string> = new Set();
+  readonly operators: Set<string> = new Set();
+  readonly settings: Set<string> = new Set();
+  readonly resets: Set<string> = new Set();
+
+  constructor(tokens: readonly SqlToken[], language: SourceLanguage | 'part') {
+    this.#tokens = tokens;
+    this.#language = language;
+    this.#functionAliases = findFunctionAliases(tokens);
+  }
+
+  runWithSettings(settings: readonly string[]): void {
+    for (const setting of settings) {
+      const [name = '', value = ''] = setting.split(/=(.*)/s);
+      this.#recordLocalSet(name.toLowerCase());
+      // A role in a SET clause leaves no side effect that would identify the function's callers.
+      this.changesParseContext ||= isRoleSetting(name.toLowerCase());
+      // With pg_temp first in the search path, every object created without a schema is temporary.
+      if (name === 'search_path' && /^\s*"?pg_temp"?\s*(?:,|$)/.test(value)) this.#recordSideEffect('state', 'pg_temp');
+    }
+    this.run();
+  }
+
+  #recordLocalSet(name: string | null): void {
+    this.changesParseContext ||= name === null || isParserSetting(name);
+    this.leavesPrivatePlans ||= name !== null && isRoleSetting(name);
+    if (name === 'seed') this.#recordSessionSet(name);
+  }
+
+  run(): void {
+    this.#tokens.forEach((token, at) => {
+      for (const name of getTokenOperators(token)) this.operators.add(name);
+      if (token.kind === 'text') this.hasTimeLiteral ||= isRelativeTimeLiteral(token.text);
+      else if (token.kind === 'name' || token.kind === 'word') this.#visitIdentifier(token, at);
+    });
+    if (this.#usesExecute) for (const text of this.#joinedStrings()) this.#analyzeDynamicSql(text);
+  }
+
+  /**
+   * Yields the string literals of each statement joined together, because one literal may open a quote that the next
+   * one closes.
+   */
+  *#joinedStrings(): IterableIterator<string> {
+    let joined = '';
+    let isMessage = false;
+    for (const [at, { kind, text }] of this.#tokens.entries()) {
+      if (this.#isToken(at, ';')) isMessage = false;
+      else if (this.#isToken(at, 'raise') && this.#isStatementStart(at)) isMessage = this.#language === 'plpgsql';
+      // Semicolons in the text of a RAISE message do not start a command.
+      if (kind === 'text' && isMessage) joined += ` ${text.replaceAll(';', ' ')}`;
+      else if (kind === 'text')
+        joined += this.#isToken(at - 1, '||') && this.#tokens[at - 2]?.kind === 'text' ? text : ` ${text}`;
+      if (joined === '' || !(this.#isToken(at, ';') || at === this.#tokens.length - 1)) continue;
+      yield joined;
+      joined = '';
+    }
+  }
+
+  /**
+   * Analyzes a string that may become part of dynamic SQL. It could also be a plain message, so the names in it always
+   * count, but command keywords count only after a semicolon.
+   */
+  #analyzeDynamicSql(text: string): void {
+    const tokens = tokenizeSql(text);
+    const end = tokens.findIndex(token => token.kind === 'mark' && token.text === ';');
+    this.#mergeFragment(new SourceAnalyzer(tokens, 'part'));
+    // The leading keyword identifies only the first statement, so any further statements are analyzed in full.
+    if (end !== -1) this.#mergeFragment(new SourceAnalyzer(tokens.slice(end + 1), 'sql'));
+  }
+
+  #mergeFragment(part: SourceAnalyzer): void {
+    part.run();
+    this.mayRunDdl ||= part.mayRunDdl;
+    this.leavesPrivatePlans ||= part.leavesPrivatePlans || part.changesParseContext;
+    this.sideEffects = worseSideEffect(this.sideEffects, part.sideEffects);
+    for (const names of ['words', 'calls', 'fields', 'operators', 'settings', 'resets'] as const)
+      for (const name of part[names]) this[names].add(name);
+  }
+
+  #isToken(at: number, text: string): boolean {
+    const token = this.#tokens[at];
+    return token !== undefined && token.kind !== 'text' && token.kind !== 'name' && token.text === text;
+  }
+
+  #requirePrimary(reason: string): void {
+    this.primaryReason ??= reason;
+  }
+
+  #visitIdentifier({ kind, text }: SqlToken, at: number): void {
+    this.words.add(text);
+    // A U&"…" identifier can hide any name behind Unicode escapes.
+    if (kind === 'name' && text.includes('\\') && this.#isToken(at - 1, '&')) return this.#recordEscapedName();
+    // `(value).f` calls f(value) for a value of any type.
+    if (this.#isToken(at + 1, '(') || (this.#isToken(at - 1, '.') && this.#isToken(at - 2, ')')))
+      this.#visitCall(text, at);
+    else if (this.#isToken(at - 1, '.')) this.#visitField(text, at);
+    this.dependsOnContext ||= CONTEXT_DEPENDENT_NAMES.has(text) || OID_ALIAS_TYPES.test(text);
+    this.dependsOnTime ||= isTimeDependentFunction(text);
+    if (this.#language === 'plpgsql') this.#visitDeclaration(text, at);
+    const scope = getRelationScope(null, text);
+    if (scope !== null || isCommandIdColumn(text)) this.#requirePrimary(text);
+    // A built-in rule turns an UPDATE of pg_settings into a SET.
+    if (text === 'pg_settings' && this.words.has('update')) this.#recordSideEffect('state', 'UPDATE');
+    if (text === 'pg_temp') this.#recordSideEffect('state', 'pg_temp');
+    if (kind === 'word' && this.#language !== 'part' && !this.#isToken(at - 1, '.')) this.#visitKeyword(text, at);
+  }
+
+  /** `alias.f` calls f(alias). If the alias belongs to a function in FROM, the argument can have any type. */
+  #visitField(name: string, at: number): void {
+    this.fields.add(name);
+    if (!this.#functionAliases.has(this.#tokens[at - 2]?.text ?? '')) return;
+    if ((getBuiltinCategory(name) ?? 'plain') === 'plain') this.calls.add(name);
+    else this.#visitCall(name, at);
+  }
+
+  #visitDeclaration(text: string, at: number): void {
+    if (this.#isToken(at, 'declare')) this.#inDeclareSection = true;
+    else if (this.#isToken(at, 'begin')) this.#inDeclareSection = false;
+    else if (this.#inDeclareSection) this.declaredNames.add(text);
+  }
+
+  #recordEscapedName(): void {
+    this.#recordSideEffect('unknown', 'a name in escapes');
+  }
+
+  #recordSideEffect(level: SessionSideEffect, reason: string): void {
+    this.#requirePrimary(reason);
+    this.sideEffects = worseSideEffect(this.sideEffects, level);
+  }
+
+  #visitCall(name: string, at: number): void {
+    this.calls.add(name);
+    if (name === 'set_config') return this.#visitSetConfig(at);
+    if (name === 'current_setting') return this.#visitCurrentSetting(at);
+    const primaryReason = getBuiltinPrimaryReason(name);
+    if (primaryReason !== null) this.#requirePrimary(primaryReason);
+    this.dependsOnContext ||=
+      primaryReason !== null || getBuiltinCategory(name) === 'harmless' || CATALOG_LOOKUP_FUNCTIONS.test(name);
+    this.sideEffects = worseSideEffect(this.sideEffects, getBuiltinSideEffect(name));
+  }
+
+  /** Analyzes `set_config(name, value, is_local)`. A transaction-local change does not need the primary. */
+  #visitSetConfig(at: number): void {
+    const name = this.#tokens[at + 2];
+    const isConstant = name?.kind === 'text' && this.#isToken(at + 3, ',');
+    if (isConstant && this.#isToken(at + 4, 'null')) this.resets.add(normalizeSettingName(name.text));
+    if (this.#isLastArgumentTrue(at + 1)) {
+      this.#recordLocalSet(isConstant ? normalizeSettingName(name.text) : null);
+      return this.#recordTransactionSideEffect();
+    }
+    if (isConstant) this.#recordSessionSet(name.text);
+    else this.#recordSideEffect('unknown', 'set_config()');
+  }
+
+  #visitCurrentSetting(at: number): void {
+    const name = this.#tokens[at + 2];
+    const isConstant = name?.kind === 'text' && (this.#isToken(at + 3, ',') || this.#isToken(at + 3, ')'));
+    if (isServerSpecificSetting(isConstant ? name.text : null)) this.#requirePrimary('current_setting()');
+  }
+
+  #recordSessionSet(name: string): void {
+    // An audit cannot detect a random seed, and the seed outlasts the transaction.
+    this.#recordSideEffect(normalizeSettingName(name) === 'seed' ? 'unknown' : 'state', `sets ${name}`);
+    if (name.includes('.')) this.settings.add(normalizeSettingName(name));
+  }
+
+  #recordTransactionSideEffect(): void {
+    this.sideEffects = worseSideEffect(this.sideEffects, 'transaction');
+  }
+
+  /**
+   * Returns true if the last argument of the call whose parenthesis opens at `open` is the constant true. An unquoted
+   * `t` does not count, since it may be a variable.
+   */
+  #isLastArgumentTrue(open: number): boolean {
+    let depth = 0;
+    for (let at = open; at < this.#tokens.length; at++) {
+      if (this.#isToken(at, '(')) depth++;
+      else if (this.#isToken(at, ')') && --depth === 0) {
+        const last = this.#tokens[at - 1];
+        if (!this.#isToken(at - 2, ',') || last === undefined) return false;
+        return last.kind === 'text'
+          ? parseBooleanSetting(last.text) === true
+          : last.kind === 'word' && last.text === 'true';
+      }
+    }
+    return false;
+  }
+
+  #visitKeyword(word: string, at: number): void {
+    const next = this.#tokens[at + 1]?.text.toLowerCase() ?? '';
+    switch (word) {
+      case 'insert':
+      case 'merge':
+        return next === 'into' ? this.#requirePrimary(word.toUpperCase()) : undefined;
+      case 'delete':
+        return next === 'from' ? this.#requirePrimary('DELETE') : undefined;
+      case 'update':
+        return this.#requirePrimary('UPDATE');
+      case 'share':
+        return this.#isToken(at - 1, 'for') || this.#isToken(at - 1, 'key')
+          ? this.#requirePrimary('FOR SHARE')
+          : undefined;
+      case 'into':
+        return this.#language === 'sql' ? this.#requirePrimary('INTO') : undefined;
+      case 'temp':
+      case 'temporary':
+        return this.#recordSideEffect('state', 'temporary objects');
+      case 'cascade':
+        // TRUNCATE … CASCADE fires the triggers of tables that it does not name.
+        this.mayUseAnyRelation ||= this.words.has('truncate');
+        return;
+      case 'execute':
+        return this.#visitExecute(at);
+      default:
+        if (this.#isStatementStart(at)) this.#visitCommand(word, next, at);
+    }
+  }
+
+  /** Returns true if a statement can start at this token. */
+  #isStatementStart(at: number): boolean {
+    const before = this.#tokens[at - 1];
+    return (
+      before === undefined ||
+      (before.kind !== 'text' && before.kind !== 'name' && TOKENS_BEFORE_STATEMENT.has(before.text))
+    );
+  }
+
+  #visitCommand(word: string, next: string, at: number): void {
+    // Inside a function, COPY always uses a server-side file or program.
+    if (word === 'copy') return this.#recordSideEffect('state', 'COPY');
+    this.mayRunDdl ||= DDL_COMMANDS.has(word);
+    if (WRITE_COMMANDS.has(word)) return this.#requirePrimary(word.toUpperCase());
+    if (word === 'reset') this.resets.add(this.#parseSettingName(at + 1).name);
+    if (SESSION_COMMANDS.has(word))
+      return this.#recordSideEffect(word === 'reset' ? 'unknown' : 'state', word.toUpperCase());
+    if (word === 'show' && isServerSpecificSetting(next)) return this.#requirePrimary('SHOW');
+    if (word === 'do') return this.#recordSideEffect('unknown', 'DO');
+    if (word === 'declare' && this.#declaresCursor(at + 2)) {
+      // In PL/pgSQL this declares a cursor variable rather than opening a cursor.
+      return this.#language === 'sql'
+        ? this.#recordSideEffect('state', 'DECLARE')
+        : this.#recordTransactionSideEffect();
+    }
+    if (word === 'open' && this.#language === 'plpgsql') return this.#recordTransactionSideEffect();
+    if (word === 'set') this.#visitSet(next, at);
+  }
+
+  #visitSet(next: string, at: number): void {
+    const { name, end } = this.#parseSettingName(next === 'session' || next === 'local' ? at + 2 : at + 1);
+    if (this.#isToken(end, 'default') || this.#isToken(end + 1, 'default')) this.resets.add(name);
+    if (next === 'local') this.#recordLocalSet(name);
+    if (next === 'local' || next === 'transaction' || next === 'constraints')
+      return this.#recordTransactionSideEffect();
+    this.#recordSessionSet(name);
+  }
+
+  /** Returns the setting name that starts at this token, and the index of the token after it. */
+  #parseSettingName(at: number): { readonly name: string; readonly end: number } {
+    if (this.#isToken(at, 'time') && this.#isToken(at + 1, 'zone')) return { name: 'timezone', end: at + 2 };
+    const parts = [this.#tokens[at]?.text ?? ''];
+    let end = at + 1;
+    for (; this.#isToken(end, '.'); end += 2) parts.push(this.#tokens[end + 1]?.text ?? '');
+    return { name: normalizeSettingName(parts.join('.')), end };
+  }
+
+  #declaresCursor(from: number): boolean {
+    let at = from;
+    while (CURSOR_OPTIONS.has(this.#tokens[at]?.text ?? '')) at++;
+    return this.#isToken(at, 'cursor');
+  }
+
+  /**
+   * Analyzes EXECUTE. If the statement starts with a string literal, its first keyword shows what kind of statement it
+   * is.
+   */
+  #visitExecute(at: number): void {
+    this.#usesExecute = true;
+    let from = at + 1;
+    while (this.#isToken(from, '(') || this.#isToken(from, 'format')) from++;
+    const text = this.#tokens[from];
+    const first = text?.kind === 'text' ? tokenizeSql(text.text)[0] : undefined;
+    if (text === undefined || first === undefined || !ROW_COMMANDS.has(first.text)) {
+      const mayChangeSettings = this.#tokens.some(
+        token => token.kind === 'text' && /\b(set|reset|set_config)\b/i.test(token.text),
+      );
+      return this.#recordSideEffect(mayChangeSettings ? 'unknown' : 'state', 'EXECUTE');
+    }
+    this.#requirePrimary('EXECUTE');
+    this.mayUseAnyRelation = true;
+    this.mayCallAnyFunction ||= this.#mayNameFunction(from);
+    const inner = new SourceAnalyzer(tokenizeSql(text.text), 'sql');
+    inner.run();
+    this.sideEffects = worseSideEffect(this.sideEffects, inner.sideEffects);
+    for (const name of inner.calls) this.calls.add(name);
+    for (const name of inner.settings) this.settings.add(name);
+    for (const name of inner.resets) this.resets.add(name);
+  }
+
+  /**
+   * Returns true if dynamic SQL may call a function whose name is supplied at run time: through `%s`, `%I(`, or `||`
+   * followed by anything but a `quote_*` call.
+   */
+  #mayNameFunction(from: number): boolean {
+    for (let at = from; at < this.#tokens.length && !this.#isToken(at, ';'); at++) {
+      const { kind, text } = this.#tokens[at] as SqlToken;
+      if (
+        kind === 'text'
+          ? /%(?:\d+\$)?(?:-?\d+)?(?:s|I"?\s*\()|^\s*\(/.test(text)
+          : this.#isToken(at - 1, '||') && !text.startsWith('quote_')
+      )
+        return true;
+    }
+    return false;
+  }
+}
+
+const CURSOR_OPTIONS: ReadonlySet<string> = new Set(['binary', 'asensitive', 'insensitive', 'no', 'scroll']);
+/**
+ * Functions and keywords whose value depends on the time or the session in ways that the parser settings do not
+ * capture.
+ */
+const CONTEXT_DEPENDENT_NAMES: ReadonlySet<string> = new Set([
+  ...'current_setting current_user session_user current_role user system_user current_schema current_schemas'.split(
+    ' ',
+  ),
+  ...CURRENT_TIME_FUNCTIONS,
+]);
+/**
+ * Further context-dependent functions, including those that read the catalog. The `reg*` types below also look names up
+ * in the catalog.
+ */
+const CATALOG_LOOKUP_FUNCTIONS =
+  /^(?:age|current_database|getpgusername|row_security_active|has_\w+_privilege|pg_\w+|to_reg\w+|\w+_description|inet_client_\w+)$/;
+const OID_ALIAS_TYPES = /^reg(?:class|proc|procedure|oper|operator|type|role|namespace|collation|config|dictionary)$/;
+
+/**
+ * Returns true for a literal such as `'now'` or `'today'`. PostgreSQL converts it to a timestamp at parse time and
+ * keeps that value as long as it caches the statement.
+ */
+export const isRelativeTimeLiteral = (text: string): boolean =>
+  /^\s*(?:now|today|tomorrow|yesterday)\s*(?:[\d+-].*)?$|^\s*[[({](?:.*,)?\s*(?:now|today|tomorrow|yesterday)\s*[,\])}]/i.test(
+    text,
+  );

@@ -1,0 +1,57 @@
+// Detects functions that are declared IMMUTABLE but are not. PostgreSQL folds their results into cached plans, so such
+// plans must not be shared between clients.
+
+import { EFFECTIVELY_IMMUTABLE_FUNCTIONS } from './extensions.ts';
+import type { FunctionSourceFacts } from './function-source.ts';
+import type { CatalogRows, FunctionRow } from './queries.ts';
+
+/** The part of the snapshot's name index that this check needs. */
+interface NameLookup {
+  /** Function node IDs (`f` and an OID) by name. */
+  readonly functions: ReadonlyMap<string, readonly string[]>;
+  readonly operators: ReadonlyMap<string, readonly string[]>;
+  /** For each relation name, the schemas that contain such a relation. */
+  readonly schemas: ReadonlyMap<string, readonly string[]>;
+}
+
+/**
+ * Returns true if any function declared immutable can return different results for the same arguments, because it reads
+ * the time, a setting, a privilege or a table, or calls a function that does.
+ */
+export function hasMislabeledImmutableFunction(catalog: CatalogRows, names: NameLookup): boolean {
+  const rows = new Map(catalog.functions.map(row => [`f${row[0]}`, row]));
+  const results = new Map<string, boolean>();
+  const isMutable = (id: string): boolean => {
+    const known = results.get(id);
+    if (known !== undefined) return known;
+    // This provisional result ends recursion, so a recursive function is classified by the rest of its body.
+    results.set(id, false);
+    const row = rows.get(id);
+    const found =
+      row !== undefined &&
+      (row[3] === 'source' ? isSourceMutable(catalog.sources.get(row[0]), names, isMutable) : !isAssumedImmutable(row));
+    results.set(id, found);
+    return found;
+  };
+  return catalog.functions.some(row => row[7] && row[3] === 'source' && isMutable(`f${row[0]}`));
+}
+
+/**
+ * For a function whose source is not analyzed (from an extension, or in another language), the declared volatility is
+ * trusted.
+ */
+const isAssumedImmutable = ([, , name, , , , , isImmutable]: FunctionRow): boolean =>
+  isImmutable || EFFECTIVELY_IMMUTABLE_FUNCTIONS.has(name);
+
+function isSourceMutable(
+  source: FunctionSourceFacts | undefined,
+  { functions, operators, schemas }: NameLookup,
+  isMutable: (id: string) => boolean,
+): boolean {
+  if (source === undefined || source.dependsOnContext || source.mayUseAnyRelation) return true;
+  const reads = source.words.has('from') || source.words.has('table');
+  if (reads && [...source.words].some(word => schemas.has(word))) return true;
+  const called = [...source.calls].flatMap(name => functions.get(name) ?? []);
+  const used = [...source.operators].flatMap(name => operators.get(name) ?? []);
+  return [...called, ...used].some(isMutable);
+}

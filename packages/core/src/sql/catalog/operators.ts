@@ -1,0 +1,28 @@
+// Maps the tokens of a function's source to the operators they may invoke, since user-defined operators can call any
+// function.
+
+import type { SqlToken } from '../syntax/tokenizer.ts';
+
+/** Keywords that PostgreSQL's grammar turns into operators, including their NOT forms. */
+const OPERATORS_BY_KEYWORD: ReadonlyMap<string, readonly string[]> = new Map([
+  ['between', ['<', '<=', '>', '>=']],
+  ['case', ['=']],
+  ['distinct', ['=']],
+  ['ilike', ['~~*', '!~~*']],
+  ['in', ['=', '<>']],
+  ['like', ['~~', '!~~']],
+  ['natural', ['=']],
+  ['nullif', ['=']],
+  ['similar', ['~', '!~']],
+  ['using', ['=']],
+]);
+
+/** Returns the catalog names of the operators that a token may stand for. */
+export function getTokenOperators({ kind, text }: SqlToken): readonly string[] {
+  if (kind === 'word') return OPERATORS_BY_KEYWORD.get(text) ?? [];
+  if (kind !== 'operator') return [];
+  // A trailing `+` or `-` is a separate operator, unless the name contains a character that standard SQL operators do
+  // not use (scan.l).
+  const name = /[~!@#^&|`?%]/.test(text) ? text : text.replace(/(?<=.)[+-]+$/, '');
+  return [name === '!=' ? '<>' : name, ...text.slice(name.length)];
+}

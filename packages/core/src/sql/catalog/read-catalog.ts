@@ -1,0 +1,95 @@
+// Reads a database's catalog. It is written as a generator of queries, so that the caller performs the I/O.
+
+import { getBuiltinCategory, PRIMARY_ONLY_BUILTINS } from '../builtins/functions.ts';
+import { analyzeFunctionSource, type FunctionSourceFacts, getBuiltinSideEffect } from './function-source.ts';
+import {
+  type BuiltinCallRow,
+  buildBuiltinCallsQuery,
+  buildFunctionSourcesQuery,
+  buildRelationNamesQuery,
+  CATALOG_FINGERPRINT_QUERY,
+  CATALOG_SETUP_STATEMENT,
+  type CatalogRows,
+  DEPENDENCY_QUERIES,
+  type DependencyRow,
+  FUNCTIONS_QUERY,
+  type FunctionRow,
+  type FunctionSourceRow,
+  OPERATORS_QUERY,
+  type OperatorRow,
+  RELATIONS_QUERY,
+  type RelationNameRow,
+  type RelationRow,
+  TYPES_QUERY,
+  type TypeRow,
+} from './queries.ts';
+
+/** From access/transam.h. */
+const FIRST_NORMAL_OBJECT_ID = 16384;
+/** Number of function sources analyzed per query, which keeps the event loop from being blocked for long. */
+const SOURCE_BATCH_SIZE = 50;
+
+const BUILTINS_WITH_SIDE_EFFECTS: readonly string[] = PRIMARY_ONLY_BUILTINS.filter(
+  name => getBuiltinSideEffect(name) !== 'nothing',
+);
+
+/** Analyzed function sources, keyed by OID and version. Most functions are unchanged when the catalog is read again. */
+export type FunctionSourceCache = Map<string, FunctionSourceFacts>;
+
+/**
+ * Yields the catalog queries one by one and returns the collected rows. The caller runs each query on a connection with
+ * `search_path = pg_catalog` and passes its single result value back in.
+ *
+ * Unchanged function sources are taken from `cache`, which afterwards holds exactly the current ones.
+ */
+export function* readCatalog(cache: FunctionSourceCache): Generator<string, CatalogRows, string | null> {
+  yield CATALOG_SETUP_STATEMENT;
+  const fingerprint = (yield CATALOG_FINGERPRINT_QUERY) ?? '';
+  const relations = parseRows<RelationRow>(yield RELATIONS_QUERY);
+  const functions = parseRows<FunctionRow>(yield FUNCTIONS_QUERY).filter(
+    ([id, , name]) => id >= FIRST_NORMAL_OBJECT_ID || getBuiltinCategory(name) === null,
+  );
+  const operators = parseRows<OperatorRow>(yield OPERATORS_QUERY);
+  const types = parseRows<TypeRow>(yield TYPES_QUERY);
+  const edges: DependencyRow[] = [];
+  for (const query of DEPENDENCY_QUERIES) for (const edge of parseRows<DependencyRow>(yield query)) edges.push(edge);
+  const builtins = parseRows<BuiltinCallRow>(
+    yield buildBuiltinCallsQuery(PRIMARY_ONLY_BUILTINS, BUILTINS_WITH_SIDE_EFFECTS),
+  );
+  const relationIds = new Set(
+    [...edges.flat(), ...builtins.map(([from]) => from)]
+      .filter(endpoint => /^[rw]/.test(endpoint))
+      .map(endpoint => Number(endpoint.slice(1))),
+  );
+  const labels =
+    relationIds.size === 0 ? [] : parseRows<RelationNameRow>(yield buildRelationNamesQuery([...relationIds]));
+  const sources = yield* readSources(functions, cache);
+  return { fingerprint, relations, functions, operators, types, edges, builtins, labels, sources };
+}
+
+function* readSources(
+  functions: readonly FunctionRow[],
+  cache: FunctionSourceCache,
+): Generator<string, ReadonlyMap<number, FunctionSourceFacts>, string | null> {
+  const wanted = new Map(functions.filter(([, , , kind]) => kind === 'source').map(row => [row[0], row] as const));
+  const cacheKey = (id: number): string => `${id} ${wanted.get(id)?.[4]}`;
+  const sources = new Map<number, FunctionSourceFacts>();
+  const uncached: number[] = [];
+  for (const id of wanted.keys()) {
+    const cached = cache.get(cacheKey(id));
+    if (cached === undefined) uncached.push(id);
+    else sources.set(id, cached);
+  }
+  for (let at = 0; at < uncached.length; at += SOURCE_BATCH_SIZE) {
+    for (const [id, source, settings] of parseRows<FunctionSourceRow>(
+      yield buildFunctionSourcesQuery(uncached.slice(at, at + SOURCE_BATCH_SIZE)),
+    )) {
+      sources.set(id, analyzeFunctionSource(source, wanted.get(id)?.[6] === 'sql' ? 'sql' : 'plpgsql', settings ?? []));
+    }
+  }
+  cache.clear();
+  for (const [id, source] of sources) cache.set(cacheKey(id), source);
+  return sources;
+}
+
+const parseRows = <Row>(json: string | null): readonly Row[] => JSON.parse(json ?? '[]') as readonly Row[];

@@ -1,0 +1,175 @@
+// The entry point of SQL classification. It fingerprints a query, looks the fingerprint up in the cache, and parses and
+// classifies it only on a miss.
+
+import {
+  type DatabaseFacts,
+  type FunctionOverrides,
+  NO_DATABASE_FACTS,
+  NO_FUNCTION_OVERRIDES,
+} from '../catalog/database-facts.ts';
+import { Fingerprinter } from '../fingerprint/fingerprinter.ts';
+import { parseLeadingHints } from '../statement/hints.ts';
+import type { ParsedQuery } from '../statement/parsed-query.ts';
+import type { ReasonCode } from '../statement/reasons.ts';
+import { quoteReservedRoute } from '../statement/router-commands.ts';
+import type { SqlParser } from '../syntax/parser.ts';
+import { decodeUtf8, encodeUtf8, maxUtf8Length } from '../syntax/utf8.ts';
+import { buildParsedQuery, buildUnparsedQuery } from './build-parsed-query.ts';
+import type { ClassificationContext } from './classify-statement.ts';
+import { type CachedStatement, StatementCache } from './statement-cache.ts';
+import { estimateUnparsedSideEffects } from './unparsed-text.ts';
+
+export interface SqlClassifierOptions {
+  readonly parser: SqlParser;
+  /** Facts from the database's catalog. Each classifier serves one database. */
+  readonly facts?: DatabaseFacts;
+  readonly overrides?: FunctionOverrides;
+  /** Maximum number of cached fingerprints. Defaults to 10,000. */
+  readonly maxEntries?: number;
+}
+
+const DEFAULT_MAX_ENTRIES = 10_000;
+
+/** Statements classified with these reasons have no fingerprint and cannot be reclassified. */
+const UNPARSED_REASONS: ReadonlySet<ReasonCode> = new Set<ReasonCode>(['too-long', 'read-otherwise']);
+
+/** Classifies the queries of one database, with a cache keyed by fingerprint. Classification never throws. */
+export class SqlClassifier {
+  readonly #parser: SqlParser;
+  readonly #context: ClassificationContext;
+  readonly #cache: StatementCache;
+  readonly #fingerprinter: Fingerprinter = new Fingerprinter();
+  #factsGeneration = 0;
+
+  constructor(options: SqlClassifierOptions) {
+    this.#parser = options.parser;
+    this.#context = {
+      facts: options.facts ?? NO_DATABASE_FACTS,
+      overrides: options.overrides ?? NO_FUNCTION_OVERRIDES,
+    };
+    this.#cache = new StatementCache(options.maxEntries ?? DEFAULT_MAX_ENTRIES);
+  }
+
+  /**
+   * Classifies the SQL text in `bytes[start..end)`, as it appears in a Query or Parse message without the terminating
+   * zero byte.
+   */
+  classifyBytes(bytes: Uint8Array, start: number = 0, end: number = bytes.length): CachedStatement {
+    this.#fingerprinter.scan(bytes, start, end);
+    return this.#fingerprinter.tooLong ? this.#classifyUnparsed('too-long', bytes, start, end) : this.#lookUp();
+  }
+
+  /**
+   * Classifies a text whose string literals cannot be delimited reliably (see {@link canScanSqlBytes}). It goes to the
+   * primary.
+   */
+  classifyUnscannable(bytes: Uint8Array, start: number, end: number): CachedStatement {
+    return this.#classifyUnparsed('read-otherwise', bytes, start, end);
+  }
+
+  /** Classifies SQL given as a string. */
+  classifyText(sql: string): CachedStatement {
+    this.#fingerprinter.scanText(sql);
+    if (!this.#fingerprinter.tooLong) return this.#lookUp();
+    const bytes = new Uint8Array(maxUtf8Length(sql));
+    return this.#classifyUnparsed('too-long', bytes, 0, encodeUtf8(sql, bytes));
+  }
+
+  #classifyUnparsed(code: ReasonCode, bytes: Uint8Array, start: number, end: number): CachedStatement {
+    const parsed = { ...buildUnparsedQuery(code), sideEffects: estimateUnparsedSideEffects(bytes, start, end) };
+    return newEntry(new Uint8Array(0), 0, parsed, this.#factsGeneration);
+  }
+
+  /** Records that a replica rejected the statement with 25006, so that it goes to the primary from now on. */
+  recordReadOnlyRefusal(statement: CachedStatement): void {
+    statement.runStats.refusedReadOnly = true;
+    statement.parsed = withReadOnlyRefusal(statement.parsed);
+  }
+
+  /**
+   * Marks all cached classifications as stale after a catalog change. Each statement is reclassified on its next use,
+   * and recorded 25006 refusals are cleared.
+   */
+  invalidate(): void {
+    this.#factsGeneration++;
+  }
+
+  /** Increases with each {@link invalidate}. A classification from an older generation must be refreshed before use. */
+  get generation(): number {
+    return this.#factsGeneration;
+  }
+
+  get stats(): { readonly size: number; readonly hits: number; readonly misses: number } {
+    return { size: this.#cache.size, hits: this.#cache.hits, misses: this.#cache.misses };
+  }
+
+  #lookUp(): CachedStatement {
+    const scan = this.#fingerprinter;
+    const found = this.#cache.find(scan.bytes, scan.length, scan.hash);
+    if (found) {
+      if (found.factsGeneration !== this.#factsGeneration) this.#reclassify(found, scan.text());
+      return found;
+    }
+    const entry = newEntry(
+      scan.bytes.slice(0, scan.length),
+      scan.hash,
+      this.#classify(scan.text()),
+      this.#factsGeneration,
+    );
+    this.#cache.add(entry);
+    return entry;
+  }
+
+  /** Reclassifies a statement that the caller has kept, if the catalog has changed since it was classified. */
+  reclassifyIfStale(statement: CachedStatement): void {
+    if (statement.factsGeneration === this.#factsGeneration || UNPARSED_REASONS.has(statement.parsed.reason.code))
+      return;
+    this.#reclassify(statement, decodeUtf8(statement.fingerprint, 0, statement.fingerprint.length));
+  }
+
+  #reclassify(statement: CachedStatement, sql: string): void {
+    statement.parsed = this.#classify(sql);
+    statement.factsGeneration = this.#factsGeneration;
+    statement.runStats.refusedReadOnly = false;
+  }
+
+  /** Parses and classifies a fingerprint. */
+  #classify(sql: string): ParsedQuery {
+    const hints = parseLeadingHints(sql);
+    // The parser rejects an empty text, but the server accepts it.
+    if (sql === '') return buildParsedQuery({ stmts: [] }, hints, this.#context);
+    try {
+      return buildParsedQuery(this.#parser.parse(quoteReservedRoute(sql)), hints, this.#context);
+    } catch {
+      // The statement goes to the primary, which reports the syntax error better than the router could.
+      return buildUnparsedQuery('unparsable', hints);
+    }
+  }
+}
+
+function withReadOnlyRefusal(parsed: ParsedQuery): ParsedQuery {
+  if (parsed.demand !== 'replica') return parsed;
+  const reason = { code: 'refused-read-only', detail: '' } as const;
+  return {
+    ...parsed,
+    demand: 'primary',
+    reason,
+    statements: parsed.statements.map(statement => ({ ...statement, reason })),
+    plainRead: false,
+  };
+}
+
+function newEntry(
+  fingerprint: Uint8Array,
+  hash: number,
+  parsed: ParsedQuery,
+  factsGeneration: number,
+): CachedStatement {
+  return {
+    fingerprint,
+    hash,
+    parsed,
+    factsGeneration,
+    runStats: { refusedReadOnly: false, meanMs: 0, meanBytes: 0, runs: 0 },
+  };
+}

@@ -1,0 +1,597 @@
+// Classifies the parse tree of one statement: whether it reads or writes, why it needs the primary, and what it does to
+// the session. Function calls and relations are resolved against the database's catalog facts.
+
+import { getBuiltinCategory } from '../builtins/functions.ts';
+import { isServerSpecificSetting } from '../builtins/server-settings.ts';
+import { isTimeDependentFunction } from '../builtins/time-functions.ts';
+import { classifyFunction, type DatabaseFacts, type FunctionOverrides } from '../catalog/database-facts.ts';
+import { analyzeFunctionSource } from '../catalog/function-source.ts';
+import type { FunctionCall, SessionEffect, Statement, TransactionControl } from '../statement/parsed-query.ts';
+import type { ClassificationReason, ReasonCode } from '../statement/reasons.ts';
+import { parseRouterShow } from '../statement/router-commands.ts';
+import {
+  classifySetStatement,
+  parseBooleanSetting,
+  parseTransactionModes,
+  ROUTER_SETTING_PREFIX,
+} from '../statement/set-statement.ts';
+import { type SessionSideEffect, worseSideEffect } from '../statement/side-effects.ts';
+import {
+  getConstantText,
+  getListField,
+  getRecordField,
+  getStringNodeValue,
+  getTextField,
+  isRecord,
+  unwrapNode,
+} from '../syntax/parse-tree.ts';
+import type { ParseNode } from '../syntax/parser.ts';
+import {
+  collectReferences,
+  type FunctionCallSite,
+  isTemporaryRelation,
+  type StatementReferences,
+} from './collect-references.ts';
+import { getCallSessionEffect } from './function-effects.ts';
+import { type ResolvedReferences, resolveReferences } from './resolve-references.ts';
+
+/** One statement with everything that classification found out about it. */
+export interface ClassifiedStatement {
+  readonly statement: Statement;
+  readonly effects: readonly SessionEffect[];
+  readonly functions: readonly FunctionCall[];
+  readonly unknownFunctions: readonly FunctionCall[];
+  readonly unknownRelations: readonly string[];
+  /** The session side effects it may have through code that its text does not show, such as functions and triggers. */
+  readonly sideEffects: SessionSideEffect;
+  /** True if the result of a read is known to depend on the current time. */
+  readonly dependsOnTime?: boolean;
+  /** True if the statement calls only `plain` functions and neither locks nor changes anything. */
+  readonly plain: boolean;
+}
+
+/** The catalog facts and configured overrides that give meaning to the names in a statement. */
+export interface ClassificationContext {
+  readonly facts: DatabaseFacts;
+  readonly overrides: FunctionOverrides;
+}
+
+const reason = (code: ReasonCode, detail: string = ''): ClassificationReason => ({ code, detail });
+
+/** Classifies one statement, given the `stmt` node of its parse tree. */
+export function classifyStatement(node: unknown, context: ClassificationContext): ClassifiedStatement {
+  const top = unwrapNode(node);
+  if (!top)
+    return { ...toClassifiedStatement({ kind: 'unknown', reason: reason('unparsable') }), sideEffects: 'unknown' };
+  const { type, fields } = top;
+  switch (type) {
+    case 'SelectStmt':
+      return classifyQuery(fields, context);
+    case 'InsertStmt':
+      return classifyWrite('insert', fields, context);
+    case 'UpdateStmt':
+      return classifyWrite('update', fields, context);
+    case 'DeleteStmt':
+      return classifyWrite('delete', fields, context);
+    case 'MergeStmt':
+      return classifyWrite('merge', fields, context);
+    case 'CallStmt':
+      return classifyWrite('call', fields, context);
+    case 'ExplainStmt':
+      return classifyExplain(fields, context);
+    case 'CopyStmt':
+      return classifyCopy(fields, context);
+    case 'CreateTableAsStmt':
+      return classifyWrite('ddl', fields, context, isTemporaryTarget(fields));
+    case 'TransactionStmt':
+      return toClassifiedStatement(classifyTransaction(fields));
+    case 'DeclareCursorStmt':
+      return classifyCursor(fields, context);
+    default:
+      return classifyUtility(type, fields, context);
+  }
+}
+
+/**
+ * Classifies a utility statement. One that can run user-defined code without naming it is assumed to have the worst
+ * side effect of any code in the database.
+ */
+function classifyUtility(type: string, fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
+  const { facts } = context;
+  const classified = toClassifiedStatement(classifyCommand(type, fields));
+  if (type === 'PrepareStmt')
+    return { ...classified, effects: [...classified.effects, ...getPreparedEffects(fields, context)] };
+  // Both evaluate expressions immediately: ALTER TABLE a default for the existing rows, EXECUTE its arguments.
+  if (type === 'AlterTableStmt' || type === 'ExecuteStmt') {
+    const { effects, functions, sideEffects } = classifyCalls(collectReferences(fields).calls, context);
+    return {
+      ...classified,
+      effects: [...classified.effects, ...effects],
+      functions,
+      sideEffects: worseSideEffect(sideEffects, facts.worstSideEffect),
+    };
+  }
+  switch (classified.statement.reason.code) {
+    case 'do-block': {
+      const source = getDoBlockSource(fields);
+      // A DO block is not in the catalog, so the settings it changes must be read from its source.
+      const { settings, resets } = analyzeFunctionSource(source, 'plpgsql');
+      const effects = [...settings].map(
+        (name): SessionEffect => ({
+          kind: 'set-config',
+          name,
+          scope: 'session',
+          ...(resets.has(name) && { resets: true }),
+        }),
+      );
+      return { ...classified, effects, sideEffects: facts.source(source).sideEffects };
+    }
+    case 'ddl':
+    case 'maintenance':
+    case 'prepared-in-session':
+      return { ...classified, sideEffects: facts.worstSideEffect };
+    default:
+      return classified;
+  }
+}
+
+/**
+ * Returns the effects to attribute to a PREPARE. EXECUTE does not show what it runs, so the prepared statement's
+ * effects count from the PREPARE on, and any setting it changes is treated as unknown.
+ */
+function getPreparedEffects(fields: ParseNode, context: ClassificationContext): readonly SessionEffect[] {
+  const { effects } = classifyStatement(fields['query'], context);
+  const changesSessionSetting = effects.some(effect => effect.kind === 'set-config' && effect.scope !== 'transaction');
+  const others = effects.filter(
+    ({ kind }) => kind === 'read-sequence-state' || kind === 'random-seed' || kind === 'bind',
+  );
+  return changesSessionSetting ? [...others, { kind: 'set-config', name: null, scope: 'session' }] : others;
+}
+
+/**
+ * Returns the body of a PL/pgSQL DO block. For other languages it returns `DO`, which the source analysis treats as
+ * unknown code.
+ */
+function getDoBlockSource(fields: ParseNode): string {
+  const options = getListField(fields, 'args').map(option =>
+    isRecord(option) ? getRecordField(option, 'DefElem') : null,
+  );
+  const getOption = (name: string): string | null => {
+    const option = options.find(each => each !== null && getTextField(each, 'defname') === name);
+    return option ? getStringNodeValue(option['arg']) : null;
+  };
+  return (getOption('language') ?? 'plpgsql') === 'plpgsql' ? (getOption('as') ?? '') : 'DO';
+}
+
+function toClassifiedStatement(statement: Statement): ClassifiedStatement {
+  const effects = statement.kind === 'session' ? [statement.effect] : [];
+  return {
+    statement,
+    effects,
+    functions: [],
+    unknownFunctions: [],
+    unknownRelations: [],
+    sideEffects: 'nothing',
+    plain: false,
+  };
+}
+
+/** Classifies a SELECT, VALUES or TABLE statement. */
+function classifyQuery(fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
+  const references = collectReferences(fields);
+  const classifiedCalls = classifyCalls(references.calls, context);
+  const resolved = resolveReferences(references, context.facts);
+  const effects = references.createsTemporaryTable
+    ? [...classifiedCalls.effects, { kind: 'temporary-object' } as const]
+    : classifiedCalls.effects;
+  const statement = toQueryStatement(references, classifiedCalls.reason, resolved);
+  const plain = classifiedCalls.plain && isReplicaRead(statement.reason) && effects.length === 0;
+  const { unknownRelations } = resolved;
+  const fromEventTriggers = references.writeReason?.code === 'select-into' ? context.facts.ddlSideEffects : 'nothing';
+  const sideEffects = worseSideEffect(
+    fromEventTriggers,
+    worseSideEffect(classifiedCalls.sideEffects, resolved.sideEffects),
+  );
+  const dependsOnTime = classifiedCalls.dependsOnTime || resolved.dependsOnTime;
+  return {
+    statement,
+    effects,
+    functions: classifiedCalls.functions,
+    unknownFunctions: classifiedCalls.unknown,
+    unknownRelations,
+    sideEffects,
+    dependsOnTime,
+    plain,
+  };
+}
+
+function toQueryStatement(
+  references: StatementReferences,
+  functions: ClassificationReason | null,
+  resolved: ResolvedReferences,
+): Statement {
+  if (references.writeReason) return { kind: 'write', reason: references.writeReason };
+  if (functions?.code === 'function-writes') return { kind: 'write', reason: functions };
+  const mayWrite = resolved.reason?.code === 'relation-of-primary' ? null : resolved.reason;
+  const statementReason =
+    functions ??
+    mayWrite ??
+    references.nonReplicatedReason ??
+    resolved.reason ??
+    reason(isCatalogRead(references) ? 'read-catalog' : 'read');
+  return { kind: 'read', reason: statementReason };
+}
+
+const REPLICA_READS: ReadonlySet<ReasonCode> = new Set<ReasonCode>([
+  'read',
+  'read-catalog',
+  'explain-read',
+  'copy-out',
+]);
+
+/** Returns true if the reason describes a read that a replica can serve. */
+export function isReplicaRead(statementReason: ClassificationReason): boolean {
+  return REPLICA_READS.has(statementReason.code);
+}
+
+function isCatalogRead(references: StatementReferences): boolean {
+  const isCatalogRelation = ({ schema, name }: StatementReferences['relations'][number]): boolean =>
+    schema === 'pg_catalog' || schema === 'information_schema' || (schema === null && name.startsWith('pg_'));
+  return references.relations.length > 0 && references.relations.every(isCatalogRelation);
+}
+
+/**
+ * Classifies a statement that writes regardless of the functions it calls. The calls are still collected for their
+ * session effects.
+ */
+function classifyWrite(
+  code: ReasonCode,
+  fields: ParseNode,
+  context: ClassificationContext,
+  temporary: boolean = false,
+): ClassifiedStatement {
+  const references = collectReferences(fields);
+  const classifiedCalls = classifyCalls(references.calls, context);
+  const effects: SessionEffect[] = temporary
+    ? [...classifiedCalls.effects, { kind: 'temporary-object' }]
+    : classifiedCalls.effects;
+  const fromEventTriggers = code === 'ddl' ? context.facts.ddlSideEffects : 'nothing';
+  const sideEffects = worseSideEffect(
+    fromEventTriggers,
+    worseSideEffect(classifiedCalls.sideEffects, resolveReferences(references, context.facts).sideEffects),
+  );
+  const statement: Statement = { kind: 'write', reason: reason(code) };
+  return {
+    statement,
+    effects,
+    functions: classifiedCalls.functions,
+    unknownFunctions: [],
+    unknownRelations: [],
+    sideEffects,
+    plain: false,
+  };
+}
+
+interface ClassifiedCalls {
+  readonly reason: ClassificationReason | null;
+  readonly effects: SessionEffect[];
+  readonly functions: readonly FunctionCall[];
+  readonly unknown: readonly FunctionCall[];
+  readonly sideEffects: SessionSideEffect;
+  readonly dependsOnTime: boolean;
+  readonly plain: boolean;
+}
+
+/**
+ * Classifies a statement's function calls. A definite reason takes precedence over an unknown function, because
+ * reloading the catalog cannot change it.
+ */
+function classifyCalls(calls: readonly FunctionCallSite[], context: ClassificationContext): ClassifiedCalls {
+  const effects: SessionEffect[] = [];
+  const functions = new Map<string, FunctionCall>();
+  const unknown: FunctionCall[] = [];
+  let definiteReason: ClassificationReason | null = null;
+  let sideEffects: SessionSideEffect = 'nothing';
+  let dependsOnTime = false;
+  let plain = true;
+  for (const call of calls) {
+    const effect = getCallSessionEffect(call);
+    if (effect) effects.push(effect);
+    const key = call.schema === null ? call.name : `${call.schema}.${call.name}`;
+    if (readsServerSetting(call))
+      definiteReason ??= reason('function-of-server', `${key}(${call.constants[0] ?? '…'})`);
+    if (functions.has(key)) continue;
+    const named = { schema: call.schema, name: call.name };
+    functions.set(key, named);
+    const classification = classifyFunction(named, context.facts, context.overrides);
+    plain &&= classification.kind === 'plain';
+    if (classification.kind === 'primary') definiteReason ??= reason(classification.code, classification.detail ?? key);
+    if (classification.kind === 'unknown') unknown.push(named);
+    const userFunction = context.facts.function(named);
+    dependsOnTime ||= isTimeDependentFunction(call.name) || userFunction?.dependsOnTime === true;
+    // The side effects of built-in functions are already in `effects`, except for those that run SQL passed as text.
+    sideEffects = worseSideEffect(
+      sideEffects,
+      classification.kind === 'unknown' ? 'state' : (userFunction?.sideEffects ?? 'nothing'),
+    );
+    if (getBuiltinCategory(call.name) === 'volatile' && !call.name.startsWith('pg_input_'))
+      sideEffects = worseSideEffect(sideEffects, 'unknown');
+  }
+  const first = unknown[0];
+  const statementReason =
+    definiteReason ??
+    (first ? reason('function-unknown', first.schema === null ? first.name : `${first.schema}.${first.name}`) : null);
+  return {
+    reason: statementReason,
+    effects,
+    functions: [...functions.values()],
+    unknown,
+    sideEffects,
+    dependsOnTime,
+    plain,
+  };
+}
+
+const readsServerSetting = ({ schema, name, constants }: FunctionCallSite): boolean =>
+  name === 'current_setting' &&
+  (schema ?? 'pg_catalog') === 'pg_catalog' &&
+  isServerSpecificSetting(constants[0] ?? null);
+
+function classifyExplain(fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
+  const inner = classifyStatement(fields['query'], context);
+  if (isReplicaRead(inner.statement.reason))
+    return { ...inner, statement: { kind: 'read', reason: reason('explain-read') }, plain: false };
+  const statementReason = reason('explain-write');
+  if (isExplainAnalyze(fields))
+    return { ...inner, statement: { kind: 'write', reason: statementReason }, plain: false };
+  return { ...inner, statement: { kind: 'utility', reason: statementReason }, effects: [], plain: false };
+}
+
+/** Returns true for EXPLAIN ANALYZE, which executes its statement. If the option is repeated, the last value wins. */
+function isExplainAnalyze(fields: ParseNode): boolean {
+  let runs = false;
+  for (const option of getListField(fields, 'options')) {
+    const element = isRecord(option) ? getRecordField(option, 'DefElem') : null;
+    if (!element || getTextField(element, 'defname') !== 'analyze') continue;
+    runs = element['arg'] === undefined ? true : (parseBooleanSetting(argumentText(element['arg'])) ?? true);
+  }
+  return runs;
+}
+
+function argumentText(node: unknown): string {
+  const text = getStringNodeValue(node) || getConstantText(node);
+  if (text !== null && text !== '') return text;
+  const integer = isRecord(node) ? getRecordField(node, 'Integer') : null;
+  return integer ? String(integer['ival'] ?? 0) : '';
+}
+
+function classifyCopy(fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
+  const direction = fields['is_from'] === true ? 'in' : 'out';
+  const through = fields['filename'] !== undefined || fields['is_program'] === true ? 'server-file' : 'client';
+  const copy = (statementReason: ClassificationReason): Statement => ({
+    kind: 'copy',
+    reason: statementReason,
+    direction,
+    through,
+  });
+  const query = fields['query'] === undefined ? null : classifyStatement(fields['query'], context);
+  if (direction === 'in') {
+    const { relation, whereClause } = fields;
+    return { ...classifyWrite('copy-in', { relation, whereClause }, context), statement: copy(reason('copy-in')) };
+  }
+  const resolved = resolveReferences(collectReferences({ RangeVar: fields['relation'] }), context.facts);
+  const { unknownRelations, sideEffects, dependsOnTime = false } = query ?? resolved;
+  const source = {
+    effects: [],
+    functions: [],
+    unknownFunctions: [],
+    ...query,
+    unknownRelations,
+    sideEffects,
+    dependsOnTime,
+  };
+  if (through === 'server-file') return { ...source, statement: copy(reason('copy-server-file')), plain: false };
+  const nonReplicatedReason = query ? null : collectReferences({ RangeVar: fields['relation'] }).nonReplicatedReason;
+  const queryReason = query && !isReplicaRead(query.statement.reason) ? query.statement.reason : null;
+  const statementReason = queryReason ?? nonReplicatedReason ?? (query ? null : resolved.reason) ?? reason('copy-out');
+  return { ...source, statement: copy(statementReason), plain: false };
+}
+
+function classifyTransaction(fields: ParseNode): Statement {
+  const kind = getTextField(fields, 'kind');
+  const name = getTextField(fields, 'savepoint_name') || getTextField(fields, 'gid');
+  const chain = fields['chain'] === true;
+  const control = transactionControl(kind, name, chain, getListField(fields, 'options'));
+  if (!control) return { kind: 'unknown', reason: reason('unparsable', kind) };
+  const twoPhase =
+    control.kind === 'prepare-transaction' ||
+    control.kind === 'commit-prepared' ||
+    control.kind === 'rollback-prepared';
+  return { kind: 'transaction', reason: reason(twoPhase ? 'two-phase-commit' : 'transaction-control'), control };
+}
+
+function transactionControl(
+  kind: string,
+  name: string,
+  chain: boolean,
+  options: readonly unknown[],
+): TransactionControl | null {
+  switch (kind) {
+    case 'TRANS_STMT_BEGIN':
+      return { kind: 'begin', modes: parseTransactionModes(options), tag: 'BEGIN' };
+    case 'TRANS_STMT_START':
+      return { kind: 'begin', modes: parseTransactionModes(options), tag: 'START TRANSACTION' };
+    case 'TRANS_STMT_COMMIT':
+      return { kind: 'commit', chain };
+    case 'TRANS_STMT_ROLLBACK':
+      return { kind: 'rollback', chain };
+    case 'TRANS_STMT_SAVEPOINT':
+      return { kind: 'savepoint', name };
+    case 'TRANS_STMT_RELEASE':
+      return { kind: 'release', name };
+    case 'TRANS_STMT_ROLLBACK_TO':
+      return { kind: 'rollback-to', name };
+    case 'TRANS_STMT_PREPARE':
+      return { kind: 'prepare-transaction', name };
+    case 'TRANS_STMT_COMMIT_PREPARED':
+      return { kind: 'commit-prepared', name };
+    case 'TRANS_STMT_ROLLBACK_PREPARED':
+      return { kind: 'rollback-prepared' };
+    default:
+      return null;
+  }
+}
+
+/** Classifies a utility statement by its node type. Types not listed here are treated as DDL. */
+function classifyCommand(type: string, fields: ParseNode): Statement {
+  switch (type) {
+    case 'VariableSetStmt':
+      return classifySetStatement(fields);
+    case 'VariableShowStmt':
+      return classifyShow(getTextField(fields, 'name').toLowerCase());
+    case 'DoStmt':
+      return { kind: 'write', reason: reason('do-block') };
+    case 'NotifyStmt':
+      return { kind: 'write', reason: reason('notify', getTextField(fields, 'conditionname')) };
+    case 'LockStmt':
+      return { kind: 'utility', reason: reason('lock-table') };
+    case 'ConstraintsSetStmt':
+      return { kind: 'utility', reason: reason('session-state', 'constraints') };
+    case 'CreatedbStmt':
+    case 'DropdbStmt':
+      return { kind: 'write', reason: reason('whole-database', getTextField(fields, 'dbname')) };
+    case 'AlterDatabaseStmt': {
+      const changesTablespace = getListField(fields, 'options').some(
+        option => isRecord(option) && getRecordField(option, 'DefElem')?.['defname'] === 'tablespace',
+      );
+      return {
+        kind: 'write',
+        reason: changesTablespace ? reason('whole-database', getTextField(fields, 'dbname')) : reason('ddl'),
+      };
+    }
+    case 'RenameStmt':
+      if (fields['renameType'] === 'OBJECT_DATABASE')
+        return { kind: 'write', reason: reason('whole-database', getTextField(fields, 'subname')) };
+      return { kind: 'write', reason: reason('ddl') };
+    case 'VacuumStmt':
+    case 'ClusterStmt':
+    case 'ReindexStmt':
+    case 'CheckPointStmt':
+    case 'RefreshMatViewStmt':
+    case 'AlterSystemStmt':
+    case 'RepackStmt':
+      return { kind: 'utility', reason: reason('maintenance') };
+    default: {
+      const effect = getBackendEffect(type, fields);
+      if (effect) return { kind: 'session', reason: reason(effectReason(effect)), effect };
+      if (isTemporaryTarget(fields))
+        return { kind: 'session', reason: reason('temporary-object'), effect: { kind: 'temporary-object' } };
+      return { kind: 'write', reason: reason('ddl', fields['concurrent'] === true ? 'concurrently' : '') };
+    }
+  }
+}
+
+function classifyShow(name: string): Statement {
+  if (!name.startsWith(ROUTER_SETTING_PREFIX)) return { kind: 'utility', reason: reason('show', name) };
+  return {
+    kind: 'router',
+    reason: reason('router-command', name),
+    command: parseRouterShow(name.slice(ROUTER_SETTING_PREFIX.length)),
+  };
+}
+
+/**
+ * Returns the effect of a statement that uses or changes session state in the backend, or null for other statements.
+ */
+function getBackendEffect(type: string, fields: ParseNode): SessionEffect | null {
+  const name = (field: string): string | null => getTextField(fields, field) || null;
+  switch (type) {
+    case 'ListenStmt':
+      return { kind: 'listen', channel: getTextField(fields, 'conditionname') };
+    case 'UnlistenStmt':
+      return { kind: 'unlisten', channel: name('conditionname') };
+    case 'PrepareStmt':
+      return { kind: 'prepare', name: getTextField(fields, 'name') };
+    case 'ExecuteStmt':
+      return { kind: 'execute', name: getTextField(fields, 'name') };
+    case 'DeallocateStmt':
+      return { kind: 'deallocate', name: name('name') };
+    case 'FetchStmt':
+      return { kind: 'fetch-cursor', name: getTextField(fields, 'portalname') };
+    case 'ClosePortalStmt':
+      return { kind: 'close-cursor', name: name('portalname') };
+    case 'DiscardStmt':
+      return { kind: 'discard', target: discardTarget(getTextField(fields, 'target')) };
+    case 'LoadStmt':
+      return { kind: 'load', library: getTextField(fields, 'filename') };
+    default:
+      return null;
+  }
+}
+
+/** Classifies DECLARE CURSOR as a session statement, keeping the calls and effects of its query. */
+function classifyCursor(fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
+  const query = classifyStatement(fields['query'], context);
+  const source = isReplicaRead(query.statement.reason) ? 'replica' : 'primary';
+  const effect: SessionEffect = {
+    kind: 'declare-cursor',
+    name: getTextField(fields, 'portalname'),
+    hold: isWithHold(fields['options']),
+    source,
+  };
+  const statement: Statement = { kind: 'session', reason: reason('cursor'), effect };
+  return { ...query, statement, effects: [...query.effects, effect], plain: false };
+}
+
+/** From src/include/nodes/parsenodes.h. */
+const CURSOR_OPT_HOLD = 0x20;
+
+function isWithHold(options: unknown): boolean {
+  return typeof options === 'number' && (options & CURSOR_OPT_HOLD) !== 0;
+}
+
+function discardTarget(target: string): 'all' | 'plans' | 'sequences' | 'temp' {
+  switch (target) {
+    case 'DISCARD_PLANS':
+      return 'plans';
+    case 'DISCARD_SEQUENCES':
+      return 'sequences';
+    case 'DISCARD_TEMP':
+      return 'temp';
+    default:
+      return 'all';
+  }
+}
+
+function effectReason(effect: SessionEffect): ReasonCode {
+  switch (effect.kind) {
+    case 'listen':
+    case 'unlisten':
+      return 'listen';
+    case 'prepare':
+    case 'execute':
+    case 'deallocate':
+      return 'prepared-in-session';
+    case 'declare-cursor':
+    case 'fetch-cursor':
+    case 'close-cursor':
+      return 'cursor';
+    default:
+      return 'session-state';
+  }
+}
+
+/**
+ * Returns true for CREATE TEMP TABLE, VIEW or SEQUENCE, for CREATE TEMP TABLE AS, and for any relation created in
+ * pg_temp.
+ */
+function isTemporaryTarget(fields: ParseNode): boolean {
+  const into = getRecordField(fields, 'into');
+  const targets = [
+    into && getRecordField(into, 'rel'),
+    getRecordField(fields, 'relation'),
+    getRecordField(fields, 'view'),
+    getRecordField(fields, 'sequence'),
+  ];
+  return targets.some(isTemporaryRelation);
+}

@@ -1,0 +1,240 @@
+// Walks a statement's parse tree and collects the functions, relations, operators, types and locking clauses that
+// affect routing.
+
+import { getBuiltinCategory, getRelationScope, isCommandIdColumn } from '../builtins/functions.ts';
+import type { FunctionCall } from '../statement/parsed-query.ts';
+import type { ClassificationReason, ReasonCode } from '../statement/reasons.ts';
+import {
+  getConstantText,
+  getListField,
+  getRecordField,
+  getStringNodeValue,
+  getTextField,
+  isNullConstant,
+  isRecord,
+} from '../syntax/parse-tree.ts';
+import type { ParseNode } from '../syntax/parser.ts';
+
+/** A function call with the arguments that may affect its routing. */
+export interface FunctionCallSite extends FunctionCall {
+  /**
+   * The constant arguments as text, in order. An entry is null if the argument is not a constant or is passed by name.
+   */
+  readonly constants: readonly (string | null)[];
+  /** For each argument, whether it is the constant NULL. */
+  readonly nulls?: readonly boolean[];
+}
+
+/** Everything that a statement refers to, including in its subqueries and WITH queries. */
+export interface StatementReferences {
+  /**
+   * The highest-priority construct that needs the primary regardless of the functions called, or null if there is none.
+   */
+  writeReason: ClassificationReason | null;
+  /** Set if the statement reads a relation or system column that is specific to the server or the session. */
+  nonReplicatedReason: ClassificationReason | null;
+  readonly calls: FunctionCallSite[];
+  createsTemporaryTable: boolean;
+  /** All names used as relations, including references to WITH queries. */
+  readonly relations: RelationName[];
+  /** The relations that the statement writes to. */
+  readonly written: RelationName[];
+  /** The names of the WITH queries. */
+  readonly withQueries: Set<string>;
+  readonly operators: Set<string>;
+  readonly types: Set<string>;
+  /** The names used as `row.name`: a column, or a function called with field notation. */
+  readonly fields: Set<string>;
+  /** The names used as `(value).name`: a field, or a function applied to a value of any type. */
+  readonly indirections: Set<string>;
+  /** The aliases of functions in FROM, which can stand for values of any type. */
+  readonly functionAliases: Set<string>;
+  /** Both parts of each `range.name` reference. */
+  readonly qualifiedColumns: (readonly [range: string, name: string])[];
+}
+
+export interface RelationName {
+  readonly schema: string | null;
+  readonly name: string;
+}
+
+/** If a statement has several of these constructs, the earliest in this list is reported as the reason. */
+const WRITE_REASON_PRIORITY: readonly ReasonCode[] = ['select-into', 'writing-cte', 'row-lock'];
+
+/**
+ * Collects the references in a parse tree. It uses an explicit stack because the client controls the depth of the tree.
+ * Nodes are matched by tag at any position, so an unfamiliar construct cannot hide a known one.
+ */
+export function collectReferences(root: unknown): StatementReferences {
+  const references: StatementReferences = {
+    writeReason: null,
+    nonReplicatedReason: null,
+    calls: [],
+    createsTemporaryTable: false,
+    relations: [],
+    written: [],
+    withQueries: new Set(),
+    // JOIN … USING, IN and CASE use `=` without naming it.
+    operators: new Set(['=']),
+    types: new Set(),
+    fields: new Set(),
+    indirections: new Set(),
+    functionAliases: new Set(),
+    qualifiedColumns: [],
+  };
+  const pending: unknown[] = [root];
+  while (pending.length > 0) {
+    const node = pending.pop();
+    if (Array.isArray(node)) {
+      for (let i = node.length - 1; i >= 0; i--) pending.push(node[i]);
+    } else if (isRecord(node)) {
+      const children: unknown[] = [];
+      for (const field in node) {
+        const value = node[field];
+        if (typeof value !== 'object' || value === null) continue;
+        if (isRecord(value)) visitNode(references, field, value);
+        children.push(value);
+      }
+      for (let i = children.length - 1; i >= 0; i--) pending.push(children[i]);
+    }
+  }
+  // A function in FROM without an alias is referenced by its own name.
+  if (references.functionAliases.has('')) for (const { name } of references.calls) references.functionAliases.add(name);
+  for (const [range, name] of references.qualifiedColumns)
+    if (references.functionAliases.has(range)) recordIndirection(references, name);
+  return references;
+}
+
+function visitNode(references: StatementReferences, tag: string, node: ParseNode): void {
+  switch (tag) {
+    case 'FuncCall':
+    case 'funccall':
+      references.calls.push(toCallSite(node));
+      return;
+    case 'SQLValueFunction':
+      references.calls.push({
+        schema: 'pg_catalog',
+        name: getValueFunctionName(getTextField(node, 'op')),
+        constants: [],
+      });
+      return;
+    case 'LockingClause':
+      return recordWriteReason(references, { code: 'row-lock', detail: '' });
+    case 'InsertStmt':
+    case 'UpdateStmt':
+    case 'DeleteStmt':
+    case 'MergeStmt':
+      return recordWriteReason(references, { code: 'writing-cte', detail: '' });
+    case 'intoClause':
+      references.createsTemporaryTable ||= isTemporaryRelation(getRecordField(node, 'rel'));
+      return recordWriteReason(references, { code: 'select-into', detail: '' });
+    case 'RangeVar':
+      return recordRelation(references, node);
+    case 'relation':
+      if (node['relname'] !== undefined) references.written.push(relationName(node));
+      return;
+    case 'CommonTableExpr':
+      references.withQueries.add(getTextField(node, 'ctename'));
+      return;
+    case 'A_Expr':
+      return recordOperator(references, lastName(node, 'name'));
+    case 'SubLink':
+      return recordOperator(references, lastName(node, 'operName'));
+    case 'SortBy':
+      return recordOperator(references, lastName(node, 'useOp'));
+    case 'TypeName':
+    case 'typeName':
+      references.types.add(lastName(node, 'names'));
+      return;
+    case 'ColumnRef':
+      return recordColumn(references, node);
+    case 'A_Indirection':
+      for (const step of getListField(node, 'indirection')) recordIndirection(references, getStringNodeValue(step));
+      return;
+    case 'RangeFunction':
+      references.functionAliases.add(getTextField(getRecordField(node, 'alias') ?? {}, 'aliasname'));
+      return;
+    case 'RangeTableSample':
+      return recordSamplingMethod(references, lastName(node, 'method'));
+    default:
+  }
+}
+
+/**
+ * Maps CURRENT_TIMESTAMP and the other functions without parentheses (SQLValueFunctionOp in primnodes.h) to a function
+ * that routes the same way.
+ */
+function getValueFunctionName(op: string): string {
+  if (/(?:DATE|TIME|TIMESTAMP)(?:_N)?$/.test(op)) return 'now';
+  return /_(CATALOG|SCHEMA)$/.test(op) ? 'current_schema' : 'current_user';
+}
+
+function recordWriteReason(references: StatementReferences, reason: ClassificationReason): void {
+  if (
+    references.writeReason === null ||
+    WRITE_REASON_PRIORITY.indexOf(reason.code) < WRITE_REASON_PRIORITY.indexOf(references.writeReason.code)
+  )
+    references.writeReason = reason;
+}
+
+const relationName = (relation: ParseNode): RelationName => ({
+  schema: getTextField(relation, 'schemaname') || null,
+  name: getTextField(relation, 'relname'),
+});
+
+/** Returns the last part of a qualified name. */
+const lastName = (node: ParseNode, field: string): string => getStringNodeValue(getListField(node, field).at(-1));
+
+function recordOperator(references: StatementReferences, name: string): void {
+  if (name.includes('BETWEEN')) for (const bound of ['<', '<=', '>', '>=']) references.operators.add(bound);
+  else references.operators.add(name);
+}
+
+function recordColumn(references: StatementReferences, column: ParseNode): void {
+  const name = lastName(column, 'fields');
+  if (isCommandIdColumn(name)) references.nonReplicatedReason ??= { code: 'relation-of-primary', detail: name };
+  const range = getListField(column, 'fields').at(-2);
+  if (range === undefined) return;
+  references.fields.add(name);
+  references.qualifiedColumns.push([getStringNodeValue(range), name]);
+}
+
+function recordIndirection(references: StatementReferences, name: string): void {
+  references.indirections.add(name);
+  if ((getBuiltinCategory(name) ?? 'plain') !== 'plain') references.calls.push({ schema: null, name, constants: [] });
+}
+
+/** A TABLESAMPLE method is a function. */
+function recordSamplingMethod(references: StatementReferences, method: string): void {
+  if (method !== 'system' && method !== 'bernoulli')
+    references.calls.push({ schema: null, name: method, constants: [] });
+}
+
+function recordRelation(references: StatementReferences, relation: ParseNode): void {
+  const found = relationName(relation);
+  const { schema, name } = found;
+  references.relations.push(found);
+  const scope = getRelationScope(schema, name);
+  if (scope)
+    references.nonReplicatedReason ??= {
+      code: scope === 'server' ? 'relation-of-server' : 'relation-of-session',
+      detail: name,
+    };
+}
+
+/** Returns true if a relation is being created with TEMP or in the pg_temp schema. */
+export function isTemporaryRelation(relation: ParseNode | null): boolean {
+  return (
+    relation !== null && (relation['relpersistence'] === 't' || getTextField(relation, 'schemaname') === 'pg_temp')
+  );
+}
+
+function toCallSite(node: ParseNode): FunctionCallSite {
+  const path = getListField(node, 'funcname').map(getStringNodeValue);
+  return {
+    schema: path.length > 1 ? (path[path.length - 2] as string) : null,
+    name: path[path.length - 1] ?? '',
+    constants: getListField(node, 'args').map(getConstantText),
+    nulls: getListField(node, 'args').map(isNullConstant),
+  };
+}

@@ -1,0 +1,68 @@
+// Maps calls of built-in functions, such as set_config() and the advisory lock functions, to their effects on the
+// session.
+
+import { getBuiltinCategory } from '../builtins/functions.ts';
+import type { SessionEffect, SettingScope } from '../statement/parsed-query.ts';
+import { normalizeSettingName, parseBooleanSetting } from '../statement/set-statement.ts';
+import type { FunctionCallSite } from './collect-references.ts';
+
+/** Returns the session effect of a call to a built-in function, or null if it has none. */
+export function getCallSessionEffect(call: FunctionCallSite): SessionEffect | null {
+  if (call.schema !== null && call.schema !== 'pg_catalog') return null;
+  switch (call.name) {
+    case 'set_config':
+      return getSetConfigEffect(call);
+    case 'pg_advisory_lock':
+    case 'pg_advisory_lock_shared':
+    case 'pg_try_advisory_lock':
+    case 'pg_try_advisory_lock_shared':
+      return { kind: 'advisory-lock', scope: 'session' };
+    case 'pg_advisory_xact_lock':
+    case 'pg_advisory_xact_lock_shared':
+    case 'pg_try_advisory_xact_lock':
+    case 'pg_try_advisory_xact_lock_shared':
+      return { kind: 'advisory-lock', scope: 'transaction' };
+    case 'pg_advisory_unlock':
+    case 'pg_advisory_unlock_shared':
+      return { kind: 'advisory-unlock', all: false };
+    case 'pg_advisory_unlock_all':
+      return { kind: 'advisory-unlock', all: true };
+    case 'currval':
+    case 'lastval':
+      return { kind: 'read-sequence-state' };
+    case 'setseed':
+      return { kind: 'random-seed' };
+    case 'pg_replication_origin_session_setup':
+    case 'pg_backup_start':
+    case 'pg_start_backup':
+      return { kind: 'bind' };
+    case 'pg_create_physical_replication_slot':
+    case 'pg_create_logical_replication_slot':
+    case 'pg_copy_physical_replication_slot':
+    case 'pg_copy_logical_replication_slot':
+      return call.constants.length > 2 ? { kind: 'bind' } : null;
+    case 'pg_export_snapshot':
+      return { kind: 'export-snapshot' };
+    default:
+      // A `volatile` built-in runs SQL passed as text, which may call currval() or lastval().
+      return getBuiltinCategory(call.name) === 'volatile' ? { kind: 'read-sequence-state' } : null;
+  }
+}
+
+function getSetConfigEffect(call: FunctionCallSite): SessionEffect {
+  const [name = null] = call.constants;
+  // The seed is not a setting that could be restored on another connection, and it outlasts the transaction.
+  if (name !== null && normalizeSettingName(name) === 'seed') return { kind: 'random-seed' };
+  const effect = {
+    kind: 'set-config',
+    name: name === null ? null : normalizeSettingName(name),
+    scope: getSetConfigScope(call),
+  } as const;
+  return call.nulls?.[1] === true ? { ...effect, resets: true } : effect;
+}
+
+function getSetConfigScope(call: FunctionCallSite): SettingScope {
+  const local = call.constants[2];
+  const isLocal = typeof local === 'string' ? parseBooleanSetting(local) : null;
+  return isLocal === null ? 'unknown' : isLocal ? 'transaction' : 'session';
+}

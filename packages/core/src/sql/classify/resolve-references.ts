@@ -1,0 +1,82 @@
+// Resolves the relations, operators and types that a statement refers to against the catalog facts, to find indirect
+// reasons for the primary and indirect session side effects.
+
+import { getRelationScope } from '../builtins/functions.ts';
+import type { DatabaseFacts } from '../catalog/database-facts.ts';
+import { NO_EFFECTS, type TransitiveEffects } from '../catalog/dependency-closure.ts';
+import type { ClassificationReason, ReasonCode } from '../statement/reasons.ts';
+import { type SessionSideEffect, worseSideEffect } from '../statement/side-effects.ts';
+import type { RelationName, StatementReferences } from './collect-references.ts';
+
+/**
+ * The combined effects of a statement's relations, operators and types, without those of its explicit function calls.
+ */
+export interface ResolvedReferences {
+  /** Why the statement needs the primary, or null if none of these objects requires it. */
+  readonly reason: ClassificationReason | null;
+  readonly unknownRelations: readonly string[];
+  readonly sideEffects: SessionSideEffect;
+  /** True if the result depends on the current time. */
+  readonly dependsOnTime: boolean;
+}
+
+/** Looks up everything that a statement refers to, except its explicit function calls, in the catalog facts. */
+export function resolveReferences(references: StatementReferences, facts: DatabaseFacts): ResolvedReferences {
+  const unknownRelations: string[] = [];
+  let mayWriteReason: ClassificationReason | null = null;
+  let primaryOnlyReason: ClassificationReason | null = null;
+  let sideEffects: SessionSideEffect = 'nothing';
+  let dependsOnTime = false;
+  const applyEffects = (code: ReasonCode, effects: TransitiveEffects): void => {
+    dependsOnTime ||= effects.dependsOnTime === true;
+    sideEffects = worseSideEffect(sideEffects, effects.sideEffects);
+    if (effects.primaryReason === null) return;
+    // Callers also infer from the reason whether the statement may write, so a reason that only requires the primary
+    // has the lowest priority.
+    if (code === 'relation-of-primary') primaryOnlyReason ??= { code, detail: effects.primaryReason };
+    else mayWriteReason ??= { code, detail: effects.primaryReason };
+  };
+  for (const relation of references.relations) {
+    const relationFacts = facts.relation(relation.schema, relation.name);
+    const isServerOrSessionLocal = getRelationScope(relation.schema, relation.name) !== null;
+    if (relationFacts !== null)
+      applyEffects(
+        relationFacts.isPrimaryOnly || isServerOrSessionLocal ? 'relation-of-primary' : 'relation-leads',
+        relationFacts,
+      );
+    else if (relation.schema !== null || !references.withQueries.has(relation.name))
+      unknownRelations.push(formatRelationName(relation));
+  }
+  for (const name of references.operators) applyEffects('operator-leads', facts.operator(name));
+  for (const name of references.types) applyEffects('type-leads', facts.type(name));
+  for (const name of references.fields) applyEffects('function-leads', facts.field(name));
+  for (const name of references.indirections)
+    applyEffects('function-leads', facts.function({ schema: null, name }) ?? NO_EFFECTS);
+  applyEffects('cast-leads', facts.implicitCasts);
+  sideEffects = worseSideEffect(sideEffects, getWriteSideEffects(references.written, facts));
+  const [first] = unknownRelations;
+  if (first !== undefined)
+    return {
+      reason: mayWriteReason ?? { code: 'relation-unknown', detail: first },
+      unknownRelations,
+      sideEffects: worseSideEffect(sideEffects, 'state'),
+      dependsOnTime,
+    };
+  return { reason: mayWriteReason ?? primaryOnlyReason, unknownRelations, sideEffects, dependsOnTime };
+}
+
+/**
+ * Returns the session side effects that writing to these relations may have through triggers, defaults and check
+ * constraints.
+ */
+export function getWriteSideEffects(relations: readonly RelationName[], facts: DatabaseFacts): SessionSideEffect {
+  let sideEffects: SessionSideEffect = 'nothing';
+  for (const { schema, name } of relations) {
+    // A built-in rule turns an UPDATE of pg_settings into a SET.
+    const relationFacts = name === 'pg_settings' ? null : facts.relation(schema, name);
+    sideEffects = worseSideEffect(sideEffects, relationFacts?.writeSideEffects ?? 'state');
+  }
+  return sideEffects;
+}
+
+const formatRelationName = ({ schema, name }: RelationName): string => (schema === null ? name : `${schema}.${name}`);

@@ -1,0 +1,130 @@
+// Caches the classification of statements by fingerprint, so that each distinct statement is parsed only once.
+
+import type { ParsedQuery } from '../statement/parsed-query.ts';
+
+/** What the router observes by running a statement. The router updates it, and it lives as long as the cache entry. */
+export interface StatementRunStats {
+  /**
+   * True if a replica rejected the statement with 25006 (read_only_sql_transaction), which means it writes in a way
+   * that the parse tree does not show.
+   */
+  refusedReadOnly: boolean;
+  /** Moving averages over past runs; 0 before the first run. */
+  meanMs: number;
+  meanBytes: number;
+  runs: number;
+}
+
+/** A statement's fingerprint with its classification and run statistics. */
+export interface CachedStatement {
+  readonly fingerprint: Uint8Array;
+  readonly hash: number;
+  /** The classification, adjusted for `runStats.refusedReadOnly`. */
+  parsed: ParsedQuery;
+  /** The generation of the database facts that `parsed` was computed from. */
+  factsGeneration: number;
+  readonly runStats: StatementRunStats;
+}
+
+/**
+ * Entries with the same hash are compared one by one. Their number is limited because a client could craft colliding
+ * statements.
+ */
+const MAX_ENTRIES_PER_HASH = 8;
+/**
+ * Limit on the total size of all fingerprints. Some applications send thousands of long statements that never repeat.
+ */
+const MAX_BYTES = 32 * 1024 * 1024;
+
+/**
+ * A bounded cache from fingerprint to statement, with clock (second-chance) eviction. Lookups compare the whole
+ * fingerprint, because a hash collision would route one statement by the classification of another.
+ */
+export class StatementCache {
+  readonly #capacity: number;
+  readonly #byHash: Map<number, Slot[]> = new Map();
+  readonly #ring: Slot[] = [];
+  #hand = 0;
+  #bytes = 0;
+  hits = 0;
+  misses = 0;
+
+  /** @param capacity The maximum number of entries, at least 1. */
+  constructor(capacity: number) {
+    if (!Number.isInteger(capacity) || capacity < 1)
+      throw new RangeError(`capacity of the statement cache: ${capacity}`);
+    this.#capacity = capacity;
+  }
+
+  get size(): number {
+    return this.#ring.length;
+  }
+
+  /** Returns the entry whose fingerprint is `bytes[0..length)`, or null. */
+  find(bytes: Uint8Array, length: number, hash: number): CachedStatement | null {
+    const slots = this.#byHash.get(hash);
+    if (slots) {
+      for (const slot of slots) {
+        if (!sameBytes(slot.entry.fingerprint, bytes, length)) continue;
+        slot.used = true;
+        this.hits++;
+        return slot.entry;
+      }
+    }
+    this.misses++;
+    return null;
+  }
+
+  /**
+   * Adds an entry that {@link find} did not find. If the cache is full, entries that were not used recently are
+   * evicted.
+   */
+  add(entry: CachedStatement): void {
+    const slot: Slot = { entry, used: false };
+    this.#bytes += entry.fingerprint.length;
+    while (this.#ring.length >= this.#capacity || (this.#bytes > MAX_BYTES && this.#ring.length > 0)) this.#evict();
+    this.#ring.push(slot);
+    const slots = this.#byHash.get(entry.hash);
+    if (!slots) this.#byHash.set(entry.hash, [slot]);
+    else if (slots.length < MAX_ENTRIES_PER_HASH) slots.push(slot);
+    else slots[MAX_ENTRIES_PER_HASH - 1] = slot;
+  }
+
+  #evict(): void {
+    const index = this.#findVictim();
+    const victim = this.#ring[index] as Slot;
+    const last = this.#ring.pop() as Slot;
+    if (last !== victim) this.#ring[index] = last;
+    this.#bytes -= victim.entry.fingerprint.length;
+    this.#unlink(victim);
+  }
+
+  #findVictim(): number {
+    for (;;) {
+      const index = this.#hand % this.#ring.length;
+      const slot = this.#ring[index] as Slot;
+      this.#hand = index + 1;
+      if (!slot.used) return index;
+      slot.used = false;
+    }
+  }
+
+  #unlink(slot: Slot): void {
+    const slots = this.#byHash.get(slot.entry.hash);
+    const at = slots?.indexOf(slot) ?? -1;
+    if (!slots || at < 0) return;
+    slots.splice(at, 1);
+    if (slots.length === 0) this.#byHash.delete(slot.entry.hash);
+  }
+}
+
+interface Slot {
+  readonly entry: CachedStatement;
+  used: boolean;
+}
+
+function sameBytes(a: Uint8Array, b: Uint8Array, length: number): boolean {
+  if (a.length !== length) return false;
+  for (let i = 0; i < length; i++) if (a[i] !== b[i]) return false;
+  return true;
+}

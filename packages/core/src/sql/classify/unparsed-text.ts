@@ -1,0 +1,53 @@
+// Estimates the session side effects of a query that cannot be parsed because it is too long or uses an ambiguous
+// encoding.
+
+import type { SessionSideEffect } from '../statement/side-effects.ts';
+import { BYTE_SEMICOLON, BYTE_SPACE, getByteClass, IS_IDENTIFIER_BYTE } from '../syntax/byte-classes.ts';
+
+/**
+ * Searches the raw bytes for SET, RESET, set_config and setseed, erring on the safe side. Returns `unknown` if any may
+ * be present, because an audit cannot find custom settings without their names. Otherwise returns `state`, which an
+ * audit can detect.
+ */
+export function estimateUnparsedSideEffects(bytes: Uint8Array, start: number, end: number): SessionSideEffect {
+  for (let at = start; at + 3 < end; at++) {
+    if (!matchesAt(bytes, at, SET)) continue;
+    if (matchesAt(bytes, at, SET_CONFIG) || matchesAt(bytes, at, SETSEED)) return 'unknown';
+    if (
+      IS_IDENTIFIER_BYTE[bytes[at + 3] as number] !== 1 &&
+      isStatementStart(bytes, start, matchesAt(bytes, at - 2, RE) ? at - 2 : at)
+    )
+      return 'unknown';
+  }
+  return 'state';
+}
+
+const toLowercaseBytes = (word: string): readonly number[] => [...word].map(letter => letter.charCodeAt(0) | 32);
+const [RE, SET, SET_CONFIG, SETSEED] = [
+  toLowercaseBytes('re'),
+  toLowercaseBytes('set'),
+  toLowercaseBytes('set_config'),
+  toLowercaseBytes('setseed'),
+];
+const NEWLINE = 10;
+const HYPHEN = 45;
+const SLASH = 47;
+
+const matchesAt = (bytes: Uint8Array, at: number, letters: readonly number[]): boolean =>
+  letters.every((letter, i) => ((bytes[at + i] ?? 0) | 32) === letter);
+
+/**
+ * Returns true if a statement can start at this offset: at the start of the text, or after a semicolon or a comment.
+ */
+function isStatementStart(bytes: Uint8Array, start: number, at: number): boolean {
+  let before = at - 1;
+  for (; before >= start && getByteClass(bytes[before]) === BYTE_SPACE; before--)
+    if (bytes[before] === NEWLINE && endsLineComment(bytes, start, before)) return true;
+  return before < start || getByteClass(bytes[before]) === BYTE_SEMICOLON || bytes[before] === SLASH;
+}
+
+function endsLineComment(bytes: Uint8Array, start: number, newline: number): boolean {
+  for (let at = newline - 1; at > start && bytes[at] !== NEWLINE; at--)
+    if (bytes[at] === HYPHEN && bytes[at - 1] === HYPHEN) return true;
+  return false;
+}

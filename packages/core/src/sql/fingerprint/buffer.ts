@@ -1,0 +1,84 @@
+// The reusable output buffer into which a fingerprint is written.
+
+import { decodeUtf8 } from '../syntax/utf8.ts';
+
+/** The maximum fingerprint size in bytes, and therefore the longest text that the parser receives. */
+export const MAX_FINGERPRINT_BYTES = 65_536;
+
+/** Holds the bytes of the current fingerprint. The buffer is reused and grows up to {@link MAX_FINGERPRINT_BYTES}. */
+export class FingerprintBuffer {
+  /** The fingerprint is `bytes[0..length)`. */
+  bytes: Uint8Array = new Uint8Array(1024);
+  length = 0;
+  /** The unsigned 32-bit hash of the fingerprint. */
+  hash = 0;
+  /** True if the text or its fingerprint exceeds the size limit. `length` is then 0. */
+  tooLong = false;
+
+  /** Returns the fingerprint as a string. */
+  text(): string {
+    return decodeUtf8(this.bytes, 0, this.length);
+  }
+
+  protected clear(): void {
+    this.length = 0;
+    this.hash = 0;
+    this.tooLong = false;
+  }
+
+  /** Computes the hash. A fingerprint that is too long is discarded. */
+  protected finish(): void {
+    if (this.tooLong) this.length = 0;
+    this.hash = fnv1a(this.bytes, this.length);
+  }
+
+  /** Returns true if the output from offset `from` to its end equals one of `words`. */
+  protected isOneOf(words: readonly string[], from: number): boolean {
+    for (let i = 0; i < words.length; i++) if (this.isWord(words[i] as string, from)) return true;
+    return false;
+  }
+
+  protected isWord(word: string, from: number): boolean {
+    if (word.length !== this.length - from) return false;
+    for (let i = 0; i < word.length; i++) if (this.bytes[from + i] !== word.charCodeAt(i)) return false;
+    return true;
+  }
+
+  /** Appends `source[from..end)` unchanged. */
+  protected copy(source: Uint8Array, from: number, end: number): void {
+    if (!this.reserve(end - from)) return;
+    const bytes = this.bytes;
+    let length = this.length;
+    for (let at = from; at < end; at++) bytes[length++] = source[at] as number;
+    this.length = length;
+  }
+
+  /** Ensures capacity for `count` more bytes. Returns false if that would exceed the limit. */
+  protected reserve(count: number): boolean {
+    while (this.bytes.length - this.length < count) if (!this.#grow()) return false;
+    return true;
+  }
+
+  protected push(byte: number): void {
+    if (this.length === this.bytes.length && !this.#grow()) return;
+    this.bytes[this.length++] = byte;
+  }
+
+  #grow(): boolean {
+    if (this.bytes.length >= MAX_FINGERPRINT_BYTES) {
+      this.tooLong = true;
+      return false;
+    }
+    const larger = new Uint8Array(this.bytes.length * 2);
+    larger.set(this.bytes);
+    this.bytes = larger;
+    return true;
+  }
+}
+
+/** The 32-bit FNV-1a hash. */
+function fnv1a(bytes: Uint8Array, length: number): number {
+  let hash = 0x811c9dc5;
+  for (let i = 0; i < length; i++) hash = Math.imul(hash ^ (bytes[i] as number), 0x01000193);
+  return hash >>> 0;
+}

@@ -1,0 +1,45 @@
+// Rewrites a query or COPY TO as a query that reads the same data and accepts a trailing OFFSET clause.
+
+import { type SqlTokenWithSpan, tokenizeSqlWithSpans } from '../syntax/tokenizer.ts';
+import { encodeUtf8, maxUtf8Length } from '../syntax/utf8.ts';
+
+/**
+ * Returns a query that reads the same data as `sql` and to which an OFFSET can be appended. `sql` must be a single
+ * valid query or COPY TO.
+ *
+ * The result is a list of byte chunks, because the text is in the client's encoding. Where possible it starts like the
+ * original statement, so that an operator searching for that statement still finds it.
+ */
+export function toOffsettableQuery(sql: Uint8Array): readonly Uint8Array[] {
+  const tokens = tokenizeSqlWithSpans(sql).filter(token => !isToken(token, ';'));
+  const between = (first: number, last: number): Uint8Array => sql.subarray(tokens[first]?.start, tokens[last]?.end);
+  if (!isToken(tokens[0], 'copy')) {
+    const query = sql.subarray(0, tokens.at(-1)?.end);
+    return tokens.some(token => isToken(token, 'offset')) ? [SUBQUERY_PREFIX, query, SUBQUERY_SUFFIX] : [query];
+  }
+  if (isToken(tokens[1], '(')) return [SUBQUERY_PREFIX, between(2, findClosingParen(tokens, 1) - 1), SUBQUERY_SUFFIX];
+  const end = tokens.findIndex(token => isToken(token, 'to') || isToken(token, '('));
+  return [TABLE_QUERY_PREFIX, between(isToken(tokens[1], 'binary') ? 2 : 1, end - 1)];
+}
+
+const isToken = (token: SqlTokenWithSpan | undefined, text: string): boolean =>
+  (token?.kind === 'word' || token?.kind === 'mark') && token.text === text;
+
+/** Returns the index of the parenthesis that closes the one at `open`. */
+function findClosingParen(tokens: readonly SqlTokenWithSpan[], open: number): number {
+  let depth = 0;
+  for (let at = open; at < tokens.length; at++) {
+    if (isToken(tokens[at], '(')) depth++;
+    else if (isToken(tokens[at], ')') && --depth === 0) return at;
+  }
+  return tokens.length;
+}
+
+function toUtf8(text: string): Uint8Array {
+  const bytes = new Uint8Array(maxUtf8Length(text));
+  return bytes.subarray(0, encodeUtf8(text, bytes));
+}
+
+const SUBQUERY_PREFIX = toUtf8('SELECT * FROM (');
+const SUBQUERY_SUFFIX = toUtf8(') AS shown');
+const TABLE_QUERY_PREFIX = toUtf8('SELECT FROM ONLY ');

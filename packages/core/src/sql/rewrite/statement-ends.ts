@@ -1,0 +1,28 @@
+// Finds the boundaries between the statements of a multi-statement query.
+
+import { tokenizeSqlWithSpans } from '../syntax/tokenizer.ts';
+
+/**
+ * Returns the byte offset just after the last token of each statement in a valid query. Empty statements are skipped,
+ * as in the parser.
+ */
+export function findStatementEnds(sql: Uint8Array): readonly number[] {
+  const ends: number[] = [];
+  let end: number | null = null;
+  // Semicolons also separate the parenthesized actions of a rule and the statements in BEGIN ATOMIC … END, so track
+  // nesting.
+  let depth = 0;
+  let previous = '';
+  for (const token of tokenizeSqlWithSpans(sql)) {
+    const text = token.kind === 'word' || token.kind === 'mark' ? token.text : '';
+    if (text === '(' || (text === 'atomic' && previous === 'begin')) depth += 1;
+    if (text === ')' || (text === 'end' && depth > 0 && (previous === ';' || previous === 'atomic'))) depth -= 1;
+    previous = text;
+    if (text !== ';' || depth > 0) end = token.end;
+    else if (end !== null) {
+      ends.push(end);
+      end = null;
+    }
+  }
+  return end === null ? ends : [...ends, end];
+}

@@ -1,0 +1,21 @@
+// Identifies the queries that the router rejects while the primary's disk is full.
+
+import type { ParsedQuery } from './parsed-query.ts';
+import type { ReasonCode } from './reasons.ts';
+
+const ROW_ADDING_REASONS: ReadonlySet<ReasonCode> = new Set([
+  'insert',
+  'update',
+  'merge',
+  'writing-cte',
+  'select-into',
+  'copy-in',
+]);
+
+/**
+ * Returns true if the query's text shows that it adds rows or row versions. Statements that free space (DELETE,
+ * TRUNCATE, DROP, VACUUM) return false.
+ */
+export function needsDiskSpace({ statements }: ParsedQuery): boolean {
+  return statements.some(({ reason }) => ROW_ADDING_REASONS.has(reason.code));
+}

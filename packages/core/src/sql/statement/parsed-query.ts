@@ -1,0 +1,162 @@
+// The result of SQL classification: the statements in a query, where they can run, and their effects on the session.
+
+import type { RoutingHints } from './hints.ts';
+import type { ClassificationReason } from './reasons.ts';
+import type { RouterCommand } from './router-commands.ts';
+import type { SessionSideEffect } from './side-effects.ts';
+
+/**
+ * Where a statement can run outside a transaction. Inside a transaction, every statement runs on the transaction's
+ * server.
+ *
+ * - `replica`: a read, on any server that is fresh enough.
+ * - `primary`: it writes, cannot be proven not to, or its result depends on the server or on the session's backend.
+ * - `session`: it only reads or changes session state (SET, transaction control, FETCH), on whichever server the
+ *   session is using.
+ * - `router`: the router answers it itself (`SHOW understudy.token`).
+ */
+export type RouteDemand = 'replica' | 'primary' | 'session' | 'router';
+
+export type IsolationLevel = 'read uncommitted' | 'read committed' | 'repeatable read' | 'serializable';
+
+/** Transaction modes as written. Null means unspecified, so the session's default applies. */
+export interface TransactionModes {
+  readonly isolation: IsolationLevel | null;
+  readonly readOnly: boolean | null;
+  readonly deferrable: boolean | null;
+}
+
+export type TransactionControl =
+  /** `tag` is the command tag for CommandComplete. */
+  | { readonly kind: 'begin'; readonly modes: TransactionModes; readonly tag: 'BEGIN' | 'START TRANSACTION' }
+  | { readonly kind: 'commit'; readonly chain: boolean }
+  | { readonly kind: 'rollback'; readonly chain: boolean }
+  | { readonly kind: 'savepoint'; readonly name: string }
+  | { readonly kind: 'release'; readonly name: string }
+  | { readonly kind: 'rollback-to'; readonly name: string }
+  /** `name` is the global transaction identifier, with which any session can finish the transaction. */
+  | { readonly kind: 'prepare-transaction'; readonly name: string }
+  | { readonly kind: 'commit-prepared'; readonly name: string }
+  | { readonly kind: 'rollback-prepared' };
+
+/** How long a changed setting lasts. `unknown` means that a non-constant argument decides at run time. */
+export type SettingScope = 'session' | 'transaction' | 'unknown';
+
+/**
+ * A statement's effect on the session: something the pool must remember, restore on another connection, or pin a
+ * backend for.
+ */
+export type SessionEffect =
+  /** SET. `value` is the comma-separated list of quoted values, or null for SET … TO DEFAULT. */
+  | { readonly kind: 'set'; readonly name: string; readonly value: string | null; readonly scope: SettingScope }
+  | { readonly kind: 'reset'; readonly name: string }
+  | { readonly kind: 'reset-all' }
+  /**
+   * set_config(). `name` is null unless it is a constant. The value is unavailable because the fingerprint strips it.
+   * `resets` is set if the call may restore the default.
+   */
+  | { readonly kind: 'set-config'; readonly name: string | null; readonly scope: SettingScope; readonly resets?: true }
+  /** SET TRANSACTION, SET transaction_read_only and similar, which affect only the current transaction. */
+  | { readonly kind: 'set-transaction'; readonly modes: TransactionModes }
+  | { readonly kind: 'import-snapshot' }
+  | { readonly kind: 'export-snapshot' }
+  /** SET SESSION CHARACTERISTICS, which sets the defaults for later transactions. */
+  | { readonly kind: 'set-characteristics'; readonly modes: TransactionModes }
+  | { readonly kind: 'listen'; readonly channel: string }
+  /** `channel` is null for `UNLISTEN *`. */
+  | { readonly kind: 'unlisten'; readonly channel: string | null }
+  | { readonly kind: 'temporary-object' }
+  | { readonly kind: 'advisory-lock'; readonly scope: 'session' | 'transaction' }
+  | { readonly kind: 'advisory-unlock'; readonly all: boolean }
+  | { readonly kind: 'prepare'; readonly name: string }
+  | { readonly kind: 'execute'; readonly name: string }
+  /** `name` is null for DEALLOCATE ALL. */
+  | { readonly kind: 'deallocate'; readonly name: string | null }
+  /** `source` is the kind of server that can run the cursor's query. */
+  | {
+      readonly kind: 'declare-cursor';
+      readonly name: string;
+      readonly hold: boolean;
+      readonly source: 'replica' | 'primary';
+    }
+  | { readonly kind: 'fetch-cursor'; readonly name: string }
+  /** `name` is null for CLOSE ALL. */
+  | { readonly kind: 'close-cursor'; readonly name: string | null }
+  | { readonly kind: 'discard'; readonly target: 'all' | 'plans' | 'sequences' | 'temp' }
+  | { readonly kind: 'load'; readonly library: string }
+  /** currval() and lastval() work only on the backend that ran nextval(). */
+  | { readonly kind: 'read-sequence-state' }
+  | { readonly kind: 'random-seed' }
+  /**
+   * Binds the session to its backend with state that lasts until the backend exits: a replication origin, a backup or a
+   * temporary slot.
+   */
+  | { readonly kind: 'bind' };
+
+/**
+ * A function that a statement calls. `schema` is null if the name is unqualified. Names are case-folded as in
+ * PostgreSQL.
+ */
+export interface FunctionCall {
+  readonly schema: string | null;
+  readonly name: string;
+}
+
+/**
+ * One classified statement, with the reason for its classification. A `write` definitely changes or locks something. A
+ * `read` only reads as far as its syntax shows; its reason indicates whether a function or relation requires the
+ * primary anyway.
+ */
+export type Statement =
+  | { readonly kind: 'read'; readonly reason: ClassificationReason }
+  | { readonly kind: 'write'; readonly reason: ClassificationReason }
+  | { readonly kind: 'transaction'; readonly reason: ClassificationReason; readonly control: TransactionControl }
+  | { readonly kind: 'session'; readonly reason: ClassificationReason; readonly effect: SessionEffect }
+  | { readonly kind: 'utility'; readonly reason: ClassificationReason }
+  | {
+      readonly kind: 'copy';
+      readonly reason: ClassificationReason;
+      readonly direction: 'in' | 'out';
+      readonly through: 'client' | 'server-file';
+    }
+  | { readonly kind: 'router'; readonly reason: ClassificationReason; readonly command: RouterCommand }
+  | { readonly kind: 'unknown'; readonly reason: ClassificationReason };
+
+/**
+ * The classification of the text of one Query or Parse message. Several statements in one text form one implicit
+ * transaction, so they run on one server and the strictest demand applies. An empty text has no statements and the
+ * demand `session`, because any backend can return EmptyQueryResponse.
+ */
+export interface ParsedQuery {
+  readonly demand: RouteDemand;
+  /** The reason for `demand`. */
+  readonly reason: ClassificationReason;
+  readonly statements: readonly Statement[];
+  /** All session effects in the order of the text, including those of functions called in reads. */
+  readonly effects: readonly SessionEffect[];
+  /** The session effects grouped by statement. */
+  readonly effectsByStatement: readonly (readonly SessionEffect[])[];
+  /** The distinct functions called anywhere in the text. */
+  readonly functions: readonly FunctionCall[];
+  /**
+   * The functions found neither among the built-ins nor in the catalog facts. The caller should reload the catalog and
+   * call `SqlClassifier.invalidate()`.
+   */
+  readonly unknownFunctions: readonly FunctionCall[];
+  /** The relations missing from the catalog facts, to be handled like `unknownFunctions`. */
+  readonly unknownRelations: readonly string[];
+  /**
+   * The session side effects that the query may have through the database's functions and triggers. Those visible in
+   * the text are in `effects`.
+   */
+  readonly sideEffects: SessionSideEffect;
+  /** True if the result depends on the current time, directly or through a view or function. */
+  readonly dependsOnTime: boolean;
+  /** The hints from leading comments. Where permitted, they are already applied to `demand`. */
+  readonly hints: RoutingHints;
+  /**
+   * True for a single SELECT or VALUES without locks, session effects, or volatile or unknown functions. Its result
+   * depends only on the data and the settings, so it can be multiplexed with other clients' reads.
+   */
+  readonly plainRead: boolean;
+}

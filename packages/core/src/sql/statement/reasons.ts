@@ -1,0 +1,129 @@
+// The reasons for a statement's classification, and their user-facing descriptions.
+
+/** Why a statement was classified the way it was. {@link describeReason} has a description for each code. */
+export type ReasonCode =
+  | 'read'
+  | 'read-catalog'
+  | 'empty'
+  | 'explain-read'
+  | 'copy-out'
+  | 'insert'
+  | 'update'
+  | 'delete'
+  | 'merge'
+  | 'writing-cte'
+  | 'row-lock'
+  | 'select-into'
+  | 'call'
+  | 'do-block'
+  | 'copy-in'
+  | 'copy-server-file'
+  | 'ddl'
+  | 'whole-database'
+  | 'maintenance'
+  | 'lock-table'
+  | 'notify'
+  | 'explain-write'
+  | 'function-writes'
+  | 'function-of-session'
+  | 'function-of-server'
+  | 'function-of-primary'
+  | 'function-volatile'
+  | 'function-leads'
+  | 'function-unknown'
+  | 'function-denied'
+  | 'relation-of-server'
+  | 'relation-of-session'
+  | 'relation-of-primary'
+  | 'relation-leads'
+  | 'relation-unknown'
+  | 'operator-leads'
+  | 'type-leads'
+  | 'cast-leads'
+  | 'show'
+  | 'session-state'
+  | 'listen'
+  | 'prepared-in-session'
+  | 'cursor'
+  | 'temporary-object'
+  | 'transaction-control'
+  | 'two-phase-commit'
+  | 'several-statements'
+  | 'router-command'
+  | 'unparsable'
+  | 'too-long'
+  | 'read-otherwise'
+  | 'refused-read-only'
+  | 'hint-primary'
+  | 'hint-replica';
+
+/** A reason code with its detail: the function, relation or setting concerned, or an empty string. */
+export interface ClassificationReason {
+  readonly code: ReasonCode;
+  readonly detail: string;
+}
+
+const DESCRIPTIONS: Readonly<Record<ReasonCode, string>> = {
+  read: 'reads only; any replica that is fresh enough may answer',
+  'read-catalog': 'reads the system catalogs, which are the same on every server',
+  empty: 'no statement in the text',
+  'explain-read': 'explains a read',
+  'copy-out': 'copies rows out to the client',
+  insert: 'INSERT writes',
+  update: 'UPDATE writes',
+  delete: 'DELETE writes',
+  merge: 'MERGE writes',
+  'writing-cte': 'a WITH query in it writes',
+  'row-lock': 'locks the rows that it reads (FOR UPDATE or FOR SHARE), which only the primary can do',
+  'select-into': 'SELECT INTO creates a table',
+  call: 'CALL runs a procedure, which may write',
+  'do-block': 'DO runs a code block, which may write',
+  'copy-in': 'COPY FROM writes',
+  'copy-server-file': 'COPY reads or writes a file or a program on the server',
+  ddl: 'changes definitions in the database',
+  'whole-database': 'is about a whole database, to which nobody may be connected',
+  maintenance: 'is maintenance, which only the primary can do',
+  'lock-table': 'LOCK TABLE only has an effect on the server that takes the writes',
+  notify: 'NOTIFY is sent from the primary',
+  'explain-write': 'explains a statement that needs the primary',
+  'function-writes': 'calls a function that writes',
+  'function-of-session': 'calls a function that reads or changes the state of its session',
+  'function-of-server': 'calls a function that depends on the server it runs on',
+  'function-of-primary': 'calls a function that only the primary can answer',
+  'function-volatile': 'calls a volatile function, which may write',
+  'function-leads': 'calls a function that leads to something only the primary can do',
+  'function-unknown': 'calls a function that the router does not know yet, and that may write',
+  'function-denied': 'calls a function that the configuration sends to the primary',
+  'relation-of-server': 'reads a view that describes the running server',
+  'relation-of-session': 'reads a relation that belongs to the session on its backend',
+  'relation-of-primary': 'reads a relation whose content only the primary has',
+  'relation-leads': 'reads a relation that leads to something only the primary can do',
+  'relation-unknown': 'reads a relation that the router does not know yet',
+  'operator-leads': 'uses an operator that leads to something only the primary can do',
+  'type-leads': 'uses a type that leads to something only the primary can do',
+  'cast-leads': 'may use a cast that leads to something only the primary can do',
+  show: 'SHOW returns a setting of the server; clients use it to find out whether they can write',
+  'session-state': 'changes the state of the session',
+  listen: 'LISTEN is served by the primary, where NOTIFY is sent',
+  'prepared-in-session': 'uses a statement that this session prepared with PREPARE',
+  cursor: 'uses a cursor, which belongs to its connection',
+  'temporary-object': 'creates a temporary object, which belongs to its connection',
+  'transaction-control': 'begins, ends or marks a transaction',
+  'two-phase-commit': 'is two-phase commit, which only the primary can do',
+  'several-statements':
+    'is a text with several statements, and one of them controls a transaction or changes the session',
+  'router-command': 'is answered by the router itself',
+  unparsable: 'cannot be parsed with the grammar of PostgreSQL 18',
+  'too-long': 'is too long to be parsed',
+  'read-otherwise':
+    'has strings that the server reads differently, because of client_encoding or standard_conforming_strings',
+  'refused-read-only': 'was refused by a replica before, because it writes (25006)',
+  'hint-primary': 'has a comment that asks for the primary',
+  'hint-replica': 'has a comment that asks for a replica',
+};
+
+/** Returns the user-facing description of a reason, such as `calls a function that writes: nextval`. */
+export function describeReason(reason: ClassificationReason): string {
+  const description = DESCRIPTIONS[reason.code];
+  return reason.detail === '' ? description : `${description}: ${reason.detail}`;
+}

@@ -1,0 +1,157 @@
+// Parses `SET`, `RESET` and `SHOW` of the `understudy.*` settings, which the router answers without contacting a
+// server.
+
+/** Where a session or statement asks to be routed. */
+export type RoutePreference = 'auto' | 'primary' | 'replica';
+
+/** The name of a consistency level; see `ConsistencyLevel` for their meanings. */
+export type ConsistencyLevelName = 'eventual' | 'bounded' | 'session' | 'strong';
+
+/**
+ * What happens to a transaction whose primary is lost. `on`: it is replayed on the new primary. `commits`: only the
+ * status of an in-doubt commit is resolved. `off`: neither.
+ */
+export type ContinuityMode = 'on' | 'commits' | 'off';
+
+/**
+ * A router setting with its new value, from `SET understudy.… = …`. A null value resets it to the session's default.
+ */
+export type RouterSetting =
+  | { readonly name: 'route'; readonly value: RoutePreference | null }
+  | { readonly name: 'consistency'; readonly value: ConsistencyLevelName | null }
+  | { readonly name: 'continuity'; readonly value: ContinuityMode | null }
+  | { readonly name: 'max_lag_ms'; readonly value: number | null }
+  | { readonly name: 'token'; readonly value: string | null };
+
+/** The single values that `SHOW understudy.…` returns. */
+export type RouterVariable = 'route' | 'consistency' | 'continuity' | 'max_lag_ms' | 'token' | 'last_route';
+/** The tables that `SHOW understudy.…` returns. */
+export type RouterTable = 'pools' | 'clients' | 'servers' | 'stats';
+
+/**
+ * A statement that the router answers itself. `invalid` produces SQLSTATE 22023 (invalid value) or 42704 (unknown
+ * name).
+ */
+export type RouterCommand =
+  | { readonly kind: 'set'; readonly setting: RouterSetting; readonly scope: 'session' | 'transaction' }
+  | { readonly kind: 'show'; readonly variable: RouterVariable }
+  | { readonly kind: 'show-table'; readonly table: RouterTable }
+  | { readonly kind: 'invalid'; readonly sqlState: '22023' | '42704'; readonly message: string };
+
+const ROUTES: readonly string[] = ['auto', 'primary', 'replica'] satisfies RoutePreference[];
+const CONSISTENCIES: readonly string[] = ['eventual', 'bounded', 'session', 'strong'] satisfies ConsistencyLevelName[];
+const CONTINUITIES: readonly string[] = ['on', 'commits', 'off'] satisfies ContinuityMode[];
+const VARIABLES: readonly string[] = [
+  'route',
+  'consistency',
+  'continuity',
+  'max_lag_ms',
+  'token',
+  'last_route',
+] satisfies RouterVariable[];
+const TABLES: readonly string[] = ['pools', 'clients', 'servers', 'stats'] satisfies RouterTable[];
+
+/** The largest allowed `max_lag_ms`: one day. */
+const MAX_LAG_LIMIT_MS = 86_400_000;
+const MAX_TOKEN_LENGTH = 256;
+
+/** Parses a value of `understudy.route`, ignoring case. Returns null if it is invalid. */
+export function parseRoutePreference(text: string): RoutePreference | null {
+  const lowercase = text.toLowerCase();
+  return ROUTES.includes(lowercase) ? (lowercase as RoutePreference) : null;
+}
+
+/** Parses a value of `understudy.consistency`, ignoring case. Returns null if it is invalid. */
+export function parseConsistencyLevelName(text: string): ConsistencyLevelName | null {
+  const lowercase = text.toLowerCase();
+  return CONSISTENCIES.includes(lowercase) ? (lowercase as ConsistencyLevelName) : null;
+}
+
+/** Parses a value of `understudy.continuity`, ignoring case. Returns null if it is invalid. */
+export function parseContinuityMode(text: string): ContinuityMode | null {
+  const lowercase = text.toLowerCase();
+  return CONTINUITIES.includes(lowercase) ? (lowercase as ContinuityMode) : null;
+}
+
+/** Returns the command for `SET understudy.<name> = <words>`. */
+export function parseRouterSet(
+  name: string,
+  words: readonly string[],
+  scope: 'session' | 'transaction',
+): RouterCommand {
+  const value = words.length === 1 ? (words[0] as string).trim() : '';
+  if (name === 'last_route') return invalidCommand('22023', 'understudy.last_route can only be shown');
+  const setting = parseRouterSetting(name, value);
+  if (setting === null) return unknownNameCommand(name);
+  if (setting.value === null)
+    return invalidCommand(
+      '22023',
+      `invalid value for understudy.${name}: "${words.join(', ')}" (${describeValidValues(name)})`,
+    );
+  return { kind: 'set', setting, scope };
+}
+
+/**
+ * Adds quotes to the value in `SET understudy.route = primary`. PRIMARY is a reserved word, so the grammar requires
+ * them, but users rarely write them. `sql` must be a fingerprint, whose spacing is normalized.
+ */
+export function quoteReservedRoute(sql: string): string {
+  return sql.replace(/^(set (?:local |session )?understudy\.route (?:=|to) )primary$/, "$1'primary'");
+}
+
+/** Returns the command for `RESET understudy.<name>` or `SET understudy.<name> TO DEFAULT`. */
+export function parseRouterReset(name: string, scope: 'session' | 'transaction'): RouterCommand {
+  const setting = parseRouterSetting(name, '');
+  return setting === null ? unknownNameCommand(name) : { kind: 'set', setting: { ...setting, value: null }, scope };
+}
+
+/** Returns the command for `SHOW understudy.<name>`. */
+export function parseRouterShow(name: string): RouterCommand {
+  if (VARIABLES.includes(name)) return { kind: 'show', variable: name as RouterVariable };
+  if (TABLES.includes(name)) return { kind: 'show-table', table: name as RouterTable };
+  return unknownNameCommand(name);
+}
+
+/** Returns the setting with its parsed value, which is null if invalid. Returns null if there is no such setting. */
+function parseRouterSetting(name: string, value: string): RouterSetting | null {
+  switch (name) {
+    case 'route':
+      return { name, value: parseRoutePreference(value) };
+    case 'consistency':
+      return { name, value: parseConsistencyLevelName(value) };
+    case 'continuity':
+      return { name, value: parseContinuityMode(value) };
+    case 'max_lag_ms':
+      return { name, value: /^\d{1,9}$/.test(value) && Number(value) <= MAX_LAG_LIMIT_MS ? Number(value) : null };
+    case 'token':
+      return { name, value: value !== '' && value.length <= MAX_TOKEN_LENGTH ? value : null };
+    default:
+      return null;
+  }
+}
+
+function describeValidValues(name: string): string {
+  switch (name) {
+    case 'route':
+      return `one of ${ROUTES.join(', ')}`;
+    case 'consistency':
+      return `one of ${CONSISTENCIES.join(', ')}`;
+    case 'continuity':
+      return `one of ${CONTINUITIES.join(', ')}`;
+    case 'max_lag_ms':
+      return `a whole number from 0 to ${MAX_LAG_LIMIT_MS}`;
+    default:
+      return 'a token that SHOW understudy.token gave';
+  }
+}
+
+function unknownNameCommand(name: string): RouterCommand {
+  return invalidCommand(
+    '42704',
+    `unrecognized name understudy.${name}; there are ${[...VARIABLES, ...TABLES].join(', ')}`,
+  );
+}
+
+function invalidCommand(sqlState: '22023' | '42704', message: string): RouterCommand {
+  return { kind: 'invalid', sqlState, message };
+}

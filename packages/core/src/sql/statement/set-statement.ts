@@ -1,0 +1,152 @@
+// Classifies SET and RESET statements, and parses setting names, booleans and transaction modes the way PostgreSQL
+// does.
+
+import {
+  getConstantText,
+  getListField,
+  getRecordField,
+  getTextField,
+  isRecord,
+  unwrapNode,
+} from '../syntax/parse-tree.ts';
+import type { ParseNode } from '../syntax/parser.ts';
+import type { IsolationLevel, SessionEffect, SettingScope, Statement, TransactionModes } from './parsed-query.ts';
+import { parseRouterReset, parseRouterSet } from './router-commands.ts';
+
+export const NO_TRANSACTION_MODES: TransactionModes = { isolation: null, readOnly: null, deferrable: null };
+
+const ISOLATION_LEVELS: readonly string[] = [
+  'read uncommitted',
+  'read committed',
+  'repeatable read',
+  'serializable',
+] satisfies IsolationLevel[];
+
+/** The prefix of the router's settings. */
+export const ROUTER_SETTING_PREFIX = 'understudy.';
+
+/**
+ * Parses the mode list of BEGIN, SET TRANSACTION and similar statements. If a mode is repeated, the last value wins, as
+ * in PostgreSQL.
+ */
+export function parseTransactionModes(options: readonly unknown[]): TransactionModes {
+  let modes = NO_TRANSACTION_MODES;
+  for (const option of options) {
+    const element = isRecord(option) ? getRecordField(option, 'DefElem') : null;
+    if (element) modes = withMode(modes, getTextField(element, 'defname'), getConstantText(element['arg']) ?? '');
+  }
+  return modes;
+}
+
+function withMode(modes: TransactionModes, name: string, value: string): TransactionModes {
+  switch (name) {
+    case 'transaction_isolation':
+      return { ...modes, isolation: parseIsolationLevel(value) };
+    case 'transaction_read_only':
+      return { ...modes, readOnly: parseBooleanSetting(value) };
+    case 'transaction_deferrable':
+      return { ...modes, deferrable: parseBooleanSetting(value) };
+    default:
+      return modes;
+  }
+}
+
+function parseIsolationLevel(value: string): IsolationLevel | null {
+  const lowercase = value.toLowerCase();
+  return ISOLATION_LEVELS.includes(lowercase) ? (lowercase as IsolationLevel) : null;
+}
+
+/**
+ * Parses a boolean like PostgreSQL (bool.c): any unambiguous prefix of true, false, yes, no, on or off, or 1 or 0.
+ * Returns null for anything else.
+ */
+export function parseBooleanSetting(value: string): boolean | null {
+  const lowercase = value.trim().toLowerCase();
+  if (lowercase === '') return null;
+  if (lowercase === '1' || lowercase === 'on' || 'true'.startsWith(lowercase) || 'yes'.startsWith(lowercase))
+    return true;
+  if (
+    lowercase === '0' ||
+    lowercase === 'of' ||
+    lowercase === 'off' ||
+    'false'.startsWith(lowercase) ||
+    'no'.startsWith(lowercase)
+  )
+    return false;
+  return null;
+}
+
+/** Mirrors map_old_guc_names in guc.c. */
+const OLD_NAMES: ReadonlyMap<string, string> = new Map([
+  ['sort_mem', 'work_mem'],
+  ['vacuum_mem', 'maintenance_work_mem'],
+]);
+
+/** Returns the canonical name of a setting. Like guc_name_compare, it lowercases only ASCII letters. */
+export function normalizeSettingName(written: string): string {
+  const name = written.replaceAll(/[A-Z]+/g, letters => letters.toLowerCase());
+  return OLD_NAMES.get(name) ?? name;
+}
+
+/** Classifies any form of SET or RESET. */
+export function classifySetStatement(statement: ParseNode): Statement {
+  const name = normalizeSettingName(getTextField(statement, 'name'));
+  const scope = statement['is_local'] === true ? 'transaction' : 'session';
+  const kind = getTextField(statement, 'kind');
+  if (name.startsWith(ROUTER_SETTING_PREFIX)) {
+    const variable = name.slice(ROUTER_SETTING_PREFIX.length);
+    const reason = { code: 'router-command', detail: name } as const;
+    const resets = kind !== 'VAR_SET_VALUE';
+    const command = resets
+      ? parseRouterReset(variable, scope)
+      : parseRouterSet(variable, getSetValues(statement), scope);
+    return { kind: 'router', reason, command };
+  }
+  return {
+    kind: 'session',
+    reason: { code: 'session-state', detail: name },
+    effect: getSetEffect(kind, name, scope, statement),
+  };
+}
+
+function getSetEffect(kind: string, name: string, scope: SettingScope, statement: ParseNode): SessionEffect {
+  switch (kind) {
+    case 'VAR_RESET_ALL':
+      return { kind: 'reset-all' };
+    case 'VAR_RESET':
+      return { kind: 'reset', name };
+    case 'VAR_SET_MULTI':
+      return getMultiSetEffect(name, getListField(statement, 'args'));
+    case 'VAR_SET_DEFAULT':
+      return { kind: 'set', name, value: null, scope };
+    default: {
+      // The seed is not a setting that could be restored on another connection, and it outlasts the transaction.
+      if (name === 'seed') return { kind: 'random-seed' };
+      const modes = withMode(NO_TRANSACTION_MODES, name, getSetValues(statement).join(' '));
+      if (modes !== NO_TRANSACTION_MODES) return { kind: 'set-transaction', modes };
+      return { kind: 'set', name, value: getSetValues(statement).map(quoteLiteral).join(', '), scope };
+    }
+  }
+}
+
+function getMultiSetEffect(name: string, args: readonly unknown[]): SessionEffect {
+  if (name === 'transaction snapshot') return { kind: 'import-snapshot' };
+  const modes = parseTransactionModes(args);
+  return name === 'transaction' ? { kind: 'set-transaction', modes } : { kind: 'set-characteristics', modes };
+}
+
+/**
+ * Returns the values of a SET as written. `SET TIME ZONE INTERVAL '…'` gives the text form that the timezone setting
+ * accepts.
+ */
+function getSetValues(statement: ParseNode): string[] {
+  return getListField(statement, 'args').map(argument => {
+    const node = unwrapNode(argument);
+    if (node?.type === 'TypeCast') return `interval ${quoteLiteral(getConstantText(node.fields['arg']) ?? '')}`;
+    return getConstantText(argument) ?? '';
+  });
+}
+
+function quoteLiteral(text: string): string {
+  return `'${text.replaceAll("'", "''")}'`;
+}

@@ -1,0 +1,17 @@
+// The severity of the session state that running a statement may leave on its connection.
+
+/**
+ * The session state that running some code may leave behind, from least to most severe.
+ *
+ * - `nothing`: none.
+ * - `transaction`: state that ends with the transaction, such as a SET LOCAL.
+ * - `state`: state that an audit of the backend can detect.
+ * - `unknown`: also state that cannot be queried, such as custom settings whose names are not known.
+ */
+export type SessionSideEffect = 'nothing' | 'transaction' | 'state' | 'unknown';
+
+const SEVERITY: Readonly<Record<SessionSideEffect, number>> = { nothing: 0, transaction: 1, state: 2, unknown: 3 };
+
+/** Returns the more severe of two side effects. */
+export const worseSideEffect = (a: SessionSideEffect, b: SessionSideEffect): SessionSideEffect =>
+  SEVERITY[a] >= SEVERITY[b] ? a : b;

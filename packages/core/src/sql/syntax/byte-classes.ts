@@ -1,0 +1,49 @@
+// Lookup tables that classify bytes the way PostgreSQL's scanner does (src/backend/parser/scan.l).
+
+export const BYTE_SPACE = 1;
+export const BYTE_WORD = 2;
+export const BYTE_DIGIT = 3;
+export const BYTE_OPERATOR = 4;
+export const BYTE_PUNCTUATION = 5;
+export const BYTE_SINGLE_QUOTE = 6;
+export const BYTE_DOUBLE_QUOTE = 7;
+export const BYTE_DOLLAR = 8;
+export const BYTE_COLON = 9;
+export const BYTE_DOT = 10;
+export const BYTE_SEMICOLON = 11;
+
+function buildClasses(): Uint8Array {
+  const classes = new Uint8Array(256).fill(BYTE_PUNCTUATION);
+  const put = (chars: string, kind: number): void => {
+    for (const char of chars) classes[char.charCodeAt(0)] = kind;
+  };
+  put(' \t\n\r\f\v', BYTE_SPACE);
+  put('abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ_', BYTE_WORD);
+  put('0123456789', BYTE_DIGIT);
+  put('~!@#^&|`?+-*/%<>=', BYTE_OPERATOR);
+  put("'", BYTE_SINGLE_QUOTE);
+  put('"', BYTE_DOUBLE_QUOTE);
+  put('$', BYTE_DOLLAR);
+  put(':', BYTE_COLON);
+  put('.', BYTE_DOT);
+  put(';', BYTE_SEMICOLON);
+  // Every byte above 127 counts as part of an identifier, whatever character it encodes.
+  return classes.fill(BYTE_WORD, 128);
+}
+
+export const BYTE_CLASS: Uint8Array = buildClasses();
+
+/** Returns the class of a byte, or 0 for `undefined` (past the end of the input). */
+export function getByteClass(byte: number | undefined): number {
+  return byte === undefined ? 0 : (BYTE_CLASS[byte] as number);
+}
+
+/** 1 for each byte that may continue an unquoted identifier: letters, digits, `_`, `$` and all bytes above 127. */
+export const IS_IDENTIFIER_BYTE: Uint8Array = BYTE_CLASS.map(kind =>
+  kind === BYTE_WORD || kind === BYTE_DIGIT || kind === BYTE_DOLLAR ? 1 : 0,
+);
+
+/** Converts an ASCII letter to lower case and returns other bytes unchanged. */
+export function toLowerAscii(byte: number): number {
+  return byte >= 65 && byte <= 90 ? byte + 32 : byte;
+}

@@ -1,0 +1,17 @@
+// The interface to PostgreSQL's parser. The implementation is injected, so that core does not depend on WebAssembly.
+
+/**
+ * A node of the raw parse tree in libpg_query's JSON format: either an object whose only key is the node type, or a
+ * plain record of fields. Fields with a zero value (false, 0, '', an empty list) are omitted.
+ */
+export type ParseNode = { readonly [field: string]: unknown };
+
+/** The parser's result, with one entry per statement in order. */
+export interface ParseTree {
+  readonly stmts?: readonly { readonly stmt?: ParseNode }[];
+}
+
+/** PostgreSQL's parser, in practice libpg-query's `parseSync`. It may throw any value for a text that it rejects. */
+export interface SqlParser {
+  parse(sql: string): ParseTree;
+}

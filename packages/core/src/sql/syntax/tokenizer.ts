@@ -1,0 +1,150 @@
+// Splits SQL or PL/pgSQL into tokens. It is used to analyze function bodies and to rewrite statements.
+
+import {
+  BYTE_DIGIT,
+  BYTE_DOLLAR,
+  BYTE_DOT,
+  BYTE_DOUBLE_QUOTE,
+  BYTE_OPERATOR,
+  BYTE_SINGLE_QUOTE,
+  BYTE_SPACE,
+  BYTE_WORD,
+  getByteClass,
+  IS_IDENTIFIER_BYTE,
+} from './byte-classes.ts';
+import {
+  findDollarTagEnd,
+  findNumberEnd,
+  findQuotedIdentifierEnd,
+  findStringLiteralEnd,
+  skipBlockComment,
+  skipLineComment,
+} from './lexer.ts';
+import { decodeUtf8, encodeUtf8, maxUtf8Length } from './utf8.ts';
+
+/**
+ * A token of SQL or PL/pgSQL. A `word` is a keyword or unquoted identifier in lower case, a `name` is a quoted
+ * identifier, `text` is the content of a string literal, and a `mark` is punctuation.
+ */
+export interface SqlToken {
+  readonly kind: 'word' | 'name' | 'text' | 'number' | 'operator' | 'mark';
+  readonly text: string;
+}
+
+const HYPHEN = 45;
+const SLASH = 47;
+const STAR = 42;
+
+/** Returns the tokens of a text, without comments. Any input is accepted: an unterminated token ends with the text. */
+export function tokenizeSql(sql: string): readonly SqlToken[] {
+  const bytes = new Uint8Array(maxUtf8Length(sql));
+  const end = encodeUtf8(sql, bytes);
+  // If the text is pure ASCII, byte offsets equal string offsets and no decoding is needed.
+  const sliceText =
+    end === sql.length
+      ? (from: number, to: number) => sql.slice(from, to)
+      : (from: number, to: number) => decodeUtf8(bytes, from, to);
+  const tokens: SqlToken[] = [];
+  scan(bytes, end, (kind, from, to) => tokens.push(createToken(kind, sliceText(from, to))));
+  return tokens;
+}
+
+/** A token with its byte offsets in the text. */
+export interface SqlTokenWithSpan extends SqlToken {
+  readonly start: number;
+  readonly end: number;
+}
+
+/** Like {@link tokenizeSql}, but takes UTF-8 bytes and returns each token's offsets. */
+export function tokenizeSqlWithSpans(sql: Uint8Array): readonly SqlTokenWithSpan[] {
+  const tokens: SqlTokenWithSpan[] = [];
+  scan(sql, sql.length, (kind, start, end) =>
+    tokens.push({ ...createToken(kind, decodeUtf8(sql, start, end)), start, end }),
+  );
+  return tokens;
+}
+
+function scan(bytes: Uint8Array, end: number, onToken: (kind: number, from: number, to: number) => void): void {
+  for (let at = 0; at < end; ) {
+    const next = Math.max(at + 1, findTokenEnd(bytes, at, end));
+    const kind = getByteClass(bytes[at]);
+    if (kind !== BYTE_SPACE && !isComment(bytes, at)) onToken(kind, at, Math.min(next, end));
+    at = next;
+  }
+}
+
+function findTokenEnd(source: Uint8Array, at: number, end: number): number {
+  const byte = source[at] as number;
+  const next = source[at + 1];
+  switch (getByteClass(byte)) {
+    case BYTE_WORD:
+      return findWordEnd(source, at, end);
+    case BYTE_DIGIT:
+      return findNumberEnd(source, at, end);
+    case BYTE_SINGLE_QUOTE:
+      return findStringLiteralEnd(source, at, end, false);
+    case BYTE_DOUBLE_QUOTE:
+      return findQuotedIdentifierEnd(source, at, end);
+    case BYTE_DOLLAR:
+      return findDollarTagEnd(source, at, end) < 0 ? at + 1 : findStringLiteralEnd(source, at, end, false);
+    case BYTE_OPERATOR:
+      if (byte === HYPHEN && next === HYPHEN) return skipLineComment(source, at, end);
+      if (byte === SLASH && next === STAR) return skipBlockComment(source, at, end);
+      while (at < end && getByteClass(source[at]) === BYTE_OPERATOR && !isComment(source, at)) at++;
+      return at;
+    default:
+      return at + 1;
+  }
+}
+
+const isComment = (source: Uint8Array, at: number): boolean =>
+  (source[at] === HYPHEN && source[at + 1] === HYPHEN) || (source[at] === SLASH && source[at + 1] === STAR);
+
+/** Returns the end of a word or, if the word is a string prefix (E'', N'', B'', X''), the end of the string. */
+function findWordEnd(source: Uint8Array, at: number, end: number): number {
+  const letter = (source[at] as number) | 32;
+  if (source[at + 1] === 39 && (letter === 101 || letter === 110 || letter === 98 || letter === 120))
+    return findStringLiteralEnd(source, at + 1, end, letter === 101);
+  while (at < end && IS_IDENTIFIER_BYTE[source[at] as number] === 1) at++;
+  return at;
+}
+
+function createToken(kind: number, text: string): SqlToken {
+  switch (kind) {
+    case BYTE_WORD:
+      return text.endsWith("'")
+        ? { kind: 'text', text: unquote(text.slice(1), "'") }
+        : { kind: 'word', text: truncateIdentifier(foldIdentifier(text)) };
+    case BYTE_DIGIT:
+      return { kind: 'number', text };
+    case BYTE_SINGLE_QUOTE:
+      return { kind: 'text', text: unquote(text, "'") };
+    case BYTE_DOUBLE_QUOTE:
+      return { kind: 'name', text: truncateIdentifier(unquote(text, '"')) };
+    case BYTE_DOLLAR:
+      return { kind: 'text', text: text.replace(/^\$[^$]*\$|\$[^$]*\$$/g, '') };
+    case BYTE_OPERATOR:
+      return { kind: 'operator', text };
+    case BYTE_DOT:
+    default:
+      return { kind: 'mark', text };
+  }
+}
+
+/** In multibyte encodings PostgreSQL folds only ASCII letters. */
+const foldIdentifier = (word: string): string =>
+  /[A-Z]/.test(word) ? word.replace(/[A-Z]+/g, letters => letters.toLowerCase()) : word;
+
+/** NAMEDATALEN - 1. PostgreSQL truncates longer identifiers at a character boundary. */
+const MAX_NAME_BYTES = 63;
+
+function truncateIdentifier(name: string): string {
+  if (name.length * 3 <= MAX_NAME_BYTES) return name;
+  const bytes = new Uint8Array(maxUtf8Length(name));
+  if (encodeUtf8(name, bytes) <= MAX_NAME_BYTES) return name;
+  let end = MAX_NAME_BYTES;
+  while (((bytes[end] as number) & 0xc0) === 0x80) end--;
+  return decodeUtf8(bytes, 0, end);
+}
+
+const unquote = (text: string, quote: string): string => text.slice(1, -1).replaceAll(quote + quote, quote);

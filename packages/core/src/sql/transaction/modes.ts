@@ -1,0 +1,202 @@
+// Works with transaction modes (isolation level, read only, deferrable) and decides whether a transaction and its
+// statements can run on a replica. The router defers BEGIN until the first statement, so it also rebuilds the BEGIN
+// from the collected modes.
+
+import { isServerSpecificSetting } from '../builtins/server-settings.ts';
+import type {
+  ParsedQuery,
+  SessionEffect,
+  Statement,
+  TransactionControl,
+  TransactionModes,
+} from '../statement/parsed-query.ts';
+import { NO_TRANSACTION_MODES } from '../statement/set-statement.ts';
+
+/** Returns the transaction control command if it is the query's only statement, otherwise null. */
+export function getSoleTransactionControl({ statements }: Pick<ParsedQuery, 'statements'>): TransactionControl | null {
+  const only = statements.length === 1 ? statements[0] : undefined;
+  return only?.kind === 'transaction' ? only.control : null;
+}
+
+/** Returns the modes of a SET TRANSACTION that is the query's only statement, otherwise null. */
+export function getSoleSetTransactionModes({ statements }: Pick<ParsedQuery, 'statements'>): TransactionModes | null {
+  const only = statements.length === 1 ? statements[0] : undefined;
+  return only?.kind === 'session' && only.effect.kind === 'set-transaction' ? only.effect.modes : null;
+}
+
+/** Combines two sets of modes. Those specified in `later` take precedence. */
+export function mergeTransactionModes(before: TransactionModes, later: TransactionModes): TransactionModes {
+  return {
+    isolation: later.isolation ?? before.isolation,
+    readOnly: later.readOnly ?? before.readOnly,
+    deferrable: later.deferrable ?? before.deferrable,
+  };
+}
+
+/**
+ * Returns the statements that begin a transaction with these modes.
+ * @param inherited The modes inherited from the previous transaction through AND CHAIN. When a transaction fails,
+ *   PostgreSQL reverts the modes from BEGIN and SET TRANSACTION but keeps inherited ones, so they are reproduced with a
+ *   real AND CHAIN.
+ */
+export function buildBeginStatements(modes: TransactionModes, inherited: TransactionModes): readonly string[] {
+  const chained = formatModes(inherited);
+  if (chained === '') return [`BEGIN${formatModes(modes)}`];
+  const statements = [`BEGIN${chained}`, 'ROLLBACK AND CHAIN'];
+  return formatModes(modes) === chained ? statements : [...statements, `SET TRANSACTION${formatModes(modes)}`];
+}
+
+/**
+ * Returns a SET TRANSACTION with the modes of the first statement, to be sent before a snapshot is taken. The first
+ * statement then only repeats the current modes, which PostgreSQL allows after a snapshot.
+ *
+ * Returns an empty string if no statement has to precede the snapshot. Returns null if this cannot work: PostgreSQL
+ * rejects the statement after a snapshot even as a repetition (check_transaction_deferrable in variable.c), or it is
+ * not the first statement.
+ */
+export function buildEarlySetTransaction([first, ...rest]: readonly Statement[]): string | null {
+  if (rest.some(mustPrecedeSnapshot)) return null;
+  if (first === undefined || !mustPrecedeSnapshot(first)) return '';
+  const modes = getStatementModes(first);
+  return modes?.deferrable === null ? `SET TRANSACTION${formatModes(modes)}` : null;
+}
+
+function mustPrecedeSnapshot(statement: Statement): boolean {
+  const modes = getStatementModes(statement);
+  if (modes === null) return statement.kind === 'session' && statement.effect.kind === 'import-snapshot';
+  return modes.isolation !== null || modes.readOnly === false || modes.deferrable !== null;
+}
+
+function getStatementModes(statement: Statement): TransactionModes | null {
+  const command =
+    statement.kind === 'transaction' ? statement.control : statement.kind === 'session' ? statement.effect : null;
+  return command?.kind === 'begin' || command?.kind === 'set-transaction' ? command.modes : null;
+}
+
+function formatModes({ isolation, readOnly, deferrable }: TransactionModes): string {
+  const modes = [
+    ...(isolation === null ? [] : [`ISOLATION LEVEL ${isolation.toUpperCase()}`]),
+    ...(readOnly === null ? [] : [readOnly ? 'READ ONLY' : 'READ WRITE']),
+    ...(deferrable === null ? [] : [deferrable ? 'DEFERRABLE' : 'NOT DEFERRABLE']),
+  ];
+  return modes.length === 0 ? '' : ` ${modes.join(', ')}`;
+}
+
+/**
+ * Returns true if the transaction is read only and not SERIALIZABLE, which a hot standby does not allow (predicate.c).
+ * @param defaults The session's default_transaction_* settings, used for unspecified modes.
+ */
+export function canRunTransactionOnReplica(
+  modes: TransactionModes,
+  defaults: TransactionModes = NO_TRANSACTION_MODES,
+): boolean {
+  return (modes.readOnly ?? defaults.readOnly) === true && (modes.isolation ?? defaults.isolation) !== 'serializable';
+}
+
+/** Returns the default transaction modes from a session's settings. */
+export function getDefaultTransactionModes(settings: ReadonlyMap<string, string>): TransactionModes {
+  const readOnly = settings.get('default_transaction_read_only');
+  return {
+    isolation: settings.get('default_transaction_isolation') === 'serializable' ? 'serializable' : null,
+    readOnly: readOnly === undefined ? null : readOnly === 'on',
+    deferrable: null,
+  };
+}
+
+/**
+ * Returns true if the query, inside a read-only transaction, has the same result and session effects on a replica as on
+ * the primary.
+ */
+export function isReplicaSafeInTransaction({ demand, statements, effects }: ParsedQuery): boolean {
+  return effects.every(isEffectAllowedOnReplica) && (demand === 'replica' || statements.every(isAllowedOnReplica));
+}
+
+function isAllowedOnReplica(statement: Statement): boolean {
+  switch (statement.kind) {
+    case 'transaction':
+      if (statement.control.kind === 'begin') return isPossibleInRecovery(statement.control.modes);
+      return statement.reason.code !== 'two-phase-commit';
+    case 'session':
+      return true;
+    case 'utility':
+      return (
+        statement.reason.code === 'session-state' ||
+        (statement.reason.code === 'show' && isSameOnAllServers(statement.reason.detail))
+      );
+    case 'read':
+    case 'copy':
+      return (
+        statement.reason.code.startsWith('read') ||
+        statement.reason.code === 'copy-out' ||
+        statement.reason.code === 'explain-read'
+      );
+    case 'write':
+    case 'router':
+    case 'unknown':
+      return false;
+    default:
+      return statement satisfies never;
+  }
+}
+
+const isPossibleInRecovery = ({ readOnly, isolation }: TransactionModes): boolean =>
+  readOnly !== false && isolation !== 'serializable';
+
+/**
+ * Returns true if the statement reads data through a snapshot, either its own or the transaction's. A cursor takes its
+ * snapshot when it is declared.
+ */
+export function takesSnapshot(statement: Statement): boolean {
+  return (
+    statement.kind === 'read' ||
+    statement.kind === 'copy' ||
+    (statement.kind === 'session' && statement.effect.kind === 'declare-cursor')
+  );
+}
+
+/** Returns true for COMMIT or ROLLBACK, with or without AND CHAIN. */
+export function isEndOfTransaction(statement: Statement): boolean {
+  return (
+    statement.kind === 'transaction' && (statement.control.kind === 'commit' || statement.control.kind === 'rollback')
+  );
+}
+
+/**
+ * Returns true if the first statement leaves the failed-transaction state (COMMIT, ROLLBACK or ROLLBACK TO) and more
+ * statements follow, which the server will then run.
+ */
+export function continuesAfterAbort(statements: readonly Statement[]): boolean {
+  const [first, second] = statements;
+  return (
+    first?.kind === 'transaction' &&
+    second !== undefined &&
+    (isEndOfTransaction(first) || first.control.kind === 'rollback-to')
+  );
+}
+
+/** Inside a read-only transaction, transaction_read_only is on for every server. */
+const isSameOnAllServers = (setting: string): boolean =>
+  setting === 'transaction_read_only' || !isServerSpecificSetting(setting);
+
+/**
+ * Returns true for effects that end with the transaction, and for ordinary settings, which the router reads back when
+ * it ends.
+ */
+function isEffectAllowedOnReplica(effect: SessionEffect): boolean {
+  switch (effect.kind) {
+    case 'set':
+    case 'reset':
+    case 'set-characteristics':
+    case 'fetch-cursor':
+    case 'close-cursor':
+      return true;
+    case 'set-transaction':
+      return isPossibleInRecovery(effect.modes);
+    case 'set-config':
+      return effect.name !== null;
+    case 'declare-cursor':
+      return !effect.hold && effect.source === 'replica';
+    default:
+      return false;
+  }
+}

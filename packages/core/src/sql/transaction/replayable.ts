@@ -1,0 +1,98 @@
+// Decides whether a statement can be replayed on a new primary after its transaction was lost. That is safe only if
+// everything the statement did was rolled back with the transaction.
+
+import { getBuiltinCategory } from '../builtins/functions.ts';
+import { isTimeDependentFunction } from '../builtins/time-functions.ts';
+import type { ParsedQuery, Statement } from '../statement/parsed-query.ts';
+
+/**
+ * Built-in functions that write, but whose work is rolled back with the transaction or, for sequences, leaves only the
+ * gap that any rollback leaves.
+ */
+const REPLAYABLE_WRITE_FUNCTIONS: ReadonlySet<string> = new Set(
+  `lo_close lo_creat lo_create lo_from_bytea lo_get lo_lseek lo_lseek64 lo_open lo_put lo_tell lo_tell64 lo_truncate lo_truncate64 lo_unlink loread lowrite
+   nextval pg_current_xact_id pg_notify setval txid_current`.split(/\s+/),
+);
+
+/**
+ * Returns true if the query can run again after its transaction was rolled back, as if it had never run. None of its
+ * effects, including those of the database's code, may reach beyond the transaction.
+ */
+export function isQueryReplayable({ statements, functions, sideEffects }: ParsedQuery): boolean {
+  return (
+    (sideEffects === 'nothing' || sideEffects === 'transaction') &&
+    statements.every(isTransactional) &&
+    functions.every(({ name }) => isReplayableFunction(name))
+  );
+}
+
+/** These return the transaction's start time, which differs when the transaction is replayed. */
+const TRANSACTION_TIME_FUNCTIONS: ReadonlySet<string> = new Set(['now', 'transaction_timestamp']);
+
+/**
+ * Returns true if the query only reads rows that other transactions committed. At READ COMMITTED each statement takes a
+ * new snapshot, so a transaction that has not written yet stays valid even if such a read would now return different
+ * rows. A query whose code may set transaction-local state does not qualify.
+ */
+export function onlyReadsCommittedRows({
+  demand,
+  reason,
+  sideEffects,
+  statements,
+  functions,
+  dependsOnTime,
+}: ParsedQuery): boolean {
+  // If a view or function reads the time, it is unknown whether that is the transaction's start time.
+  const readsTimeIndirectly = dependsOnTime && !functions.some(({ name }) => isTimeDependentFunction(name));
+  return (
+    !readsTimeIndirectly &&
+    demand === 'replica' &&
+    reason.code !== 'hint-replica' &&
+    sideEffects === 'nothing' &&
+    statements.every(({ kind }) => kind === 'read') &&
+    functions.every(({ name }) => !TRANSACTION_TIME_FUNCTIONS.has(name))
+  );
+}
+
+function isTransactional(statement: Statement): boolean {
+  const { kind, reason } = statement;
+  switch (kind) {
+    case 'read':
+    case 'write':
+    case 'transaction':
+    case 'session':
+      return reason.code !== 'call' && reason.code !== 'whole-database' && reason.code !== 'two-phase-commit';
+    case 'copy':
+      return statement.through === 'client' && (statement.direction === 'in' || reason.code === 'copy-out');
+    case 'utility':
+      return reason.code !== 'maintenance';
+    case 'router':
+    case 'unknown':
+      return false;
+    default:
+      return kind satisfies never;
+  }
+}
+
+function isReplayableFunction(name: string): boolean {
+  const category = getBuiltinCategory(name);
+  return (
+    category === null ||
+    category === 'plain' ||
+    category === 'harmless' ||
+    category === 'session' ||
+    category === 'primary' ||
+    REPLAYABLE_WRITE_FUNCTIONS.has(name)
+  );
+}
+
+/** Matches the `server` functions that act on the server rather than only report on it. */
+const SERVER_ACTION_FUNCTIONS =
+  /^pg_(?:(?:cancel|terminate)_backend|backup_st(?:art|op)|log_backend_memory_contexts|promote|reload_conf|rotate_logfile|wal_replay_(?:pause|resume)|stat_\w*reset\w*)$/;
+
+/** Returns true if a built-in function may do something that a rollback does not undo. */
+export function hasNonTransactionalEffect(name: string): boolean {
+  return getBuiltinCategory(name) === 'writes'
+    ? !REPLAYABLE_WRITE_FUNCTIONS.has(name)
+    : SERVER_ACTION_FUNCTIONS.test(name);
+}

@@ -1,0 +1,99 @@
+// Predicts what a group of statements does to the transaction: whether it writes, whether it may commit, and which
+// state follows. The router uses this to decide what to do when a connection is lost.
+
+import type { RouteDemand, Statement } from '../statement/parsed-query.ts';
+
+/** The transaction status of a ReadyForQuery message: idle, in a transaction, or in a failed transaction. */
+export type TransactionState = 'I' | 'T' | 'E';
+
+/** Statements that run together, with their combined routing demand. */
+export interface StatementGroup {
+  readonly statements: readonly Statement[];
+  readonly demand: RouteDemand;
+}
+
+/**
+ * Returns true if any statement may change data, which is anything but a proven read, a session command or transaction
+ * control.
+ */
+export function groupMayWrite({ statements, demand }: StatementGroup): boolean {
+  return demand !== 'replica' && statements.some(statementMayWrite);
+}
+
+function statementMayWrite(statement: Statement): boolean {
+  const { reason } = statement;
+  switch (statement.kind) {
+    case 'write':
+    case 'unknown':
+      return true;
+    case 'utility':
+      return reason.code !== 'show' && reason.code !== 'session-state';
+    case 'copy':
+      return reason.code !== 'copy-out';
+    case 'read':
+      return (
+        reason.code.startsWith('function') ||
+        reason.code.endsWith('-leads') ||
+        reason.code === 'relation-unknown' ||
+        reason.code === 'refused-read-only'
+      );
+    case 'session':
+      // The query of a WITH HOLD cursor runs to completion at commit.
+      if (statement.effect.kind === 'declare-cursor')
+        return statement.effect.hold && statement.effect.source === 'primary';
+      return statement.effect.kind === 'execute';
+    case 'transaction':
+      return statement.control.kind === 'commit-prepared';
+    case 'router':
+      return false;
+    default:
+      return statement satisfies never;
+  }
+}
+
+/**
+ * Returns true if the group may commit a write once a server has received it. Losing the connection then leaves the
+ * outcome unknown.
+ */
+export function groupMayCommit(group: StatementGroup, before: TransactionState, wroteBefore: boolean): boolean {
+  let open = before !== 'I';
+  let wrote = wroteBefore;
+  for (const statement of group.statements) {
+    if (statement.kind === 'transaction') {
+      if (statement.control.kind === 'commit' || statement.control.kind === 'prepare-transaction') {
+        if (wrote) return true;
+        open = statement.control.kind === 'commit' && statement.control.chain;
+      } else if (statement.control.kind === 'commit-prepared' || statement.control.kind === 'rollback-prepared')
+        return true;
+      else if (statement.control.kind === 'begin') open = true;
+      else if (statement.control.kind === 'rollback') {
+        open = statement.control.chain;
+        wrote = false;
+      }
+    } else if (group.demand !== 'replica' && statementMayWrite(statement)) wrote = true;
+  }
+  return !open && wrote;
+}
+
+/** Returns the transaction status after the statements, assuming that none fails. */
+export function transactionStateAfter(statements: readonly Statement[], before: TransactionState): TransactionState {
+  let status = before;
+  for (const statement of statements) {
+    if (statement.kind !== 'transaction') continue;
+    if (statement.control.kind === 'begin') status = status === 'I' ? 'T' : status;
+    else if (statement.control.kind === 'commit' || statement.control.kind === 'rollback')
+      status = statement.control.chain ? 'T' : 'I';
+    else if (statement.control.kind === 'prepare-transaction') status = 'I';
+  }
+  return status;
+}
+
+/**
+ * Returns `commit` or `rollback` if the statements are exactly one such command, otherwise null. Either one ends a
+ * transaction whose server was lost.
+ */
+export function getTransactionEndCommand(statements: readonly Statement[]): 'commit' | 'rollback' | null {
+  const only = statements.length === 1 ? statements[0] : undefined;
+  if (only?.kind !== 'transaction') return null;
+  return only.control.kind === 'commit' || only.control.kind === 'rollback' ? only.control.kind : null;
+}

@@ -1,0 +1,245 @@
+import { describe, expect, test } from 'vitest';
+import type { ClusterState, MemberId, MemberReport, ServerReport } from '../../src/cluster/index.ts';
+import { buildTopology, type DrainDeadline, type Topology } from '../../src/routing/index.ts';
+import {
+  buildState,
+  DEFAULT_HISTORY,
+  DEFAULT_RULE,
+  memberSpec,
+  primary,
+  replica,
+  report,
+  streaming,
+} from '../failover/view-builder.ts';
+
+const OPEN = report('n1', primary(), { openTerm: 7 });
+
+interface ClusterOverrides {
+  readonly state?: Partial<ClusterState>;
+  readonly reports?: Readonly<Record<MemberId, MemberReport>>;
+  readonly drain?: DrainDeadline | null;
+}
+
+/** Builds the topology of a healthy three-member cluster with the given overrides. */
+function topology({ state = {}, reports = {}, drain = null }: ClusterOverrides = {}): Topology {
+  const allReports = { n1: OPEN, n2: report('n2', streaming('n2')), n3: report('n3', streaming('n3')), ...reports };
+  return buildTopology(buildState(state), new Map(Object.entries(allReports)), drain);
+}
+
+const server = (id: MemberId, timeline = 4) => ({
+  id,
+  host: `${id}.test`,
+  port: 5432,
+  timeline,
+  weight: 100,
+  zone: null,
+});
+const ids = ({ replicas }: Topology): readonly MemberId[] => replicas.map(({ id }) => id);
+
+describe('a healthy cluster', () => {
+  test('has an open primary, its replicas and the fork points of its timeline', () => {
+    expect(topology()).toEqual({
+      term: 7,
+      primary: { kind: 'open', server: server('n1') },
+      replicas: [server('n2'), server('n3')],
+      history: DEFAULT_HISTORY,
+    });
+  });
+
+  test('passes on weight and zone', () => {
+    const members = { ...buildState().members, n2: memberSpec('n2', { zone: 'west', readWeight: 7 }) };
+    expect(topology({ state: { members } }).replicas[0]).toMatchObject({ zone: 'west', weight: 7 });
+  });
+});
+
+describe('there is no primary', () => {
+  const reasonOf = (overrides: ClusterOverrides): string => {
+    const { primary: state } = topology(overrides);
+    return state.kind === 'absent' ? state.reason : state.kind;
+  };
+  const higher = { term: 8, by: 'n2', trigger: 'primary-lost', atMs: 0, noticedMs: 0 } as const;
+
+  test('before the cluster is created', () => {
+    expect(topology({ state: { rule: null } })).toEqual({
+      term: 0,
+      primary: { kind: 'absent', reason: 'the cluster is being created' },
+      replicas: [],
+      history: [],
+    });
+  });
+
+  test('during an election for a newer term, whatever the old primary reports', () => {
+    expect(reasonOf({ state: { proposal: higher } })).toBe('an election for term 8 is under way');
+  });
+
+  test('until its first report arrives', () => {
+    const allReports = new Map([['n2', report('n2', streaming('n2'))]]);
+    expect(buildTopology(buildState(), allReports, null).primary).toEqual({
+      kind: 'absent',
+      reason: 'n1, the primary of term 7, has not been heard of yet',
+    });
+  });
+
+  test('while the elected replica is being promoted, but that replica is exposed as next', () => {
+    const { primary: state } = topology({ reports: { n1: report('n1', replica()) } });
+    expect(state).toMatchObject({ kind: 'absent', next: server('n1') });
+    for (const [found, promisedTerm] of [
+      [replica(), 6],
+      [{ kind: 'starting', sinceMs: 10 } as const, 7],
+    ] as const)
+      expect(topology({ reports: { n1: report('n1', found, { promisedTerm }) } }).primary).not.toHaveProperty('next');
+  });
+
+  test.each<ServerReport>([
+    { kind: 'absent' },
+    { kind: 'stopped', cleanShutdown: false, timeline: 4, checkpointLsn: 0n, crashed: true },
+    { kind: 'starting', sinceMs: 10 },
+    replica(),
+    { kind: 'unresponsive', forMs: 600, was: 'primary' },
+    { kind: 'failing', forMs: 600, was: 'primary', fault: 'disk-full' },
+  ])('while its server is $kind', found => {
+    expect(reasonOf({ reports: { n1: report('n1', found, { openTerm: 7 }) } })).toBe(
+      `n1, elected for term 7, is not open yet (${found.kind})`,
+    );
+  });
+
+  test('while it is on a timeline other than the one assigned to it', () => {
+    const overrides = { reports: { n1: report('n1', primary({ timeline: 3 }), { openTerm: 7 }) } };
+    expect(reasonOf(overrides)).toContain('is not open yet');
+    expect(topology(overrides).history).toEqual([]);
+  });
+});
+
+describe('the primary accepts no new work', () => {
+  const switchover = { kind: 'switchover', id: 'w', to: 'n2', fromTerm: 7, atMs: 0 } as const;
+  const drain = { intentId: 'w', untilMs: 5000 };
+
+  test('while its rule is not established', () => {
+    expect(topology({ state: { rule: { ...DEFAULT_RULE, established: false } } }).primary).toEqual({
+      kind: 'unconfirmed',
+      server: server('n1'),
+    });
+  });
+
+  test.each([null, 6])('while it has confirmed only term %j', openTerm => {
+    expect(topology({ reports: { n1: report('n1', primary(), { openTerm }) } }).primary.kind).toBe('unconfirmed');
+  });
+
+  test('while a switchover drains it', () => {
+    expect(topology({ state: { intent: switchover }, drain }).primary).toEqual({
+      kind: 'draining',
+      server: server('n1'),
+      drainUntilMs: 5000,
+    });
+  });
+
+  test.each<[string, ClusterOverrides]>([
+    ['another wish', { state: { intent: switchover }, drain: { intentId: 'v', untilMs: 5000 } }],
+    ['a wish of an older term', { state: { intent: { ...switchover, fromTerm: 6 } }, drain }],
+    ['a failover by order', { state: { intent: { ...switchover, kind: 'failover', acceptDataLoss: false } }, drain }],
+    ['no wish any more', { drain }],
+    ['a wish that this router has not seen', { state: { intent: switchover } }],
+  ])('but not for %s', (_what, overrides) => {
+    expect(topology(overrides).primary.kind).toBe('open');
+  });
+
+  test('and stays unconfirmed when a switchover is requested', () => {
+    const reports = { n1: report('n1', primary(), { openTerm: null }) };
+    expect(topology({ state: { intent: switchover }, reports, drain }).primary.kind).toBe('unconfirmed');
+  });
+});
+
+const COLLATION = { code: 'collation-changed', words: 'the machine has another version' } as const;
+
+test('replicas with the same collation change as the primary still serve reads', () => {
+  const findings = [COLLATION];
+  expect(
+    ids(topology({ reports: { n1: { ...OPEN, findings }, n2: report('n2', streaming('n2'), { findings }) } })),
+  ).toEqual(['n2', 'n3']);
+});
+
+describe('a replica', () => {
+  const n2 = (found: ServerReport, change: Partial<MemberReport> = {}): ClusterOverrides => ({
+    reports: { n2: report('n2', found, change) },
+  });
+  const members = buildState().members;
+
+  test.each<[string, ClusterOverrides]>([
+    ['that was not heard of', { reports: { n2: undefined as never } }],
+    ['whose replay is paused', n2(streaming('n2', { replayPaused: true }))],
+    ['that follows nobody', n2(replica())],
+    ['that follows under an older term', n2(replica({ followsAs: 'n2_t6' }))],
+    ['that follows under a newer term', n2(replica({ followsAs: 'n2_t8' }))],
+    ['that follows under a name that is not ours', n2(replica({ followsAs: 'walreceiver' }))],
+    ['that is a primary by mistake', n2(primary())],
+    ['that does not answer', n2({ kind: 'unresponsive', forMs: 600, was: 'replica' })],
+    ['with a failing disk', n2({ kind: 'failing', forMs: 600, was: 'replica', fault: 'fsync' })],
+    ['of another cluster', n2(streaming('n2'), { systemId: '43' })],
+    ['of an unknown cluster', n2(streaming('n2'), { systemId: null })],
+    ['that sorts text otherwise than the primary', n2(streaming('n2'), { findings: [COLLATION] })],
+    ['that is leaving', { state: { members: { ...members, n2: memberSpec('n2', { lifecycle: 'leaving' }) } } }],
+  ])('%s serves no reads', (_what, overrides) => {
+    expect(ids(topology(overrides))).toEqual(['n3']);
+  });
+
+  test('that streams is routable with its own timeline, whether or not it is in the cohort', () => {
+    const state = { rule: { ...DEFAULT_RULE, cohort: ['n3'] } };
+    expect(topology({ state, ...n2(streaming('n2', { timeline: 3 })) }).replicas[0]).toEqual(server('n2', 3));
+  });
+
+  test('serves no reads until the rule is established, because its data could still be lost', () => {
+    expect(ids(topology({ state: { rule: { ...DEFAULT_RULE, established: false } } }))).toEqual([]);
+  });
+
+  test('is omitted once its member is removed', () => {
+    const { n2: _gone, ...rest } = members;
+    expect(ids(topology({ state: { members: rest } }))).toEqual(['n3']);
+  });
+});
+
+describe('during an election', () => {
+  const proposal = { term: 8, by: 'n2', trigger: 'primary-lost', atMs: 0, noticedMs: 0 } as const;
+
+  test('only members of the old cohort keep serving reads after they stop streaming', () => {
+    const reports = { n2: report('n2', replica()), n3: report('n3', replica()) };
+    expect(ids(topology({ state: { proposal, rule: { ...DEFAULT_RULE, cohort: ['n2'] } }, reports }))).toEqual(['n2']);
+  });
+
+  test('a replica that has not seen the new term yet keeps serving reads', () => {
+    expect(ids(topology({ state: { proposal } }))).toEqual(['n2', 'n3']);
+  });
+
+  test('the old primary serves no reads, even if it returns as a replica', () => {
+    expect(
+      ids(topology({ state: { proposal }, reports: { n1: report('n1', replica({ followsAs: 'n1_t7' })) } })),
+    ).toEqual(['n2', 'n3']);
+  });
+
+  test('no replica serves reads if the previous rule was not established', () => {
+    expect(ids(topology({ state: { proposal, rule: { ...DEFAULT_RULE, established: false } } }))).toEqual([]);
+  });
+});
+
+describe('a standby cluster', () => {
+  const standby = { source: { hosts: [{ host: 'a.test', port: 5432 }], user: null, tls: null }, sinceMs: 0 };
+  const state = { standby, rule: { ...DEFAULT_RULE, cohort: [], acks: 0 } };
+  const cascading = (id: MemberId) => report(id, replica({ followsAs: `${id}_t7_from_n1` }));
+
+  test('has no primary, names its source, and serves reads on all members including the standby leader', () => {
+    const known = topology({
+      state,
+      reports: { n1: report('n1', replica()), n2: cascading('n2'), n3: cascading('n3') },
+    });
+    expect(known.primary).toMatchObject({ kind: 'absent', elsewhere: 'a.test:5432' });
+    expect(ids(known)).toEqual(['n1', 'n2', 'n3']);
+  });
+
+  test('excludes servers that are still a primary, belong to another cluster or are paused', () => {
+    const reports = {
+      n1: OPEN,
+      n2: report('n2', replica(), { systemId: '43' }),
+      n3: report('n3', replica({ replayPaused: true })),
+    };
+    expect(ids(topology({ state, reports }))).toEqual([]);
+  });
+});

@@ -1,0 +1,310 @@
+import { describe, expect, it } from 'vitest';
+import {
+  applyTokenFloor,
+  chooseServer,
+  describeRoute,
+  EVENTUAL_CONSISTENCY,
+  newRouterCausality,
+  newSessionCausality,
+  type PrimaryState,
+  parseRouteReason,
+  primaryAsCandidate,
+  ROUTE_PRIMARY_DESCRIPTION,
+  type RouteDecision,
+  type RouteRequest,
+  type RouterView,
+  reconcileReplicaStates,
+  SESSION_CONSISTENCY,
+  type SessionCausality,
+  STRONG_CONSISTENCY,
+} from '../../src/routing/index.ts';
+import { buildTestView, replicaAt, report, routerAt, seededRandom, server, topology } from './fixtures.ts';
+
+const NOW = 10_000;
+const READ: RouteRequest = { demand: 'replica', preference: 'auto', level: STRONG_CONSISTENCY, waitedMs: 0 };
+
+function route(
+  view: RouterView,
+  request: Partial<RouteRequest> = {},
+  session: SessionCausality = newSessionCausality(),
+  nowMs = NOW,
+): RouteDecision {
+  return chooseServer(view, { ...READ, ...request }, session, nowMs, seededRandom(1));
+}
+
+const absent: PrimaryState = { kind: 'absent', reason: 'election' };
+const unconfirmed: PrimaryState = { kind: 'unconfirmed', server: server('n1') };
+const draining: PrimaryState = { kind: 'draining', server: server('n1'), drainUntilMs: NOW + 100 };
+const at = (lsn: bigint) => routerAt(lsn, topology([]));
+
+describe('a statement that needs the primary', () => {
+  it.each([
+    ['goes there', undefined, { kind: 'primary', reason: 'write' }],
+    ['is held while there is none', absent, { kind: 'hold', reason: 'primary-absent' }],
+    ['is held until the new one is confirmed', unconfirmed, { kind: 'hold', reason: 'primary-unconfirmed' }],
+    ['is held during a switchover', draining, { kind: 'hold', reason: 'primary-draining' }],
+  ])('%s', (_, primary, expected) => {
+    const view = buildTestView([replicaAt('n2', 50n, NOW)], primary ? { primary } : {});
+    expect(route(view, { demand: 'primary' })).toMatchObject(expected);
+  });
+
+  it('ignores a preference for a replica', () => {
+    expect(route(buildTestView([replicaAt('n2', 50n, NOW)]), { demand: 'primary', preference: 'replica' }).kind).toBe(
+      'primary',
+    );
+  });
+});
+
+describe('a read', () => {
+  it('goes to a replica that is fresh enough', () => {
+    const view = buildTestView([replicaAt('n2', 49n, NOW), replicaAt('n3', 50n, NOW)], { causality: at(50n) });
+    for (let i = 0; i < 20; i++)
+      expect(route(view)).toMatchObject({
+        kind: 'replica',
+        replica: { server: { id: 'n3' } },
+        reason: 'fresh-replica',
+      });
+  });
+
+  it('joins a batch of reads on their replica only if that replica can serve it', () => {
+    const view = buildTestView([replicaAt('n2', 49n, NOW), replicaAt('n3', 50n, NOW), replicaAt('n4', 50n, NOW)], {
+      causality: at(50n),
+    });
+    const chosen = (batchReplicaId: string): unknown =>
+      (route(view, { batchReplicaId }) as Extract<RouteDecision, { kind: 'replica' }>).replica.server.id;
+    expect(['n3', 'n4'].map(chosen)).toEqual(['n3', 'n4']);
+    for (const unfit of ['n2', 'n1', 'gone']) expect(['n3', 'n4']).toContain(chosen(unfit));
+  });
+
+  it('goes to the primary when asked to', () => {
+    expect(route(buildTestView([replicaAt('n2', 50n, NOW)]), { preference: 'primary' })).toMatchObject({
+      kind: 'primary',
+      reason: 'asked-for-primary',
+    });
+  });
+
+  it('is still served while there is no primary, since no new commit can have been acknowledged', () => {
+    const view = buildTestView([replicaAt('n2', 50n, NOW)], { causality: at(50n), primary: absent });
+    expect(route(view).kind).toBe('replica');
+  });
+
+  it('waits for a probe while the floor is unknown, then falls back to the primary', () => {
+    const view = buildTestView([replicaAt('n2', 50n, NOW)], { causality: newRouterCausality() });
+    expect(route(view, { waitedMs: 5 })).toEqual({
+      kind: 'wait-probe',
+      probeId: 1,
+      timeoutMs: 15,
+      reason: 'floor-unknown',
+    });
+    expect(route(view, { waitedMs: 20 })).toMatchObject({ kind: 'primary', reason: 'floor-unknown' });
+  });
+
+  it('is held while the floor is unknown and there is no primary to probe', () => {
+    const causality = newRouterCausality();
+    expect(route(buildTestView([replicaAt('n2', 50n, NOW)], { causality, primary: absent }))).toEqual({
+      kind: 'hold',
+      reason: 'primary-absent',
+    });
+    expect(route(buildTestView([replicaAt('n2', 50n, NOW)], { causality, primary: unconfirmed })).kind).toBe('hold');
+    expect(route(buildTestView([replicaAt('n2', 50n, NOW)], { causality, primary: draining })).kind).toBe('wait-probe');
+  });
+
+  it.each([
+    [
+      'waits',
+      {},
+      {},
+      { kind: 'wait-replay', floor: { timeline: 1, lsn: 60n }, timeoutMs: 20, reason: 'replicas-stale' },
+    ],
+    ['takes the primary after waiting', {}, { waitedMs: 20 }, { kind: 'primary', reason: 'replicas-stale' }],
+    ['takes the primary at once', { onStale: 'primary' }, {}, { kind: 'primary', reason: 'replicas-stale' }],
+    ['is an error', { onStale: 'error' }, {}, { kind: 'error', reason: 'replicas-stale' }],
+    ['waits though it must not go to the primary', { readsOnPrimary: 'never' }, {}, { kind: 'wait-replay' }],
+    ['is an error when it may not go to the primary', { readsOnPrimary: 'never' }, { waitedMs: 20 }, { kind: 'error' }],
+    ['is an error when it was to go to a replica', {}, { preference: 'replica', waitedMs: 20 }, { kind: 'error' }],
+  ] as const)('with only stale replicas %s', (_, policy, request, expected) => {
+    const view = buildTestView([replicaAt('n2', 50n, NOW)], { causality: at(60n), policy });
+    expect(route(view, request)).toMatchObject(expected);
+  });
+
+  it('uses any replica at the eventual level', () => {
+    const view = buildTestView([replicaAt('n2', 1n, NOW)], { causality: at(60n) });
+    expect(route(view, { level: EVENTUAL_CONSISTENCY }).kind).toBe('replica');
+  });
+
+  it('requires only the floor of its token at the session level', () => {
+    const view = buildTestView([replicaAt('n2', 50n, NOW)], { causality: at(60n) });
+    const session = newSessionCausality();
+    expect(route(view, { level: SESSION_CONSISTENCY }, session).kind).toBe('replica');
+    applyTokenFloor(session, { timeline: 1, lsn: 55n }, view.topology);
+    expect(route(view, { level: SESSION_CONSISTENCY }, session)).toMatchObject({
+      kind: 'wait-replay',
+      floor: { lsn: 55n },
+    });
+  });
+
+  it('uses a replica within the lag bound at the bounded level, counting the age of its report', () => {
+    const replica = replicaAt('n2', 50n, NOW);
+    const view = buildTestView([replica]);
+    report(replica, 50n, NOW, view.policy, { lagMs: 80 });
+    const bounded = { level: { kind: 'bounded', maxLagMs: 100 } } as const;
+    expect(route(view, bounded, undefined, NOW + 20).kind).toBe('replica');
+    expect(route(view, bounded, undefined, NOW + 21)).toMatchObject({ kind: 'primary', reason: 'replicas-stale' });
+    expect(route(buildTestView([replica], { policy: { onStale: 'error' } }), bounded, undefined, NOW + 21).kind).toBe(
+      'error',
+    );
+  });
+
+  it('falls back to the primary when no replica may serve', () => {
+    expect(route(buildTestView([]))).toMatchObject({ kind: 'primary', reason: 'no-replica' });
+    // The primary has every commit, so no probe is needed first.
+    expect(route(buildTestView([], { causality: newRouterCausality() }))).toMatchObject({
+      kind: 'primary',
+      reason: 'no-replica',
+    });
+    expect(route(buildTestView([]), { preference: 'replica' })).toMatchObject({ kind: 'hold', reason: 'no-replica' });
+    expect(route(buildTestView([], { policy: { readsOnPrimary: 'never' } }))).toMatchObject({
+      kind: 'hold',
+      reason: 'no-replica',
+    });
+    expect(route(buildTestView([], { primary: absent }))).toMatchObject({ kind: 'hold', reason: 'primary-absent' });
+  });
+
+  it('never goes to a replica that is paused, unresponsive, ejected, lagging or has weight 0', () => {
+    const disqualifiers = [
+      (replica: ReturnType<typeof replicaAt>) => report(replica, 50n, NOW, undefined, { paused: true }),
+      (replica: ReturnType<typeof replicaAt>) => (replica.observedAtMs = NOW - 5_001),
+      (replica: ReturnType<typeof replicaAt>) => (replica.ejectedUntilMs = NOW + 1),
+      (replica: ReturnType<typeof replicaAt>) => (replica.lagging = true),
+      (replica: ReturnType<typeof replicaAt>) => (replica.server = server('n2', { weight: 0 })),
+    ];
+    for (const disqualify of disqualifiers) {
+      const replica = replicaAt('n2', 50n, NOW);
+      expect(route(buildTestView([replica]), { level: EVENTUAL_CONSISTENCY }).kind).toBe('replica');
+      disqualify(replica);
+      expect(route(buildTestView([replica]), { level: EVENTUAL_CONSISTENCY })).toMatchObject({
+        kind: 'primary',
+        reason: 'no-replica',
+      });
+    }
+  });
+
+  it('as a last resort uses the fresh replica whose ejection ends first', () => {
+    const replicas = [replicaAt('n2', 50n, NOW), replicaAt('n3', 50n, NOW), replicaAt('n4', 1n, NOW)];
+    for (const [index, replica] of replicas.entries()) replica.ejectedUntilMs = NOW + 30 - 10 * index;
+    const view = buildTestView(replicas, { causality: at(50n), policy: { readsOnPrimary: 'never' } });
+    expect(route(view)).toMatchObject({ kind: 'replica', replica: { server: { id: 'n3' } }, reason: 'last-resort' });
+  });
+
+  it('can be load-balanced to the primary, taking its load into account', () => {
+    const replica = replicaAt('n2', 50n, NOW);
+    const candidate = primaryAsCandidate(server('n1'), topology([]), NOW);
+    const view = buildTestView([replica], {
+      causality: at(50n),
+      policy: { readsOnPrimary: 'share' },
+      primaryCandidate: candidate,
+    });
+    const random = seededRandom(3);
+    const kinds = Array.from({ length: 200 }, () => chooseServer(view, READ, newSessionCausality(), NOW, random).kind);
+    expect(kinds.filter(kind => kind === 'primary').length).toBeGreaterThan(60);
+    expect(kinds.filter(kind => kind === 'replica').length).toBeGreaterThan(60);
+    candidate.inFlight = 50;
+    expect(route(view).kind).toBe('replica');
+    replica.inFlight = 500;
+    expect(route(view)).toMatchObject({ kind: 'primary', reason: 'shared-read' });
+  });
+
+  it('has a description for every reason', () => {
+    expect(describeRoute('replicas-stale')).toMatch(/replayed/);
+    expect(parseRouteReason(describeRoute('replicas-stale'))).toBe('replicas-stale');
+    expect(parseRouteReason(ROUTE_PRIMARY_DESCRIPTION)).toBe('asked-for-primary');
+    expect(parseRouteReason('in a transaction')).toBe('write');
+  });
+});
+
+describe('a topology that has gone unconfirmed for too long', () => {
+  const stale = buildTestView([replicaAt('n2', 50n, NOW)], { primary: unconfirmed, isStale: true });
+
+  it('serves no strong read, however fresh a replica is', () => {
+    expect(route(stale)).toMatchObject({ kind: 'hold' });
+    expect(route(stale, { waitedMs: 60_000 })).toMatchObject({ kind: 'hold' });
+  });
+
+  it.each([SESSION_CONSISTENCY, EVENTUAL_CONSISTENCY, { kind: 'bounded', maxLagMs: 1000 } as const])(
+    'serves weaker consistency levels: %j',
+    level => {
+      expect(route(stale, { level })).toMatchObject({ kind: 'replica' });
+    },
+  );
+});
+
+describe('reconcileReplicaStates', () => {
+  it('keeps the state of remaining replicas, and slow-starts new ones and those with a new address', () => {
+    const before = [replicaAt('n2', 50n, NOW), replicaAt('n3', 50n, NOW)];
+    const after = reconcileReplicaStates(
+      topology([server('n2', { timeline: 2 }), server('n3', { port: 9999 }), server('n4')]),
+      before,
+      NOW,
+      'slow',
+    );
+    expect(after[0]).toBe(before[0]);
+    expect(after[0]?.server.timeline).toBe(2);
+    expect(after[1]).not.toBe(before[1]);
+    expect(after.map(replica => replica.admittedAtMs)).toEqual([Number.NEGATIVE_INFINITY, NOW, NOW]);
+  });
+});
+
+describe('a delayed replica', () => {
+  const delayed = replicaAt('n4', 50n, NOW, { applyDelayMs: 3_600_000 });
+
+  it('serves eventual reads', () => {
+    expect(route(buildTestView([delayed]), { level: EVENTUAL_CONSISTENCY })).toMatchObject({
+      kind: 'replica',
+      replica: { server: { id: 'n4' } },
+    });
+  });
+
+  it.each([
+    ['strong', STRONG_CONSISTENCY],
+    ['session', SESSION_CONSISTENCY],
+    ['bounded', { kind: 'bounded', maxLagMs: 1000 }],
+  ] as const)('is neither used nor waited for at level %s, even without a floor', (_, level) => {
+    expect(route(buildTestView([delayed]), { level })).toMatchObject({ kind: 'primary', reason: 'no-replica' });
+    expect(route(buildTestView([delayed, replicaAt('n2', 50n, NOW)]), { level })).toMatchObject({
+      replica: { server: { id: 'n2' } },
+    });
+  });
+});
+
+describe('in a standby cluster', () => {
+  const elsewhere: PrimaryState = { kind: 'absent', reason: 'a standby', elsewhere: 'a.test:5432' };
+  const standby = (...replicas: Parameters<typeof buildTestView>[0]) => buildTestView(replicas, { primary: elsewhere });
+
+  it('a statement that needs the primary fails at once instead of waiting', () => {
+    expect(route(standby(), { demand: 'primary' })).toEqual({ kind: 'error', reason: 'standby-cluster' });
+    expect(route(standby(replicaAt('n2', 50n, NOW)), { preference: 'primary', level: EVENTUAL_CONSISTENCY })).toEqual({
+      kind: 'error',
+      reason: 'standby-cluster',
+    });
+  });
+
+  it.each([STRONG_CONSISTENCY, SESSION_CONSISTENCY])(
+    'a read at level %j is refused, however fresh a replica may be',
+    level => {
+      expect(route(standby(replicaAt('n2', 50n, NOW)), { level })).toEqual({ kind: 'error', reason: 'standby-level' });
+    },
+  );
+
+  it('a read at a weaker level goes to a replica and never waits for a primary', () => {
+    const view = standby(replicaAt('n2', 50n, NOW));
+    expect(route(view, { level: EVENTUAL_CONSISTENCY })).toMatchObject({ kind: 'replica' });
+    expect(route(view, { level: { kind: 'bounded', maxLagMs: 1000 } })).toMatchObject({ kind: 'replica' });
+    const late = replicaAt('n2', 50n, NOW);
+    late.lagMs = 5000;
+    expect(route(standby(late), { level: { kind: 'bounded', maxLagMs: 1000 } })).toEqual({
+      kind: 'error',
+      reason: 'replicas-stale',
+    });
+    expect(route(standby(), { level: EVENTUAL_CONSISTENCY })).toEqual({ kind: 'hold', reason: 'no-replica' });
+  });
+});

@@ -1,0 +1,85 @@
+import { describe, expect, it } from 'vitest';
+import {
+  addHistograms,
+  addTraffic,
+  HISTOGRAM_BUCKETS_MS,
+  histogramCount,
+  mergePoolUsage,
+  newHistogram,
+  type RouterTraffic,
+  recordDuration,
+} from '../../../src/routing/index.ts';
+
+const last = HISTOGRAM_BUCKETS_MS.at(-1)!;
+
+describe('a histogram', () => {
+  it.each([
+    [0, 0],
+    [0.25, 0],
+    [0.26, 1],
+    [last, HISTOGRAM_BUCKETS_MS.length - 1],
+    [last + 1, HISTOGRAM_BUCKETS_MS.length],
+  ])('puts %d ms in bucket %d, since upper bounds are inclusive', (ms, bucket) => {
+    const histogram = newHistogram();
+    recordDuration(histogram, ms);
+    expect(histogram.counts.indexOf(1)).toBe(bucket);
+    expect(histogramCount(histogram)).toBe(1);
+    expect(histogram.sumMs).toBe(ms);
+  });
+
+  it('can be summed without changing the operands', () => {
+    const a = newHistogram();
+    const b = newHistogram();
+    recordDuration(a, 1);
+    recordDuration(b, 1);
+    recordDuration(b, 99);
+    const sum = addHistograms(a, b);
+    expect([histogramCount(sum), sum.sumMs, histogramCount(a), histogramCount(b)]).toEqual([3, 101, 1, 2]);
+  });
+});
+
+describe('the traffic of several routers', () => {
+  const once = newHistogram();
+  recordDuration(once, 3);
+  const traffic: RouterTraffic = {
+    laneReads: 1,
+    lanes: 2,
+    retries: { lost: 3 },
+    refusedLogins: 4,
+    cancels: 5,
+    sessions: { active: 1, idle: 2, inTransaction: 3, pinned: 4 },
+    pools: [{ member: 'n1', role: 'primary', connections: 3, idle: 1, waiting: 2 }],
+    prepared: { sent: 6, reused: 7 },
+    answers: { n1: once },
+    waits: { 'replicas-stale': once },
+    holds: once,
+    holdFailures: { full: 1 },
+  };
+
+  it('sums every number', () => {
+    const numbers = (value: unknown): number[] =>
+      typeof value === 'number'
+        ? [value]
+        : typeof value === 'object' && value !== null
+          ? Object.values(value).flatMap(numbers)
+          : [];
+    expect(numbers(addTraffic(traffic, traffic))).toEqual(numbers(traffic).map(number => number * 2));
+  });
+
+  it('keeps keys that only one router has', () => {
+    const other: RouterTraffic = { ...traffic, retries: { '25006': 1 }, answers: { n2: once }, pools: [] };
+    expect(addTraffic(traffic, other)).toMatchObject({
+      retries: { lost: 3, '25006': 1 },
+      answers: { n1: once, n2: once },
+      pools: traffic.pools,
+    });
+  });
+
+  it('merges pools by member and role', () => {
+    const [pool] = traffic.pools;
+    expect(mergePoolUsage([pool!, { ...pool!, role: 'replica' }, pool!])).toEqual([
+      { member: 'n1', role: 'primary', connections: 6, idle: 2, waiting: 4 },
+      { ...pool!, role: 'replica' },
+    ]);
+  });
+});

@@ -1,0 +1,46 @@
+// The state of the statements panel, fed by the stream of statement samples.
+
+import { type Signal, signal } from '@preact/signals';
+import { streamStatements } from '../api/client.ts';
+import { aggregateStatements, type StatementStats, type StatementStatsOrder } from '../model/statement-stats.ts';
+import { prependStatements, type StatementFilter, type StatementListItem } from '../model/statements.ts';
+
+/** The recently routed statements, collected while the user is watching. */
+export const recentStatements: Signal<readonly StatementListItem[]> = signal<readonly StatementListItem[]>([]);
+export const statementFilter: Signal<StatementFilter> = signal<StatementFilter>({ kind: 'all', text: '' });
+/** Statistics by statement text since the user started watching. */
+export const statementStats: Signal<ReadonlyMap<string, StatementStats>> = signal<ReadonlyMap<string, StatementStats>>(
+  new Map(),
+);
+export const statementView: Signal<'each' | StatementStatsOrder> = signal<'each' | StatementStatsOrder>('each');
+/**
+ * Null while not watching. `seen` counts all statements since the start, and `why` is the error that ended the stream.
+ */
+export const statementWatch: Signal<{ readonly seen: number; readonly why: string | null } | null> = signal(null);
+
+let activeStream: AbortController | null = null;
+
+export function watchStatements(token: string): void {
+  activeStream?.abort();
+  const controller = new AbortController();
+  activeStream = controller;
+  statementWatch.value = { seen: 0, why: null };
+  statementStats.value = new Map();
+  streamStatements(token, controller.signal, sample => {
+    recentStatements.value = prependStatements(recentStatements.value, sample);
+    statementStats.value = aggregateStatements(statementStats.value, sample);
+    statementWatch.value = { seen: (statementWatch.value?.seen ?? 0) + sample.seen, why: null };
+  }).catch((error: unknown) => {
+    if (!controller.signal.aborted)
+      statementWatch.value = {
+        seen: statementWatch.value?.seen ?? 0,
+        why: error instanceof Error ? error.message : String(error),
+      };
+  });
+}
+
+export function unwatchStatements(): void {
+  activeStream?.abort();
+  activeStream = null;
+  statementWatch.value = null;
+}

@@ -1,0 +1,35 @@
+// Preact hooks that follow the browser's colour scheme and the size of an element.
+
+import type { RefObject } from 'preact';
+import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
+
+const DARK = '(prefers-color-scheme: dark)';
+
+/**
+ * Returns the user's preferred colour scheme and follows changes. Canvases need this because style sheets do not apply
+ * to their content.
+ */
+export function useColorScheme(): 'dark' | 'light' {
+  const [dark, setDark] = useState(() => matchMedia(DARK).matches);
+  useEffect(() => {
+    const query = matchMedia(DARK);
+    const update = (): void => setDark(query.matches);
+    query.addEventListener('change', update);
+    return () => query.removeEventListener('change', update);
+  }, []);
+  return dark ? 'dark' : 'light';
+}
+
+/** Returns a ref and the current width of its element in CSS pixels. The width is 0 until the first layout. */
+export function useWidth<T extends HTMLElement>(): readonly [RefObject<T | null>, number] {
+  const element = useRef<T>(null);
+  const [width, setWidth] = useState(0);
+  useLayoutEffect(() => {
+    const observed = element.current!;
+    setWidth(observed.clientWidth);
+    const observer = new ResizeObserver(() => setWidth(observed.clientWidth));
+    observer.observe(observed);
+    return () => observer.disconnect();
+  }, []);
+  return [element, width];
+}

@@ -1,0 +1,50 @@
+import { expect, test } from 'vitest';
+import type { LoadResponse, MemberLoad } from '../../server/src/api/types.ts';
+import { summarizeResources } from '../src/model/capacity.ts';
+
+const member = (id: string, change: Partial<MemberLoad> = {}): MemberLoad => ({
+  id,
+  databaseBytes: 1024 ** 2,
+  walBytes: 1024 ** 2,
+  sessions: 5,
+  sessionsLimit: 100,
+  blocked: 0,
+  longestTransactionMs: 0,
+  transactionIdAge: 1000,
+  ...change,
+});
+
+function textOf(name: string, change: Partial<LoadResponse>): string | undefined {
+  const load: LoadResponse = {
+    warnings: [],
+    disk: null,
+    members: [member('n1')],
+    certificates: [],
+    etcd: [],
+    ...change,
+  };
+  return summarizeResources(load, 0).find(supply => supply.name === name)?.text;
+}
+
+test('the worst member is shown', () => {
+  const members = [
+    member('n1'),
+    member('n2', { sessions: 90, longestTransactionMs: 90_000, blocked: 2 }),
+    member('n3', { sessions: 95, sessionsLimit: 1000 }),
+  ];
+  expect(textOf('Connections', { members })).toBe('90 of 100 on n2');
+  expect(textOf('Longest transaction', { members })).toBe('1 min 30 s on n2');
+  expect(textOf('Waiting for a lock', { members })).toBe('2 sessions');
+});
+
+test('resources that the cluster does not have are omitted', () => {
+  expect(textOf('etcd', {})).toBeUndefined();
+  expect(textOf('Certificates', {})).toBeUndefined();
+  expect(textOf('Disk', {})).toBeUndefined();
+  expect(summarizeResources({ warnings: [], disk: null, members: [], certificates: [], etcd: [] }, 0)).toEqual([]);
+});
+
+test('the certificate that expires first is shown', () => {
+  const certificates = [30, 10].map(days => ({ file: `${days}.crt`, endsAtMs: days * 86_400_000 }));
+  expect(textOf('Certificates', { certificates })).toBe('good for 10 days');
+});

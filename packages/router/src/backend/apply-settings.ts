@@ -1,0 +1,60 @@
+// Applies a session's settings to a pooled backend connection, and removes them again.
+
+import type { BackendConnection } from './connection.ts';
+import { StatementRefused } from './errors.ts';
+import { buildSettingsSql, SettingsSet } from './settings-set.ts';
+
+/**
+ * Functions cache the plans of their statements, including the values of constants at planning time. '01/02/2020' is a
+ * different day under another DateStyle.
+ */
+const DISCARD_PLANS = 'DISCARD PLANS';
+
+const INSUFFICIENT_PRIVILEGE = '42501';
+
+/** Discards the cached plans that functions made for a previous client. */
+export async function discardPlans(connection: BackendConnection): Promise<void> {
+  await connection.query(DISCARD_PLANS);
+  connection.hasStalePlans = false;
+}
+
+/**
+ * Reapplies settings that the connection's own session has reset to the server's defaults. Cached plans are kept, as on
+ * a plain server.
+ */
+export async function restoreSettings(connection: BackendConnection, wanted: SettingsSet): Promise<void> {
+  await connection.query(buildSettingsSql(connection.appliedSettings, wanted) ?? '');
+  connection.appliedSettings = wanted;
+}
+
+/** Changes the connection's settings to `wanted`, and discards cached plans if they may depend on the old settings. */
+export async function applySettings(connection: BackendConnection, wanted: SettingsSet): Promise<void> {
+  const patch = buildSettingsSql(connection.appliedSettings, wanted);
+  if (patch === null) return connection.hasStalePlans ? discardPlans(connection) : undefined;
+  for (const name of wanted.values.keys()) if (name.includes('.')) connection.customSettingNames.add(name);
+  const mustDiscardPlans = connection.hasStalePlans || connection.appliedSettings.parseScope !== wanted.parseScope;
+  const run = (sql: string | null): Promise<unknown> =>
+    connection.query(mustDiscardPlans ? `${sql}; ${DISCARD_PLANS}` : `${sql}`);
+  try {
+    await run(patch);
+  } catch (error) {
+    if (
+      !(error instanceof StatementRefused) ||
+      error.fields.code !== INSUFFICIENT_PRIVILEGE ||
+      !wanted.values.has('role')
+    )
+      throw error;
+    // Retry with the role set first, since it may have privileges that the login user lacks.
+    await run(buildSettingsSql(connection.appliedSettings, wanted, 'role'));
+  }
+  connection.hasStalePlans = false;
+  connection.appliedSettings = wanted;
+}
+
+/** Resets all settings of the previous session, including those that the router does not know about. */
+export async function resetSettings(connection: BackendConnection): Promise<void> {
+  await connection.query(`RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; ${DISCARD_PLANS}`);
+  connection.hasStalePlans = false;
+  connection.appliedSettings = SettingsSet.EMPTY;
+  connection.dirty = false;
+}

@@ -1,0 +1,92 @@
+// Records how a backend connection ended. Recovery uses this to decide whether a commit can have happened, and whether
+// one session or the whole server was lost.
+
+import type { Socket } from 'node:net';
+import { readErrorFields } from '@understudy/wire';
+
+/**
+ * The path between the router and a backend. On a `relayed` path (a proxy or NAT in between), the connection can end
+ * while the backend is still running and has sent more output.
+ */
+export type NetworkPath = 'same-machine' | 'direct' | 'relayed';
+
+/**
+ * Records which side closed a connection, whether the server gave a reason, and whether all of its output was read.
+ * Together these show what the backend cannot have done.
+ */
+export class CloseReason {
+  /** The network path to the backend, or null if it has not been determined yet. */
+  networkPath: NetworkPath | null;
+  /** The error that ended the connection, or null while it is open. */
+  error: Error | null = null;
+  /** The FATAL ErrorResponse with which the server ended the session, if any. */
+  fatalError: Buffer | null = null;
+  /** True if the server reported that another backend has crashed. */
+  receivedCrashNotice = false;
+  /** True if the router destroyed the connection. */
+  closedByRouter = false;
+  /**
+   * `ended`: everything that the peer sent was read. `reset`: everything that had arrived before the peer reset the
+   * connection was read.
+   */
+  #readState: 'ended' | 'reset' | null = null;
+
+  constructor(networkPath: NetworkPath | null) {
+    this.networkPath = networkPath;
+  }
+
+  /** True if the server closed the connection without sending a reason. */
+  get closedSilently(): boolean {
+    return this.error !== null && this.fatalError === null && !this.receivedCrashNotice && !this.closedByRouter;
+  }
+
+  /**
+   * True if the backend has exited and all its output was read. A backend sends the transaction ID before it commits,
+   * so a missing ID then means that there was no commit.
+   */
+  get receivedAllOutput(): boolean {
+    if (this.error === null || this.closedByRouter) return false;
+    // On the same machine no data is in transit, so everything that was sent has arrived.
+    if (this.networkPath === 'same-machine') return this.#readState !== null;
+    return this.networkPath === 'direct' && this.#readState === 'ended';
+  }
+
+  /** Records that the peer closed the connection in an orderly way. */
+  recordEof(): void {
+    this.#readState = 'ended';
+  }
+
+  recordSocketError(error: NodeJS.ErrnoException, socket: Socket): void {
+    // After a failed write, or while the socket is paused, received data may have been discarded unread.
+    if (error.syscall === 'read' && isReadBufferDrained(socket)) this.#readState ??= 'reset';
+  }
+
+  /** Marks the output as complete, because nothing that the server does from now on can take effect. */
+  ignoreFurtherOutput(): void {
+    this.#readState = 'reset';
+  }
+}
+
+/** True if no received data is waiting to be read. Data can be waiting while a slow client applies backpressure. */
+export const isReadBufferDrained = (socket: Socket): boolean => !socket.isPaused() && socket.readableLength === 0;
+
+/** SQLSTATEs of idle_session_timeout, idle_in_transaction_session_timeout and transaction_timeout. */
+const SESSION_TIMEOUT_CODES: ReadonlySet<string> = new Set(['57P05', '25P03', '25P04']);
+/** Sent both for pg_terminate_backend and for a shutdown of the whole server. */
+const ADMIN_SHUTDOWN = '57P01';
+/**
+ * Matches the routine in which a backend detects that the postmaster has died (be-secure.c). Unlike the message text,
+ * it is not localized.
+ */
+const POSTMASTER_DEATH_ROUTINE = /Rsecure_(?:read|write)\0/;
+
+/**
+ * Classifies a FATAL ErrorResponse by what it terminates: only this `session`, the whole `server`, or `either` if the
+ * error does not show which.
+ */
+export function classifyFatalError(fatalError: Buffer): 'session' | 'server' | 'either' {
+  const { code } = readErrorFields(fatalError);
+  if (SESSION_TIMEOUT_CODES.has(code)) return 'session';
+  // Postmaster death must be recognized here, because a new server at the same address may already accept connections.
+  return code === ADMIN_SHUTDOWN && !POSTMASTER_DEATH_ROUTINE.test(fatalError.toString('latin1')) ? 'either' : 'server';
+}

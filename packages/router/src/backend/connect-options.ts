@@ -1,0 +1,38 @@
+// Options for opening a backend connection, including the hook through which the client library logs in with pg.
+
+import type { Socket } from 'node:net';
+import type { BackendKey, ScramCredential } from '@understudy/wire';
+import type { ServerAddress } from './socket.ts';
+import type { ServerTls } from './tls.ts';
+
+/** A socket on which a login has completed, with the parameters and cancel key that the server sent. */
+export interface AuthenticatedSocket {
+  readonly socket: Socket;
+  readonly parameters: ReadonlyMap<string, string>;
+  readonly key: BackendKey | null;
+}
+
+/**
+ * A custom way to connect and log in. Rejects with LoginRefused or a network error. Data that the server sends after
+ * its first ReadyForQuery must stay unread until the caller has received the result.
+ */
+export type BackendConnector = (
+  request: Pick<BackendConnectOptions, 'address' | 'parameters' | 'timeoutMs' | 'signal'>,
+) => Promise<AuthenticatedSocket>;
+
+export interface BackendConnectOptions {
+  readonly address: ServerAddress;
+  readonly member: string;
+  readonly role: 'primary' | 'replica';
+  /** The topology term in which the connection is opened. */
+  readonly term: number;
+  readonly parameters: ReadonlyMap<string, string>;
+  readonly credential: ScramCredential;
+  /** Null for an unencrypted connection. */
+  readonly tls: ServerTls | null;
+  /** If set, replaces the built-in login, and `credential` and `tls` are ignored. */
+  readonly connect?: BackendConnector | null;
+  readonly timeoutMs: number;
+  /** Aborts the attempt, so that a hung server cannot block work that could run elsewhere. */
+  readonly signal?: AbortSignal;
+}

@@ -1,0 +1,561 @@
+// One connection to a PostgreSQL backend. It logs in, splits the input into messages, matches them to pending responses
+// and passes the client's on to its current owner: a session, a lane or the pool.
+
+import type { Socket } from 'node:net';
+import { performance } from 'node:perf_hooks';
+import type { ServerIncarnation } from '@understudy/core/routing';
+import {
+  Backend,
+  type BackendKey,
+  backend,
+  type ErrorFields,
+  type FrameHandler,
+  FrameScanner,
+  frontend,
+  HEADER_BYTES,
+  ProtocolError,
+  readErrorFields,
+  type ScramSalt,
+  startupMessage,
+  type TransactionStatus,
+} from '@understudy/wire';
+import { sendCancelRequest } from './cancel.ts';
+import { CloseReason, classifyFatalError, isReadBufferDrained } from './close-reason.ts';
+import type { BackendConnectOptions } from './connect-options.ts';
+import { recordCrashNotice, recordSilentClose } from './crash-detection.ts';
+import { SessionEnded, toQueryError } from './errors.ts';
+import { BackendLogin } from './login.ts';
+import { isNoticeForClient } from './notices.ts';
+import { type PendingResponse, PendingResponses, type ResponseProgress } from './pending-responses.ts';
+import { acceptsConnections } from './ping.ts';
+import { BackendStatementCache } from './prepared-statements.ts';
+import { NO_REPORTED_PARAMETERS, updateReportedParameters } from './reported-parameters.ts';
+import { SettingsSet } from './settings-set.ts';
+import { dialServer, type ServerAddress } from './socket.ts';
+import { type ServerTls, startBackendTls } from './tls.ts';
+import { WriteBuffer } from './write-buffer.ts';
+
+/** The current user of a connection. Its methods are called synchronously, in the order of the backend's messages. */
+export interface BackendConnectionOwner {
+  /**
+   * True if the owner represents one client, whose session must end when the server terminates its backend. Other
+   * owners just take another connection.
+   */
+  readonly isSession?: true;
+  /** Called for each response message to a client message, or for a part of a row that spans chunks. */
+  onResponse(
+    from: BackendConnection,
+    progress: ResponseProgress,
+    type: number,
+    chunk: Buffer,
+    start: number,
+    end: number,
+  ): void;
+  /** Called for asynchronous messages: notices, notifications and parameter changes. */
+  onAsyncMessage(from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void;
+  /** Called after all messages of a chunk, so that the owner can flush its output. */
+  onChunkEnd(from: BackendConnection): void;
+  /** Called when the socket can take more bytes. */
+  onDrain(from: BackendConnection): void;
+  /** Called once, when the connection is lost. */
+  onLost(from: BackendConnection, reason: Error): void;
+}
+
+/** The pool that a connection belongs to. It is the owner while the connection is idle. */
+export interface OwningPool extends BackendConnectionOwner {
+  readonly waitingCount: number;
+  /** Number of checked-out connections. */
+  readonly busyCount: number;
+  /** True if lanes should return a connection because clients are waiting. */
+  readonly lanesMustYield: boolean;
+  /** Records that a lane has started (1) or ended (-1) on a connection of this pool. */
+  adjustLaneCount(change: 1 | -1): void;
+  /** True if clients are waiting for a connection to this server. */
+  readonly isExhausted: boolean;
+  release(connection: BackendConnection): void;
+  /** Called when a client uses currval() or lastval(), since other clients of the pool will probably do so too. */
+  enableSequenceAffinity(): void;
+  readonly hasSequenceAffinity: boolean;
+}
+
+/** A session that may still call currval() or lastval(). */
+export interface SequenceOwner {
+  readonly hasEnded: boolean;
+}
+
+const STREAMED: ReadonlySet<number> = new Set([Backend.dataRow, Backend.copyData]);
+/** Smaller rows that span chunks are reassembled with one copy. Larger ones are forwarded in parts as they arrive. */
+const STREAMED_FROM_BYTES = 128 * 1024;
+/** Size limit for messages other than rows and COPY data. PostgreSQL never comes close to it. */
+const MAX_MESSAGE_BYTES = 64 * 1024 * 1024;
+/** Maximum number of rows kept from an internal query. */
+const MAX_INTERNAL_ROWS = 1000;
+
+/** As the first statement of a multi-statement query, this applies to the query's implicit transaction. */
+const READ_COMMITTED_SQL = 'SET TRANSACTION ISOLATION LEVEL READ COMMITTED';
+const NOT_IN_TRANSACTION = /^(?:$|ROLLBACK|DISCARD ALL)/;
+
+/** Cache of the encoded messages of {@link BackendConnection.prependStatement}, by SQL text. */
+const prependedMessages = new Map<string, Buffer>();
+const PREPENDED_RESPONSES: readonly PendingResponse[] = (['parse', 'bind', 'execute', 'close'] as const).map(kind => ({
+  kind,
+  hidden: true,
+  settle: null,
+  rows: null,
+}));
+
+/**
+ * A connection to a PostgreSQL backend, on which the router can interleave internal queries with a client's messages.
+ */
+export class BackendConnection implements FrameHandler {
+  readonly member: string;
+  readonly role: 'primary' | 'replica';
+  readonly term: number;
+  readonly address: ServerAddress;
+  readonly pendingResponses: PendingResponses = new PendingResponses();
+  readonly prepared: BackendStatementCache = new BackendStatementCache();
+  /** Settings that have been changed on this connection since its login. */
+  appliedSettings: SettingsSet = SettingsSet.EMPTY;
+  /** Names of the custom settings that have been set, and are therefore defined, on this backend. */
+  readonly customSettingNames: Set<string> = new Set();
+  /** Names of the settings whose default comes from the startup message, the role or the database. */
+  readonly loginSettingNames: Set<string>;
+  readonly out: WriteBuffer;
+  readonly socket: Socket;
+  /** Current values of the parameters that the server reports. */
+  parameters: ReadonlyMap<string, string> = new Map();
+  /** The pool that the connection belongs to, and the time at which it was last returned there. */
+  pool: OwningPool | null = null;
+  idleSinceMs = 0;
+  /** True until the connection is first returned to its pool. */
+  isNew = true;
+  readonly openedAtMs: number = performance.now();
+  /**
+   * True until the current session gets its first response here. A termination before that was aimed at a previous user
+   * of the connection.
+   */
+  awaitsFirstResponse = true;
+  /** True if the connection has responded to a query since the current session checked it out. */
+  isConfirmedAlive = false;
+  /** The session that used this connection last. */
+  lastSession: object | null = null;
+  /** The session that may have used sequences here last. currval() and lastval() return its values. */
+  sequenceOwner: SequenceOwner | null = null;
+  /**
+   * True if user code has run here. It may have changed settings that an audit cannot see (custom settings of
+   * extensions), which only RESET ALL reverts.
+   */
+  dirty = false;
+  /** True if functions may have cached plans here under other settings than the current ones. */
+  hasStalePlans = false;
+  /**
+   * The search path under which database code first ran here, where that matters. Null if none has run. `several` if it
+   * ran under more than one, which matches no session.
+   */
+  functionSearchPath: string | null = null;
+  /** The only session that has used this connection, or null if there were none or several. */
+  onlySession: object | null = null;
+  /**
+   * Number of cancel requests that the server may not have processed yet. `onCancelsDone` is called when it drops to
+   * zero.
+   */
+  pendingCancels = 0;
+  onCancelsDone: (() => void) | null = null;
+  /** True if the server or the network closed the connection for a reason that is not specific to this session. */
+  closedUnexpectedly = false;
+  readonly closeReason: CloseReason;
+  /** Identifies the server's run since its last start or crash. Null if it has not been queried yet. */
+  incarnation: ServerIncarnation | null = null;
+  /** Called once when either side closes the connection. */
+  onClosed: (() => void) | null = null;
+  key: BackendKey | null = null;
+  /** The salt of the role's stored SCRAM verifier, or null if the server required no password. */
+  salt: ScramSalt | null = null;
+  /** Transaction status of the last ReadyForQuery. */
+  status: TransactionStatus = 'I';
+  owner: BackendConnectionOwner | null = null;
+  readonly #scanner: FrameScanner;
+  #login: { exchange: BackendLogin; done: (error: Error | null) => void } | null = null;
+  readonly #tls: ServerTls | null;
+  readonly #timeoutMs: number;
+  /**
+   * The serialized startup parameters. Default settings depend on them, and the search path can refer to the user name.
+   */
+  readonly #identity: string;
+  #resolutionScope: { readonly applied: SettingsSet; readonly name: string } | null = null;
+  /** True while the socket is closed and a ping is determining whether the whole server is down. */
+  #isClassifyingClose = false;
+  #isMidRow = false;
+  #lastResponse: PendingResponse | undefined;
+  /** Set by {@link expire}. Any further data from the server is discarded and closes the connection. */
+  #onExpired: (() => void) | null = null;
+
+  private constructor(request: BackendConnectOptions, socket: Socket) {
+    this.member = request.member;
+    this.role = request.role;
+    this.term = request.term;
+    this.address = request.address;
+    this.#tls = request.tls;
+    this.#timeoutMs = request.timeoutMs;
+    this.#identity = JSON.stringify([...request.parameters]);
+    this.loginSettingNames = new Set(request.parameters.keys());
+    this.socket = socket;
+    this.out = new WriteBuffer(socket);
+    this.closeReason = new CloseReason(request.address.socket === undefined || request.connect ? null : 'same-machine');
+    this.#scanner = new FrameScanner(this, {
+      streamed: STREAMED,
+      streamedFromBytes: STREAMED_FROM_BYTES,
+      maxAssembledBytes: MAX_MESSAGE_BYTES,
+    });
+  }
+
+  /** Connects and logs in. Rejects with LoginRefused, ProtocolError or the socket's error. */
+  static async open(request: BackendConnectOptions): Promise<BackendConnection> {
+    const { host, port, socket } = request.address;
+    if (socket === undefined) return BackendConnection.#open(request);
+    try {
+      return await BackendConnection.#open(request);
+    } catch (error) {
+      // The server was started without a Unix socket, so fall back to TCP.
+      if ((error as NodeJS.ErrnoException).code !== 'ENOENT') throw error;
+      return BackendConnection.#open({ ...request, address: { host, port } });
+    }
+  }
+
+  static async #open(request: BackendConnectOptions): Promise<BackendConnection> {
+    if (!request.connect) return BackendConnection.#logIn(request);
+    const { socket, parameters, key } = await request.connect(request);
+    const connection = new BackendConnection(request, socket);
+    connection.#listen();
+    connection.parameters = updateReportedParameters(NO_REPORTED_PARAMETERS, parameters);
+    connection.key = key;
+    return connection;
+  }
+
+  #listen(): void {
+    this.socket.on('data', chunk => this.#onData(chunk as Buffer));
+    this.socket.on('end', () => this.closeReason.recordEof());
+    this.socket.on('error', (error: NodeJS.ErrnoException) => {
+      this.closeReason.recordSocketError(error, this.socket);
+      this.#onClosed(error);
+    });
+    this.socket.on('close', () => this.#onClosed());
+    this.socket.on('drain', () => this.owner?.onDrain(this));
+  }
+
+  static async #logIn(request: BackendConnectOptions): Promise<BackendConnection> {
+    const raw = dialServer(request.address);
+    const timer = setTimeout(
+      () => raw.destroy(new Error('the server did not answer the login in time')),
+      request.timeoutMs,
+    );
+    const abandon = (): void => void raw.destroy(new Error('the topology has changed'));
+    request.signal?.addEventListener('abort', abandon);
+    try {
+      const socket = request.tls === null ? raw : await startBackendTls(raw, request.tls);
+      const connection = new BackendConnection(request, socket);
+      const exchange = new BackendLogin(request.credential);
+      await new Promise<void>((resolve, reject) => {
+        connection.#login = { exchange, done: error => (error === null ? resolve() : reject(error)) };
+        connection.#listen();
+        socket.write(startupMessage(request.parameters));
+      });
+      connection.parameters = updateReportedParameters(NO_REPORTED_PARAMETERS, exchange.parameters);
+      connection.key = exchange.key;
+      connection.salt = exchange.salt;
+      return connection;
+    } catch (error) {
+      raw.destroy();
+      throw error;
+    } finally {
+      clearTimeout(timer);
+      request.signal?.removeEventListener('abort', abandon);
+    }
+  }
+
+  /** A key that is equal for connections that interpret the constants and names in a text in the same way. */
+  get resolutionScope(): string {
+    const { appliedSettings } = this;
+    if (this.#resolutionScope?.applied !== appliedSettings)
+      this.#resolutionScope = {
+        applied: appliedSettings,
+        name: `${this.#identity} ${appliedSettings.resolutionScope}`,
+      };
+    return this.#resolutionScope.name;
+  }
+
+  /** True if part of a row has been forwarded and the rest has not arrived. */
+  get isMidRow(): boolean {
+    return this.#isMidRow;
+  }
+
+  get lost(): boolean {
+    return this.closeReason.error !== null;
+  }
+
+  /** True if no response is pending and no transaction is open, so that the connection can take any request. */
+  get idle(): boolean {
+    return (
+      this.pendingResponses.size === 0 &&
+      this.status === 'I' &&
+      this.closeReason.error === null &&
+      !this.#isClassifyingClose
+    );
+  }
+
+  /**
+   * Runs an internal query and returns its rows as text. Rejects with the server's error, or the error that closed the
+   * connection. The promise settles only at ReadyForQuery, so that {@link status} is up to date.
+   */
+  query(sql: string): Promise<(string | null)[][]> {
+    if (this.closeReason.error !== null) return Promise.reject(this.closeReason.error);
+    const rows: (string | null)[][] = [];
+    const mayWait = this.#mayWaitForSafeSnapshot(sql);
+    return new Promise((resolve, reject) => {
+      let reason: Error | null = null;
+      const onError = (fields: ErrorFields): void => void (reason = toQueryError(fields));
+      const settle = (ok: boolean): void =>
+        ok ? resolve(rows) : reject(this.closeReason.error ?? reason ?? new Error(`refused: ${sql}`));
+      // Any simple Query destroys the unnamed statement.
+      this.prepared.dropUnnamed();
+      this.prepared.endGroup();
+      this.expect({ kind: 'query', hidden: true, settle, onError, rows });
+      this.out.add(frontend.query(mayWait ? `${READ_COMMITTED_SQL}; ${sql}` : sql));
+      this.out.flush();
+    });
+  }
+
+  /**
+   * A SERIALIZABLE READ ONLY DEFERRABLE transaction waits for other serializable transactions to end. Returns true if
+   * the session's defaults might make an internal query wait like that.
+   */
+  #mayWaitForSafeSnapshot(sql: string): boolean {
+    if (this.status !== 'I' || this.pendingResponses.size > 0 || NOT_IN_TRANSACTION.test(sql)) return false;
+    return this.parameters.get('default_transaction_read_only') === 'on';
+  }
+
+  /**
+   * Queues an internal statement in the same message group as the next messages. If it fails, the server skips the rest
+   * of the group, and the owner receives its error as their response. `sql` must be one of a few fixed texts, because
+   * its messages are cached.
+   */
+  prependStatement(sql: string): void {
+    let messages = prependedMessages.get(sql);
+    if (messages === undefined) {
+      const portal = frontend.close({ kind: 'portal', name: '' });
+      messages = Buffer.concat([frontend.parse('', sql), frontend.bind('', ''), frontend.execute(), portal]);
+      prependedMessages.set(sql, messages);
+    }
+    this.prepared.dropUnnamed();
+    this.out.add(messages);
+    for (const response of PREPENDED_RESPONSES) this.expect(response);
+  }
+
+  expect(item: PendingResponse): void {
+    this.pendingResponses.expect(item);
+    if (item.kind === 'synthetic') this.#sendSyntheticResponses();
+  }
+
+  /**
+   * Delivers synthetic responses once all earlier responses have arrived. In a failed transaction they are dropped,
+   * because the server will report an error instead.
+   */
+  #sendSyntheticResponses(): void {
+    while (this.pendingResponses.takeSynthetic()) {
+      if (this.status !== 'E')
+        this.owner?.onResponse(this, 'completes', Backend.parseComplete, backend.PARSE_COMPLETE, 0, HEADER_BYTES);
+    }
+  }
+
+  /** Destroys the connection immediately and notifies the owner. */
+  destroy(reason: Error): void {
+    this.closeReason.closedByRouter = true;
+    this.socket.destroy();
+    this.#markLost(reason);
+  }
+
+  /**
+   * Abandons the connection as soon as the server closes it or sends more data, or after `withinMs`. If the server
+   * closes it silently, {@link CloseReason.receivedAllOutput} shows what was not executed.
+   *
+   * @param isObsolete Returns true if nothing that the server does from now on can take effect. Its output then counts
+   *   as complete.
+   */
+  expire(reason: Error, withinMs: number, isObsolete: () => boolean): void {
+    if (this.closeReason.error !== null || this.#onExpired !== null) return;
+    const hasRead = isReadBufferDrained(this.socket);
+    const abandonConnection = (): void => {
+      if (this.closeReason.error !== null || !hasRead || !isObsolete()) return this.destroy(reason);
+      this.closeReason.ignoreFurtherOutput();
+      this.socket.destroy();
+      this.#markLost(reason);
+    };
+    this.#onExpired = abandonConnection;
+    const timer = setTimeout(abandonConnection, withinMs);
+    this.socket.once('close', () => clearTimeout(timer));
+  }
+
+  /** Closes an idle connection with a Terminate message. The owner is not notified. */
+  end(): void {
+    if (this.closeReason.error !== null) return;
+    this.owner = null;
+    this.closeReason.error = new Error('the connection was ended');
+    this.onClosed?.();
+    if (this.socket.writable) this.socket.end(frontend.TERMINATE);
+    this.socket.resume();
+    // Do not keep the socket open if the server never closes its side.
+    this.socket.setTimeout(5_000, () => this.socket.destroy());
+  }
+
+  /** Asks the server to cancel the running statement. Resolves when the server has processed the request. */
+  cancel(timeoutMs: number): Promise<void> {
+    const key = this.key;
+    if (key === null) return Promise.resolve();
+    this.pendingCancels += 1;
+    // After a timeout the server may still act on the request, so the connection must not be given to another client.
+    const onCancelTimeout = (): void => this.destroy(new Error('the server did not take a cancel request in time'));
+    return sendCancelRequest({ address: this.address, tls: this.#tls, key }, timeoutMs, onCancelTimeout).then(() => {
+      this.pendingCancels -= 1;
+      if (this.pendingCancels > 0) return;
+      this.onCancelsDone?.();
+      this.onCancelsDone = null;
+    });
+  }
+
+  onFrame(type: number, chunk: Buffer, start: number, end: number): void {
+    if (this.#login !== null) return this.#onLoginFrame(type, chunk.subarray(start, end));
+    switch (type) {
+      case Backend.parameterStatus: {
+        const { name, value } = backend.readParameterStatus(chunk, start, end);
+        this.parameters = updateReportedParameters(this.parameters, [[name, value]]);
+        // Internal RESET and SET statements switch from one client's settings to another's. No client must see the
+        // intermediate values.
+        if (this.pendingResponses.head?.hidden !== true) this.owner?.onAsyncMessage(this, type, chunk, start, end);
+        return;
+      }
+      case Backend.noticeResponse:
+        if (chunk.subarray(start, end).includes('C57P02\0')) {
+          this.closeReason.receivedCrashNotice = true;
+          recordCrashNotice(this.address);
+        }
+        if (isNoticeForClient(chunk.subarray(start, end), this.pendingResponses.head, this.#lastResponse))
+          this.owner?.onAsyncMessage(this, type, chunk, start, end);
+        return;
+      case Backend.notificationResponse:
+        this.owner?.onAsyncMessage(this, type, chunk, start, end);
+        return;
+      case Backend.errorResponse:
+        if (chunk.subarray(start, end).includes('VFATAL\0'))
+          this.closeReason.fatalError = Buffer.from(chunk.subarray(start, end));
+        // An error with no pending response explains why the server is about to close the connection.
+        if (this.pendingResponses.size === 0) {
+          this.owner?.onAsyncMessage(this, type, chunk, start, end);
+          return;
+        }
+        break;
+      case Backend.readyForQuery:
+        this.status = backend.readReadyForQuery(chunk, start);
+        break;
+    }
+    const head = this.pendingResponses.head;
+    this.#lastResponse = head;
+    const progress = this.pendingResponses.consume(type);
+    if (head?.hidden) this.#onInternalResponse(head, progress, type, chunk, start, end);
+    else if (head?.rewrite === undefined) this.owner?.onResponse(this, progress, type, chunk, start, end);
+    else {
+      const frame = head.rewrite(chunk.subarray(start, end));
+      if (frame !== null) this.owner?.onResponse(this, progress, type, frame, 0, frame.length);
+    }
+    this.#sendSyntheticResponses();
+  }
+
+  onPart(type: number, chunk: Buffer, start: number, end: number, last: boolean): void {
+    // The parts all belong to one message, which is counted only once against the pending responses.
+    const head = this.pendingResponses.head;
+    if (head === undefined) throw new ProtocolError('a row that nothing was sent for');
+    this.#isMidRow = !last && !head.hidden;
+    if (last) this.pendingResponses.consume(type);
+    if (!head.hidden) this.owner?.onResponse(this, 'within', type, chunk, start, end);
+  }
+
+  /**
+   * Handles the response to an internal message. Unless the message has its own error handler, an error goes to the
+   * client, whose statement is skipped because of it.
+   */
+  #onInternalResponse(
+    head: PendingResponse,
+    progress: ResponseProgress,
+    type: number,
+    chunk: Buffer,
+    start: number,
+    end: number,
+  ): void {
+    if (type === Backend.dataRow && head.rows !== null && head.rows.length < MAX_INTERNAL_ROWS) {
+      head.rows.push(backend.readDataRow(chunk, start, end));
+    } else if (progress === 'fails') {
+      if (head.onError !== undefined) head.onError(readErrorFields(chunk, start, end));
+      else if (head.failsWith && this.closeReason.fatalError === null)
+        this.owner?.onResponse(this, progress, type, head.failsWith, 0, head.failsWith.length);
+      else this.owner?.onResponse(this, progress, type, chunk, start, end);
+    } else head.read?.(type, chunk, start, end);
+  }
+
+  #onLoginFrame(type: number, frame: Buffer): void {
+    const login = this.#login;
+    if (login === null) return;
+    const step = login.exchange.handleMessage(type, frame);
+    switch (step.kind) {
+      case 'send':
+        this.socket.write(step.bytes);
+        return;
+      case 'ready':
+        this.#login = null;
+        login.done(null);
+        return;
+      case 'wait':
+        return;
+    }
+  }
+
+  #onData(chunk: Buffer): void {
+    if (this.#onExpired !== null) return this.#onExpired();
+    try {
+      this.#scanner.push(chunk);
+    } catch (error) {
+      this.destroy(error as Error);
+      return;
+    }
+    this.owner?.onChunkEnd(this);
+  }
+
+  #onClosed(error = new Error('the server closed the connection')): void {
+    const fatalError = this.closeReason.fatalError;
+    if (this.#isClassifyingClose) return;
+    if (this.closeReason.error !== null || fatalError === null || this.owner?.isSession !== true)
+      return this.#onUnexpectedClose(error);
+    const scope = classifyFatalError(fatalError);
+    if (scope === 'session') return this.#markLost(new SessionEnded(fatalError));
+    if (scope === 'server') return this.#onUnexpectedClose(error);
+    this.#isClassifyingClose = true;
+    void acceptsConnections(this.address, this.#tls, this.#timeoutMs).then(isUp =>
+      isUp ? this.#markLost(new SessionEnded(fatalError)) : this.#onUnexpectedClose(error),
+    );
+  }
+
+  #onUnexpectedClose(error: Error): void {
+    this.closedUnexpectedly = true;
+    this.#markLost(error);
+  }
+
+  #markLost(reason: Error): void {
+    if (this.closeReason.error !== null) return;
+    this.closeReason.error = reason;
+    if (this.closeReason.closedSilently) recordSilentClose(this.address);
+    const login = this.#login;
+    this.#login = null;
+    login?.done(reason);
+    this.pendingResponses.abandon();
+    this.owner?.onLost(this, reason);
+    this.onClosed?.();
+  }
+}

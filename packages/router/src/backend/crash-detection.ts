@@ -1,0 +1,61 @@
+// Determines whether a lost connection belonged to the backend that crashed its server.
+//
+// When a backend crashes or is killed for lack of memory, PostgreSQL terminates all other sessions with a 57P02 notice
+// (quickdie() in postgres.c). The crashed backend sends nothing. Its statement may have caused the crash, and would
+// then crash another server too if it were retried.
+
+import { performance } from 'node:perf_hooks';
+import type { Address } from '@understudy/core/routing';
+
+/** Time of the last crash notice, by server address. */
+const crashNoticeTimes = new Map<string, number>();
+/**
+ * Times at which connections closed without an error message, by server address. Several at once mean that the whole
+ * server is down.
+ */
+const silentCloseTimes = new Map<string, number[]>();
+
+const MAX_ADDRESSES = 1_000;
+/** The other sessions receive their crash notice within this time. */
+const CRASH_WINDOW_MS = 250;
+const POLL_INTERVAL_MS = 10;
+
+const addressKey = ({ host, port }: Address): string => `${host}:${port}`;
+
+function setBounded<T>(map: Map<string, T>, key: string, value: T): void {
+  if (map.size >= MAX_ADDRESSES) map.delete(map.keys().next().value as string);
+  map.set(key, value);
+}
+
+/** Records that a session was notified of another backend's crash. */
+export function recordCrashNotice(server: Address): void {
+  setBounded(crashNoticeTimes, addressKey(server), performance.now());
+}
+
+/** Records that a connection closed without an error message. */
+export function recordSilentClose(server: Address): void {
+  const now = performance.now();
+  const before = silentCloseTimes.get(addressKey(server)) ?? [];
+  setBounded(silentCloseTimes, addressKey(server), [...before.filter(atMs => now - atMs < CRASH_WINDOW_MS), now]);
+}
+
+/**
+ * Resolves to true if the connection that closed silently at `atMs` (monotonic clock) belonged to a backend that
+ * crashed.
+ *
+ * @param isReplaced Returns true if another primary is open. A failover takes longer than the delivery of crash
+ *   notices, so none can still arrive.
+ */
+export async function didBackendCrash(server: Address, atMs: number, isReplaced: () => boolean): Promise<boolean> {
+  const key = addressKey(server);
+  for (let polls = 0; ; polls++) {
+    if ((crashNoticeTimes.get(key) ?? 0) > atMs - CRASH_WINDOW_MS) return true;
+    const silentCloses = (silentCloseTimes.get(key) ?? []).filter(
+      other => Math.abs(other - atMs) < CRASH_WINDOW_MS,
+    ).length;
+    // Ignore `isReplaced` on the first polls: a stalled router may not have read the notices on its other connections
+    // yet.
+    if (silentCloses > 1 || (polls > 1 && isReplaced()) || performance.now() - atMs > CRASH_WINDOW_MS) return false;
+    await new Promise(resolve => setTimeout(resolve, POLL_INTERVAL_MS));
+  }
+}

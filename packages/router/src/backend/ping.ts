@@ -1,0 +1,44 @@
+// Checks whether a server accepts connections without logging in, like libpq's PQping.
+
+import type { Socket } from 'node:net';
+import { Backend, readErrorFields, startupMessage } from '@understudy/wire';
+import { dialServer, readNextChunk, type ServerAddress } from './socket.ts';
+import { type ServerTls, startBackendTls } from './tls.ts';
+
+/** SQLSTATEs with which a server rejects all connections while it is starting, stopping or recovering from a crash. */
+const NOT_ACCEPTING_CODES: ReadonlySet<string> = new Set(['57P01', '57P02', '57P03']);
+
+const pendingPings = new Map<string, Promise<boolean>>();
+
+/**
+ * Resolves to true if the server accepts new sessions. Sends a startup message and disconnects at the first response. A
+ * server that is shutting down rejects new sessions before it terminates existing ones. Concurrent calls for one
+ * address share a single attempt.
+ */
+export function acceptsConnections(address: ServerAddress, tls: ServerTls | null, timeoutMs: number): Promise<boolean> {
+  const name = `${address.host} ${address.port}`;
+  let result = pendingPings.get(name);
+  if (result === undefined) {
+    result = ping(address, tls, timeoutMs)
+      .catch(() => false)
+      .finally(() => pendingPings.delete(name));
+    pendingPings.set(name, result);
+  }
+  return result;
+}
+
+async function ping(address: ServerAddress, tls: ServerTls | null, timeoutMs: number): Promise<boolean> {
+  const raw = dialServer(address);
+  raw.on('error', () => raw.destroy());
+  raw.setTimeout(timeoutMs, () => raw.destroy());
+  try {
+    const socket: Socket = tls === null ? raw : await startBackendTls(raw, tls);
+    socket.on('error', () => raw.destroy());
+    socket.write(startupMessage(new Map([['user', 'nobody']])));
+    const response = await readNextChunk(socket);
+    if (response === null) return false;
+    return response[0] !== Backend.errorResponse || !NOT_ACCEPTING_CODES.has(readErrorFields(response).code);
+  } finally {
+    raw.destroy();
+  }
+}

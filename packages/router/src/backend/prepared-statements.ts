@@ -1,0 +1,281 @@
+// Tracks which statements are prepared on each backend connection, and translates the router's statement names back to
+// the client's in errors and notices.
+
+import type { CachedStatement } from '@understudy/core/sql';
+import { type ErrorFields, errorResponse, Frontend, frontend, HEADER_BYTES } from '@understudy/wire';
+import { type BackendStatement, type CachedQueryText, STATEMENT_NAME_PREFIX } from './query-text-cache.ts';
+
+/**
+ * A statement that a client prepared with a Parse message. On backends it has a name chosen by the router, so that one
+ * client can use it on several backends and several clients can share it on one.
+ */
+export interface PreparedStatement {
+  /** '' for the unnamed statement. */
+  readonly clientName: string;
+  readonly text: CachedQueryText;
+  /**
+   * The statement as a backend parsed it, which matches the description that the client received. Null if not known
+   * yet.
+   */
+  backendStatement: BackendStatement | null;
+  readonly sql: CachedStatement;
+  /** The statement that already had this name when this one was parsed. PostgreSQL rejects that with 42P05. */
+  readonly conflictsWith: PreparedStatement | null;
+  /**
+   * If the text is a DEALLOCATE, the statement that it deallocates. The text sent to backends uses that statement's
+   * backend name.
+   */
+  readonly deallocates: PreparedStatement | null;
+  /** Whether a backend has accepted the Parse. */
+  state: 'pending' | 'accepted' | 'refused';
+  /** True if the Parse was not sent, because a backend had parsed the same text very recently. */
+  parsedFromCache: boolean;
+}
+
+/**
+ * Escapes a name that the client uses without having prepared it, so that it cannot match one of the router's statement
+ * names.
+ */
+export function escapeUnknownStatementName(clientName: string): string {
+  return clientName.startsWith(STATEMENT_NAME_PREFIX) ? `?${clientName}` : clientName;
+}
+
+interface Entry {
+  readonly statement: BackendStatement;
+  /** The message group (up to a Sync) in which the Parse was sent, or READY once the backend has confirmed it. */
+  group: number;
+  lastUse: number;
+}
+
+const READY = -1;
+
+/**
+ * The result of preparing a statement on a backend: it is `there`, it is `absent`, or `another` statement with a
+ * different description now has its name.
+ */
+export type PrepareOutcome = 'there' | 'absent' | 'another';
+
+/** Tracks the statements that are prepared on one backend connection, and evicts the least recently used. */
+export class BackendStatementCache {
+  /** State of the internal transaction ID query, or null if its Parse has not been sent. */
+  #xidQuery: { isReady: boolean } | null = null;
+  readonly #entries = new Map<number, Entry>();
+  /** The backend's unnamed statement and the group in which it was sent, or READY once the backend has confirmed it. */
+  #unnamed: { readonly statement: PreparedStatement; group: number } | null = null;
+  /**
+   * True if settings that affect parsing may differ from the known ones. No statements are shared until the transaction
+   * ends.
+   */
+  hasUnknownSettings = false;
+  /**
+   * True if names may resolve differently than in other sessions, because the transaction has changed the schema, the
+   * search path or the role.
+   */
+  hasPrivateNameResolution = false;
+  /** True if the next Parse must be sent to the backend even if its result is cached. */
+  mustParse = false;
+  /** True if the session has temporary objects, which can shadow other objects. */
+  hasTempObjects = false;
+  #toClose: BackendStatement[] = [];
+  #group = 0;
+  #useCounter = 0;
+
+  /** True if a text parsed here gives the same statement as on any connection with the same name resolution. */
+  get canShareStatements(): boolean {
+    return !this.hasUnknownSettings && !this.hasPrivateNameResolution && !this.hasTempObjects;
+  }
+
+  get hasXidQuery(): boolean {
+    return this.#xidQuery?.isReady ?? false;
+  }
+
+  /**
+   * Records that the transaction ID query is being prepared. Call the returned function with the outcome, which is
+   * ignored if the query was forgotten in between.
+   */
+  addXidQuery(): (ok: boolean) => void {
+    const xidQuery = { isReady: false };
+    this.#xidQuery = xidQuery;
+    return ok => {
+      xidQuery.isReady = ok;
+    };
+  }
+
+  /** Call this after user code has run, since it may have deallocated any statement. */
+  forgetXidQuery(): void {
+    this.#xidQuery = null;
+  }
+
+  onTransactionEnd(): void {
+    this.hasUnknownSettings = false;
+    this.hasPrivateNameResolution = false;
+  }
+
+  /**
+   * True if the next message can use the statement. An unconfirmed Parse counts only within its own group, because an
+   * earlier error in that group would skip it.
+   */
+  has(statement: BackendStatement): boolean {
+    const entry = this.#entries.get(statement.id);
+    if (entry === undefined || (entry.group !== READY && entry.group !== this.#group)) return false;
+    entry.lastUse = ++this.#useCounter;
+    return true;
+  }
+
+  /** True if this is the unnamed statement for the next message, under the same conditions as {@link has}. */
+  hasUnnamed(statement: PreparedStatement): boolean {
+    const unnamed = this.#unnamed;
+    return unnamed?.statement === statement && (unnamed.group === READY || unnamed.group === this.#group);
+  }
+
+  /**
+   * Records that the statement is being parsed as the unnamed statement. Call the returned function with the outcome: a
+   * skipped Parse leaves another client's statement in place.
+   */
+  setUnnamed(statement: PreparedStatement): (ok: boolean) => void {
+    const unnamed = { statement, group: this.#group };
+    this.#unnamed = unnamed;
+    return ok => {
+      if (ok) unnamed.group = READY;
+      else if (this.#unnamed === unnamed) this.#unnamed = null;
+    };
+  }
+
+  dropUnnamed(): void {
+    this.#unnamed = null;
+  }
+
+  /** Records that the statement is being prepared. Call the returned function with the outcome. */
+  add(statement: BackendStatement): (outcome: PrepareOutcome) => void {
+    const entry = { statement, group: this.#group, lastUse: ++this.#useCounter };
+    this.#entries.set(statement.id, entry);
+    return outcome => {
+      if (outcome === 'there') entry.group = READY;
+      else if (this.#entries.get(statement.id) === entry) {
+        this.#entries.delete(statement.id);
+        if (outcome === 'another') this.#toClose.push(statement);
+      }
+    };
+  }
+
+  forget(statement: BackendStatement): void {
+    this.#entries.delete(statement.id);
+  }
+
+  forgetAll(): void {
+    this.#xidQuery = null;
+    this.#entries.clear();
+    this.#toClose = [];
+    this.#unnamed = null;
+  }
+
+  /** Starts a new message group. Call this after sending a Sync, or a message that needs none. */
+  endGroup(): void {
+    this.#group += 1;
+  }
+
+  /**
+   * Removes and returns the statements to close now: those whose description turned out different, and the least
+   * recently used ones over `limit`.
+   */
+  takeClosable(limit: number): readonly BackendStatement[] {
+    if (this.#entries.size > limit) this.#retireOldest(this.#entries.size - Math.ceil(limit * 0.9));
+    if (this.#toClose.length === 0) return NONE;
+    const closable = this.#toClose;
+    this.#toClose = [];
+    return closable;
+  }
+
+  #retireOldest(count: number): void {
+    const ready = [...this.#entries.values()]
+      .filter(entry => entry.group === READY)
+      .sort((a, b) => a.lastUse - b.lastUse);
+    for (const { statement } of ready.slice(0, count)) {
+      this.#entries.delete(statement.id);
+      this.#toClose.push(statement);
+    }
+  }
+}
+
+const NONE: readonly BackendStatement[] = [];
+
+/** A Close message for a statement that does not exist. The backend responds with CloseComplete as usual. */
+export const NOOP_CLOSE_MESSAGE: Buffer = frontend.close({ kind: 'statement', name: `${STATEMENT_NAME_PREFIX}none` });
+
+/**
+ * SQLSTATEs whose message names a prepared statement: it does not exist, it already exists, or Bind has the wrong
+ * number of parameters.
+ */
+const STATEMENT_NAME_ERROR_CODES: ReadonlySet<string> = new Set(['26000', '42P05', '08P01']);
+
+const BACKEND_NAME_PATTERN = new RegExp(`"(?:${STATEMENT_NAME_PREFIX}\\d+)?"`);
+
+/** The messages of a request, with the statements that they refer to. */
+type StatementMessages = readonly { readonly type: number; readonly statement: PreparedStatement | null }[];
+
+/**
+ * Returns the ErrorResponse with the client's statement name in place of the backend's, or null if nothing needs to
+ * change. `bound` is the number of Binds that succeeded before the error.
+ */
+export function restoreNamesInError(fields: ErrorFields, messages: StatementMessages, bound = 0): Buffer | null {
+  const failedStatement =
+    fields.code === '08P01' ? messages.filter(({ type }) => type === Frontend.bind)[bound]?.statement : null;
+  // The statement may be unnamed on the backend.
+  if (failedStatement)
+    return errorResponse({
+      ...fields,
+      message: fields.message.replace(BACKEND_NAME_PATTERN, () => `"${failedStatement.clientName}"`),
+    });
+  if (!STATEMENT_NAME_ERROR_CODES.has(fields.code) || !fields.message.includes(STATEMENT_NAME_PREFIX)) return null;
+  let message = fields.message.replaceAll(`?${STATEMENT_NAME_PREFIX}`, STATEMENT_NAME_PREFIX);
+  for (const { statement } of messages.filter(candidateFilter(fields.code))) {
+    for (const candidate of [statement, statement?.conflictsWith ?? null, statement?.deallocates ?? null]) {
+      if (candidate?.backendStatement != null)
+        message = message.replaceAll(`"${candidate.backendStatement.serverName}"`, `"${candidate.clientName}"`);
+    }
+  }
+  return errorResponse({ ...fields, message });
+}
+
+/**
+ * Several client names can map to one backend name, so select the messages that can have caused the error: a
+ * conflicting Parse for 42P05, and a Bind for 08P01.
+ */
+function candidateFilter(code: string): (message: StatementMessages[number]) => boolean {
+  if (code === '42P05') return ({ statement }) => statement !== null && statement.conflictsWith !== null;
+  return ({ type }) => code !== '08P01' || type === Frontend.bind;
+}
+
+const UNNAMED = '<unnamed>';
+/**
+ * Matches the unnamed statement in log messages, which name the protocol message (exec_parse_message and others in
+ * src/backend/tcop/postgres.c).
+ */
+const LOGGED_UNNAMED = /((?:^|\0M|ms  )(?:parse |bind |execute |bind <unnamed> to ))<unnamed>(?=[:\0])/;
+
+/**
+ * Returns the notice with the client's statement names in place of the backend's, as they appear in log messages, or
+ * null if it contains none. All other bytes stay unchanged, whatever their encoding.
+ */
+export function restoreNamesInNotice(
+  chunk: Buffer,
+  start: number,
+  end: number,
+  messages: readonly { readonly statement: PreparedStatement | null }[],
+): Buffer | null {
+  const before = chunk.toString('latin1', start + HEADER_BYTES, end);
+  let text = before;
+  for (const { statement } of messages) {
+    if (statement === null) continue;
+    const name = Buffer.from(statement.clientName || UNNAMED).toString('latin1');
+    // A named client statement may be parsed as the unnamed statement on the backend.
+    text = text.replace(LOGGED_UNNAMED, (_, prefix: string) => prefix + name);
+    if (statement.backendStatement !== null) {
+      text = text.replaceAll(new RegExp(`${statement.backendStatement.serverName}(?!\\d)`, 'g'), () => name);
+    }
+  }
+  if (text === before) return null;
+  const notice = Buffer.concat([chunk.subarray(start, start + HEADER_BYTES), Buffer.from(text, 'latin1')]);
+  notice.writeInt32BE(notice.length - 1, 1);
+  return notice;
+}

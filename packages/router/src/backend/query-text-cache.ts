@@ -1,0 +1,351 @@
+// Caches the query texts of Parse messages for one database, with their classification and the statements that backends
+// made of them. This lets clients share prepared statements, and lets the router complete a repeated Parse without a
+// round trip.
+
+import type { CachedStatement, SqlClassifier } from '@understudy/core/sql';
+import { frontend } from '@understudy/wire';
+import { isSameDescription, type StatementDescription } from './statement-description.ts';
+
+/**
+ * Prefix of the router's statement names on backends. A client that uses such a name gets the usual error for an
+ * unknown statement.
+ */
+export const STATEMENT_NAME_PREFIX = 'understudy_';
+/** Limits of the cache: the number of texts, and the size of one. Longer texts are rarely sent twice. */
+const MAX_TEXTS = 10_000;
+const MAX_TEXT_BYTES = 16 * 1024;
+/** Limit of the total size of all cached texts. */
+const MAX_TOTAL_BYTES = 16 * 1024 * 1024;
+/** An unnamed statement is prepared on backends once its text has been seen this many times. */
+const MIN_USES_TO_PREPARE = 2;
+/**
+ * Maximum number of shared statements per text. Different settings, tenants and schema versions produce different
+ * statements.
+ */
+const MAX_STATEMENTS = 8;
+/** Maximum number of parse results per text. There is one for each combination of user, search path and role. */
+const MAX_PARSE_RESULTS = 64;
+/**
+ * How long the result of parsing a text is assumed to stay valid. Schema changes that pass through this router
+ * invalidate it immediately ({@link QueryTextCache.invalidateParseResults}); this limit covers changes made elsewhere.
+ */
+export const PARSE_RESULT_TTL_MS = 100;
+
+/**
+ * A text as parsed by a backend. Clients that received the same description share the instance and its backend name. It
+ * can be prepared again on any backend, where it either gets the same parameter types or fails.
+ */
+export class BackendStatement {
+  /** Unique within the process. */
+  readonly id: number;
+  readonly serverName: string;
+  readonly text: CachedQueryText;
+  /** A key for the settings under which the text is parsed. Statements are shared only within one scope. */
+  readonly scope: string;
+  /** Null if no backend has parsed it yet. */
+  description: StatementDescription | null;
+  #parse: Buffer | null = null;
+  #describe: Buffer | null = null;
+  #close: Buffer | null = null;
+
+  constructor(id: number, text: CachedQueryText, scope: string, description: StatementDescription | null) {
+    this.id = id;
+    this.serverName = `${STATEMENT_NAME_PREFIX}${id}`;
+    this.text = text;
+    this.scope = scope;
+    this.description = description;
+  }
+
+  /** The Parse message with the backend name, and the parameter types from the first time that the text was parsed. */
+  get parse(): Buffer {
+    if (this.description === null) return frontend.parseWithTail(this.serverName, this.text.tail);
+    const { tail, textBytes } = this.text;
+    this.#parse ??= frontend.parseWithTail(
+      this.serverName,
+      Buffer.concat([tail.subarray(0, textBytes), this.description.parameters]),
+    );
+    return this.#parse;
+  }
+
+  get describe(): Buffer {
+    this.#describe ??= frontend.describe({ kind: 'statement', name: this.serverName });
+    return this.#describe;
+  }
+
+  get close(): Buffer {
+    this.#close ??= frontend.close({ kind: 'statement', name: this.serverName });
+    return this.#close;
+  }
+}
+
+/** The result of parsing a text on a backend, and when it was obtained. */
+interface ParseResult {
+  readonly statement: BackendStatement;
+  readonly catalogVersion: number;
+  readonly atMs: number;
+}
+
+/** The text of a Parse message, with its classification and the statements made from it. */
+export interface CachedQueryText {
+  /** The part of the Parse message after the name: the text, then the parameter types that the client specified. */
+  readonly tail: Buffer;
+  /** Length of the text in `tail`, including its terminating zero byte. */
+  readonly textBytes: number;
+  readonly hash: number;
+  sql: CachedStatement;
+  /** The classifier generation that produced `sql`. */
+  generation: number;
+  /** True if the text has a constant that depends on the time of parsing, such as `'today'::date`. */
+  readonly hasTimeLiteral: boolean;
+  /** True for FETCH and EXECUTE, which keep the columns of the cursor or statement that had the name at parse time. */
+  readonly borrowsColumns: boolean;
+  /** Number of times that the text was received. */
+  uses: number;
+  /** The epoch to which `statements` and `parseResults` belong. See {@link QueryTextCache.invalidateStatements}. */
+  epoch: number;
+  readonly statements: BackendStatement[];
+  /** The latest parse result for each resolution scope. */
+  readonly parseResults: Map<string, ParseResult>;
+}
+
+/** Counts of clients' Parse messages that were `sent` to a backend, or completed from the cache (`reused`). */
+export interface PreparedCounts {
+  sent: number;
+  reused: number;
+}
+
+/** A bounded cache of one database's query texts, keyed by content. The least recently used are evicted first. */
+export class QueryTextCache {
+  readonly #classifier: SqlClassifier;
+  readonly #nextId: () => number;
+  readonly #isSharingDisabled: () => boolean;
+  /** Shared by the caches of all databases. */
+  readonly counts: PreparedCounts;
+  #young = new Map<number, CachedQueryText>();
+  #old = new Map<number, CachedQueryText>();
+  #youngBytes = 0;
+  /** Incremented whenever the database's schema may have changed. */
+  #catalogVersion = 0;
+  #epoch = 0;
+
+  /**
+   * @param isSharingDisabled Returns true if prepared statements must not be reused, because plans may hold values from
+   *   the time of planning (see `CatalogSnapshot`) or differ in ways that a description does not show.
+   */
+  constructor(
+    classifier: SqlClassifier,
+    nextId: () => number,
+    counts: PreparedCounts = { sent: 0, reused: 0 },
+    isSharingDisabled: () => boolean = () => false,
+  ) {
+    this.#classifier = classifier;
+    this.#isSharingDisabled = isSharingDisabled;
+    this.#nextId = nextId;
+    this.counts = counts;
+  }
+
+  /**
+   * Returns the entry for the part of a Parse message after the name, `chunk[start, end)`, whose SQL ends at `textEnd`.
+   * Creates the entry if necessary.
+   */
+  find(chunk: Buffer, start: number, textEnd: number, end: number): CachedQueryText {
+    if (end - start > MAX_TEXT_BYTES) return this.#createEntry(chunk, start, textEnd, end, 0);
+    const hash = fnv1a(chunk, start, end);
+    let entry = this.#young.get(hash);
+    if (entry === undefined) {
+      entry = this.#old.get(hash);
+      if (entry !== undefined) this.#insert(entry);
+    }
+    if (entry === undefined || !sameBytes(entry.tail, chunk, start, end)) {
+      entry = this.#createEntry(chunk, start, textEnd, end, hash);
+      this.#insert(entry);
+    } else if (entry.generation !== this.#classifier.generation) {
+      entry.sql = this.#classifier.classifyBytes(chunk, start, textEnd);
+      entry.generation = this.#classifier.generation;
+    }
+    entry.uses += 1;
+    return entry;
+  }
+
+  /** Like {@link find}, for a text that only the server can decode. The entry is neither cached nor shared. */
+  createOpaque(chunk: Buffer, start: number, textEnd: number, end: number): CachedQueryText {
+    return this.#createEntry(
+      chunk,
+      start,
+      textEnd,
+      end,
+      0,
+      this.#classifier.classifyUnscannable(chunk, start, textEnd),
+    );
+  }
+
+  /** Call this when the schema may have changed. Earlier parse results are no longer assumed to be valid. */
+  invalidateParseResults(): void {
+    this.#catalogVersion += 1;
+  }
+
+  /**
+   * Call this when the schema has definitely changed. Statements already prepared on backends are no longer shared with
+   * later Parse messages.
+   *
+   * PostgreSQL reparses a statement when an object that it uses changes, but not when one of its names comes to mean
+   * something else: a table earlier in the search path, a better overload, or a reassigned enum label.
+   */
+  invalidateStatements(): void {
+    this.invalidateParseResults();
+    this.#epoch += 1;
+  }
+
+  #dropIfOutdated(text: CachedQueryText): void {
+    if (text.epoch === this.#epoch) return;
+    text.epoch = this.#epoch;
+    text.statements.length = 0;
+    text.parseResults.clear();
+  }
+
+  /**
+   * Incremented by each {@link invalidateParseResults}. The result of a Parse that was sent under an older version is
+   * outdated.
+   */
+  get catalogVersion(): number {
+    return this.#catalogVersion;
+  }
+
+  /** True if an existing prepared statement for the text behaves the same as a newly parsed one. */
+  isReusable({ hasTimeLiteral, borrowsColumns }: CachedQueryText): boolean {
+    return !hasTimeLiteral && !borrowsColumns && !this.#isSharingDisabled();
+  }
+
+  /**
+   * Returns the statement that a backend recently made of the text, if that result is still valid. Otherwise returns
+   * null.
+   */
+  findRecentParse(text: CachedQueryText, resolutionScope: string, nowMs: number): BackendStatement | null {
+    const result = text.parseResults.get(resolutionScope);
+    return result !== undefined &&
+      result.catalogVersion === this.#catalogVersion &&
+      nowMs - result.atMs < PARSE_RESULT_TTL_MS
+      ? result.statement
+      : null;
+  }
+
+  /** Returns the statement that parsing the text will most likely produce. */
+  predictStatement(text: CachedQueryText, scope: string, resolutionScope: string): BackendStatement {
+    this.#dropIfOutdated(text);
+    const last = text.parseResults.get(resolutionScope)?.statement;
+    if (last !== undefined && last.scope === scope) return last;
+    return text.statements.find(s => s.scope === scope) ?? this.#addShared(this.createPrivateStatement(text, scope));
+  }
+
+  /**
+   * Records that a backend parsed the text with this description, and returns the matching statement. `sent` is the
+   * state at the time that the Parse was sent, or null if the result must not be shared.
+   */
+  recordParse(
+    text: CachedQueryText,
+    description: StatementDescription,
+    scope: string,
+    sent: { readonly resolutionScope: string; readonly catalogVersion: number; readonly atMs: number } | null,
+  ): BackendStatement {
+    if (sent === null) return this.createPrivateStatement(text, scope, description);
+    this.#dropIfOutdated(text);
+    const statement = this.#findOrCreateShared(text, scope, description);
+    if (text.parseResults.size >= MAX_PARSE_RESULTS && !text.parseResults.has(sent.resolutionScope))
+      text.parseResults.clear();
+    text.parseResults.set(sent.resolutionScope, { statement, catalogVersion: sent.catalogVersion, atMs: sent.atMs });
+    return statement;
+  }
+
+  #findOrCreateShared(text: CachedQueryText, scope: string, description: StatementDescription): BackendStatement {
+    let unparsed: BackendStatement | null = null;
+    for (const statement of text.statements) {
+      if (statement.scope !== scope) continue;
+      if (statement.description === null) unparsed = statement;
+      else if (isSameDescription(statement.description, description)) return statement;
+    }
+    if (unparsed === null) return this.#addShared(this.createPrivateStatement(text, scope, description));
+    unparsed.description = description;
+    return unparsed;
+  }
+
+  #addShared(statement: BackendStatement): BackendStatement {
+    const { statements } = statement.text;
+    if (statements.length >= MAX_STATEMENTS) statements.shift();
+    statements.push(statement);
+    return statement;
+  }
+
+  /** Creates a statement that is not shared with other clients. */
+  createPrivateStatement(
+    text: CachedQueryText,
+    scope: string,
+    description: StatementDescription | null = null,
+  ): BackendStatement {
+    return new BackendStatement(this.#nextId(), text, scope, description);
+  }
+
+  #createEntry(
+    chunk: Buffer,
+    start: number,
+    textEnd: number,
+    end: number,
+    hash: number,
+    sql: CachedStatement = this.#classifier.classifyBytes(chunk, start, textEnd),
+  ): CachedQueryText {
+    const tail = Buffer.from(chunk.subarray(start, end));
+    const { generation } = this.#classifier;
+    const hasTimeLiteral = TIME_LITERAL_PATTERN.test(tail.toString('latin1', 0, textEnd - start));
+    return {
+      tail,
+      textBytes: textEnd + 1 - start,
+      hash,
+      sql,
+      generation,
+      hasTimeLiteral,
+      borrowsColumns: sql.parsed.effects.some(({ kind }) => kind === 'fetch-cursor' || kind === 'execute'),
+      uses: 0,
+      epoch: this.#epoch,
+      statements: [],
+      parseResults: new Map(),
+    };
+  }
+
+  /** The cache has two generations. When the young one is full, texts that were not used during it are evicted. */
+  #insert(text: CachedQueryText): void {
+    if (this.#young.size >= MAX_TEXTS / 2 || this.#youngBytes >= MAX_TOTAL_BYTES / 2) {
+      this.#old = this.#young;
+      this.#young = new Map();
+      this.#youngBytes = 0;
+    }
+    this.#young.set(text.hash, text);
+    this.#youngBytes += text.tail.length;
+  }
+}
+
+/** True if an unnamed statement is worth preparing: its text recurs, and it is a single query or DML statement. */
+export function isWorthPreparing(text: CachedQueryText): boolean {
+  if (text.uses < MIN_USES_TO_PREPARE) return false;
+  const { statements } = text.sql.parsed;
+  const only = statements.length === 1 ? statements[0] : undefined;
+  if (only === undefined) return false;
+  if (only.kind === 'read') return only.reason.code !== 'explain-read';
+  return only.kind === 'write' && DATA_CHANGES.has(only.reason.code);
+}
+
+const DATA_CHANGES: ReadonlySet<string> = new Set(['insert', 'update', 'delete', 'merge', 'writing-cte', 'row-lock']);
+
+/**
+ * Matches now, today, tomorrow and yesterday anywhere except as a function call. They can appear inside a range, array
+ * or row literal, with any kind of quoting.
+ */
+const TIME_LITERAL_PATTERN = /(?<![a-z_])(?:now|today|tomorrow|yesterday)(?![a-z_]|\s*\()/i;
+
+function fnv1a(bytes: Buffer, start: number, end: number): number {
+  let hash = 0x811c9dc5;
+  for (let i = start; i < end; i++) hash = Math.imul(hash ^ (bytes[i] as number), 0x01000193);
+  return hash;
+}
+
+function sameBytes(a: Buffer, b: Buffer, start: number, end: number): boolean {
+  return a.length === end - start && b.compare(a, 0, a.length, start, end) === 0;
+}

@@ -1,0 +1,30 @@
+// Interned sets of the parameters that a server reports with ParameterStatus.
+
+/** Parameter values reported through ParameterStatus messages, by name. */
+export type ReportedParameters = ReadonlyMap<string, string>;
+
+/**
+ * Maximum number of distinct sets that are interned, so that clients and backends with equal values share one object.
+ */
+const MAX_INTERNED = 1_000;
+const interned = new Map<string, ReportedParameters>();
+
+export const NO_REPORTED_PARAMETERS: ReportedParameters = new Map();
+
+/**
+ * Returns `before` with the changes applied, as the same object for equal content. `in_hot_standby` is always `off`,
+ * because a client of the router can always write.
+ */
+export function updateReportedParameters(
+  before: ReportedParameters,
+  changes: Iterable<readonly [name: string, value: string]>,
+): ReportedParameters {
+  const values = new Map(before);
+  for (const [name, value] of changes) values.set(name, name === 'in_hot_standby' ? 'off' : value);
+  const signature = JSON.stringify([...values].sort(([a], [b]) => (a < b ? -1 : 1)));
+  const found = interned.get(signature);
+  if (found !== undefined) return found;
+  if (interned.size >= MAX_INTERNED) interned.clear();
+  interned.set(signature, values);
+  return values;
+}

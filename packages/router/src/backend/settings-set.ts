@@ -1,0 +1,170 @@
+// An immutable set of session settings, and the SQL that changes a backend from one set to another.
+
+import { isParserSetting, isRoleSetting } from '@understudy/core/sql';
+
+/**
+ * Settings that determine how names are resolved. PostgreSQL checks them again at execution, but a statement keeps the
+ * parameter types that it was parsed with.
+ */
+const NAME_RESOLUTION_SETTINGS: ReadonlySet<string> = new Set(['search_path', 'role', 'session_authorization']);
+
+/** Maximum number of interned sets. Interning lets clients with equal settings share one object. */
+const MAX_INTERNED = 5_000;
+
+/**
+ * Maps lowercase setting names to their values as the server reports them. Instances are immutable and shared between
+ * sessions and backends.
+ */
+export class SettingsSet {
+  static readonly #interned = new Map<string, SettingsSet>();
+  static readonly EMPTY: SettingsSet = SettingsSet.of(new Map());
+
+  readonly values: ReadonlyMap<string, string>;
+  /** A key that is equal for equal sets. */
+  readonly signature: string;
+  /**
+   * The part of the signature that affects how a statement is parsed and planned. It includes the role, on which a plan
+   * can depend.
+   */
+  readonly parseScope: string;
+  /**
+   * True if the client receives the server's log messages, which reveal the protocol messages that carried a statement.
+   */
+  readonly receivesLogMessages: boolean;
+  /** The part of the signature that affects how the constants and names of a new statement are resolved. */
+  readonly resolutionScope: string;
+
+  private constructor(values: ReadonlyMap<string, string>, signature: string) {
+    this.values = values;
+    this.signature = signature;
+    this.parseScope = computeSignature([...values].filter(([name]) => isParserSetting(name) || isRoleSetting(name)));
+    this.receivesLogMessages = /^(?:log|debug)/i.test(values.get('client_min_messages') ?? '');
+    this.resolutionScope = computeSignature(
+      [...values].filter(([name]) => isParserSetting(name) || NAME_RESOLUTION_SETTINGS.has(name)),
+    );
+  }
+
+  static of(values: ReadonlyMap<string, string>): SettingsSet {
+    const signature = computeSignature([...values]);
+    let found = SettingsSet.#interned.get(signature);
+    if (found === undefined) {
+      if (SettingsSet.#interned.size >= MAX_INTERNED) SettingsSet.#interned.clear();
+      found = new SettingsSet(new Map(values), signature);
+      SettingsSet.#interned.set(signature, found);
+    }
+    return found;
+  }
+
+  equals(other: SettingsSet): boolean {
+    return this === other || this.signature === other.signature;
+  }
+
+  /** Returns the set with these changes applied. A null value removes a setting. */
+  with(changes: Iterable<readonly [name: string, value: string | null]>): SettingsSet {
+    const values = new Map(this.values);
+    for (const [name, value] of changes) {
+      if (value === null) values.delete(name);
+      else values.set(name, value);
+    }
+    return SettingsSet.of(values);
+  }
+}
+
+function computeSignature(entries: readonly (readonly [string, string])[]): string {
+  if (entries.length === 0) return '';
+  return JSON.stringify([...entries].sort(([a], [b]) => (a < b ? -1 : 1)));
+}
+
+/**
+ * Returns a key for the session's settings that determine its effective search path. The role is included because the
+ * path can refer to the role's schema.
+ */
+export const searchPathKey = ({ values }: SettingsSet): string =>
+  ['search_path', 'role', 'session_authorization'].map(name => values.get(name) ?? '').join('\n');
+
+/** True if changing this setting can change how names are resolved. */
+export function affectsNameResolution(name: string): boolean {
+  return NAME_RESOLUTION_SETTINGS.has(name);
+}
+
+/**
+ * These settings determine what may be set at all, so they are reset first and set last. Setting session_authorization
+ * also changes the role.
+ */
+const IDENTITY_SETTINGS = ['session_authorization', 'role'] as const;
+
+/**
+ * Settings whose value can specify one part and leave the rest unchanged. For example, `ISO`, which JDBC sends at
+ * login, keeps the order of day and month.
+ */
+const PARTIAL_VALUE_SETTINGS: ReadonlySet<string> = new Set(['datestyle']);
+
+/** Quotes text as an SQL string literal that contains only ASCII characters. */
+export const quoteAsciiLiteral = (text: string): string => {
+  // Use escapes for non-ASCII characters, because the backend may have any client encoding.
+  const ascii = text
+    .replaceAll('\\', '\\\\')
+    .replaceAll(/[^\x20-\x7e]/gu, c => `\\U${(c.codePointAt(0) as number).toString(16).padStart(8, '0')}`);
+  const quoted = `'${ascii.replaceAll("'", "''")}'`;
+  return ascii.includes('\\') ? `E${quoted}` : quoted;
+};
+
+/** Quotes an SQL identifier, with Unicode escapes so that it is valid in any client encoding. */
+export function quoteAsciiIdentifier(name: string): string {
+  const quoted = `"${name.replaceAll('"', '""')}"`;
+  const ascii = quoted.replaceAll(
+    /[^\x20-\x5b\x5d-\x7e]/gu,
+    c => `\\+${(c.codePointAt(0) as number).toString(16).padStart(6, '0')}`,
+  );
+  return ascii === quoted ? quoted : `U&${ascii}`;
+}
+
+/**
+ * Quotes each dot-separated part of a setting name separately, because the whole name may exceed the identifier length
+ * limit.
+ */
+export const quoteSettingName = (name: string): string => name.split('.').map(quoteAsciiIdentifier).join('.');
+
+/**
+ * Wraps an SQL expression so that it returns hex-encoded UTF-8. The result is the same in every client encoding, even
+ * one that lacks some of its characters. Decode it with {@link decodeHexText}.
+ */
+export const hexEncodeSql = (expression: string): string =>
+  `pg_catalog.encode(pg_catalog.convert_to((${expression})::pg_catalog.text, 'UTF8'), 'hex')`;
+
+export const decodeHexText = (hex: string | null | undefined): string | null =>
+  hex == null ? null : Buffer.from(hex, 'hex').toString();
+
+/** `IS NULL` keeps the server from returning the value, which the client encoding may be unable to represent. */
+const setConfig = (name: string, value: string): string =>
+  `pg_catalog.set_config(${quoteAsciiLiteral(name)}, ${quoteAsciiLiteral(value)}, false) IS NULL`;
+const reset = (name: string): string =>
+  name === 'session_authorization' ? 'RESET SESSION AUTHORIZATION' : `RESET ${quoteSettingName(name)}`;
+
+/**
+ * Returns the SQL that changes a backend's settings from `applied` to `wanted`, or null if they are equal.
+ * `privilegesOf` selects whether they are set as the login user or as the session's role.
+ */
+export function buildSettingsSql(
+  applied: SettingsSet,
+  wanted: SettingsSet,
+  privilegesOf: 'user' | 'role' = 'user',
+): string | null {
+  if (applied.equals(wanted)) return null;
+  const resets: string[] = [];
+  const calls: string[] = [];
+  for (const name of IDENTITY_SETTINGS) if (applied.values.has(name)) resets.push(reset(name));
+  for (const [name, value] of applied.values) {
+    const needsReset = PARTIAL_VALUE_SETTINGS.has(name) ? wanted.values.get(name) !== value : !wanted.values.has(name);
+    if (needsReset && !isRoleSetting(name)) resets.push(reset(name));
+  }
+  for (const [name, value] of wanted.values) {
+    if (!isRoleSetting(name) && applied.values.get(name) !== value) calls.push(setConfig(name, value));
+  }
+  const identity = IDENTITY_SETTINGS.flatMap(name => {
+    const value = wanted.values.get(name);
+    return value === undefined ? [] : [setConfig(name, value)];
+  });
+  calls.splice(privilegesOf === 'role' ? 0 : calls.length, 0, ...identity);
+  return [...resets, ...(calls.length === 0 ? [] : [`SELECT ${calls.join(', ')}`])].join('; ');
+}

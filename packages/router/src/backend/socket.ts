@@ -1,0 +1,37 @@
+// Socket helpers: connecting to a server, and reading single chunks during a handshake.
+
+import { connect, type Socket } from 'node:net';
+
+export interface ServerAddress {
+  readonly host: string;
+  readonly port: number;
+  /** Path of the server's Unix socket, if the server is on this machine. */
+  readonly socket?: string;
+}
+
+/** Starts connecting to the server, through its Unix socket if it has one and over TCP otherwise. */
+export function dialServer({ host, port, socket }: ServerAddress): Socket {
+  // As in libpq, a host that is a path names the socket directory.
+  const path = socket ?? (host.startsWith('/') ? `${host}/.s.PGSQL.${port}` : undefined);
+  return path === undefined ? connect({ host, port, noDelay: true, keepAlive: true }) : connect({ path });
+}
+
+/** Reads the next chunk and pauses the socket again. Resolves to null if the socket ends first. */
+export function readNextChunk(socket: Socket): Promise<Buffer | null> {
+  return new Promise(resolve => {
+    if (socket.destroyed || socket.readableEnded) return resolve(null);
+    const settle = (chunk: Buffer | null): void => {
+      socket.pause();
+      socket.off('data', onData);
+      socket.off('close', onEnd);
+      socket.off('end', onEnd);
+      resolve(chunk);
+    };
+    const onData = (chunk: Buffer): void => settle(chunk);
+    const onEnd = (): void => settle(null);
+    socket.on('data', onData);
+    socket.once('close', onEnd);
+    socket.once('end', onEnd);
+    socket.resume();
+  });
+}

@@ -1,0 +1,70 @@
+// Captures a prepared statement's parameter types and result columns, so that the router can verify that a text means
+// the same on another backend.
+
+import { createHash } from 'node:crypto';
+import { Backend, HEADER_BYTES } from '@understudy/wire';
+import type { PendingResponse } from './pending-responses.ts';
+
+/**
+ * The parameter types and result columns that PostgreSQL fixes when it parses a statement. They hold for the
+ * statement's lifetime: if the result type would change, PostgreSQL refuses to execute it (RevalidateCachedQuery in
+ * plancache.c).
+ */
+export interface StatementDescription {
+  /** Encoded as at the end of a Parse message: the count, then the type OIDs. */
+  readonly parameters: Buffer;
+  /** A hash of the result columns, or '' if the statement returns no rows. */
+  readonly result: string;
+}
+
+export function isSameDescription(a: StatementDescription, b: StatementDescription): boolean {
+  return a === b || (a.result === b.result && a.parameters.equals(b.parameters));
+}
+
+const NO_PARAMETERS: Buffer = Buffer.alloc(2);
+const COLUMN_FIXED_BYTES = 18;
+
+/**
+ * Returns the pending response for an internal Describe that follows a Parse. `onDescription` is called once, with null
+ * if the Describe failed or was skipped.
+ */
+export function expectDescription(
+  { onError, hidden }: Pick<PendingResponse, 'onError' | 'hidden'>,
+  onDescription: (description: StatementDescription | null) => void,
+): PendingResponse {
+  let parameters = NO_PARAMETERS;
+  return {
+    kind: 'describe',
+    hidden: true,
+    rows: null,
+    ...(onError ? { onError } : {}),
+    ...(hidden ? {} : { followsClientMessage: true }),
+    settle: ok => {
+      if (!ok) onDescription(null);
+    },
+    read: (type, chunk, start, end) => {
+      if (type === Backend.parameterDescription) parameters = Buffer.from(chunk.subarray(start + HEADER_BYTES, end));
+      else if (type === Backend.rowDescription)
+        onDescription({ parameters, result: hashResultColumns(chunk, start, end) });
+      else if (type === Backend.noData) onDescription({ parameters, result: '' });
+    },
+  };
+}
+
+/**
+ * Hashes the names, types and type modifiers in a RowDescription. PostgreSQL compares these and ignores the source
+ * table. It also compares collations, but the protocol does not report them.
+ */
+function hashResultColumns(chunk: Buffer, start: number, end: number): string {
+  const hash = createHash('sha256');
+  const from = start + HEADER_BYTES;
+  hash.update(chunk.subarray(from, from + 2));
+  for (let at = from + 2; at < end; ) {
+    const nameEnd = chunk.indexOf(0, at) + 1;
+    // The name is followed by table and column (6 bytes), type (4), type length (2), modifier (4) and format (2).
+    hash.update(chunk.subarray(at, nameEnd));
+    hash.update(chunk.subarray(nameEnd + 6, nameEnd + 16));
+    at = nameEnd + COLUMN_FIXED_BYTES;
+  }
+  return hash.digest('base64');
+}

@@ -1,0 +1,113 @@
+// Internal queries that make it possible to resolve an in-doubt commit: the ID of the open transaction, and the
+// backend's view of the connection.
+
+import { frontend } from '@understudy/wire';
+import type { NetworkPath } from './close-reason.ts';
+import type { BackendConnection } from './connection.ts';
+import { CLIENT_RESPONSES, type PendingResponse } from './pending-responses.ts';
+import { STATEMENT_NAME_PREFIX } from './query-text-cache.ts';
+
+/** Returns the transaction's ID, or null if it has none. */
+const XID_QUERY = encodeQuery('transaction_id', 'SELECT pg_catalog.pg_current_xact_id_if_assigned()');
+/**
+ * The client address and port as the server sees them, and two timestamps that identify the server's incarnation. The
+ * start time is computed as in the agent's observation of the server. Parsed by {@link recordPeerInfo}.
+ */
+export const PEER_INFO_COLUMNS = `pg_catalog.host(pg_catalog.inet_client_addr()), pg_catalog.inet_client_port(),
+     (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) OPERATOR(pg_catalog.*) 1000)::pg_catalog.int8,
+     (extract(epoch FROM pg_catalog.pg_stat_get_bgwriter_stat_reset_time()) OPERATOR(pg_catalog.*) 1000)::pg_catalog.int8`;
+const PEER_INFO_QUERY = encodeQuery('peer', `SELECT ${PEER_INFO_COLUMNS}`);
+
+interface EncodedQuery {
+  readonly prepare: Buffer;
+  /** Uses the unnamed portal. For when the transaction ends next, which destroys that portal anyway. */
+  readonly run: Buffer;
+  /** Uses a named portal. For when the client may still be using the unnamed one. */
+  readonly runInNamedPortal: Buffer;
+}
+
+function encodeQuery(suffix: string, sql: string): EncodedQuery {
+  const name = `${STATEMENT_NAME_PREFIX}${suffix}`;
+  return {
+    // The Close frees the name, whatever the outcome of an earlier attempt.
+    prepare: Buffer.concat([frontend.close({ kind: 'statement', name }), frontend.parse(name, sql)]),
+    run: Buffer.concat([frontend.bind('', name), frontend.execute()]),
+    runInNamedPortal: Buffer.concat([
+      frontend.bind(name, name),
+      frontend.execute(name),
+      frontend.close({ kind: 'portal', name }),
+    ]),
+  };
+}
+
+const hidden = (kind: keyof typeof CLIENT_RESPONSES, settle: PendingResponse['settle'] = null): PendingResponse => ({
+  ...CLIENT_RESPONSES[kind],
+  hidden: true,
+  settle,
+});
+const BIND = hidden('bind');
+const CLOSE = hidden('close');
+
+/**
+ * Queries the ID of the open transaction, in the same message group as the next messages. `onResult` receives the ID
+ * (xid8, in decimal), or null if the transaction has written nothing. It is not called if the connection is lost first.
+ *
+ * With `at-once`, the server flushes the result before it processes the following messages, which may include a commit.
+ */
+export function requestTransactionId(
+  connection: BackendConnection,
+  when: 'at-once' | 'with-the-next',
+  onResult: (id: string | null) => void,
+): void {
+  const { prepared } = connection;
+  if (!prepared.hasXidQuery) prepare(XID_QUERY, connection, prepared.addXidQuery());
+  connection.out.add(when === 'at-once' ? XID_QUERY.run : XID_QUERY.runInNamedPortal);
+  connection.expect(BIND);
+  expectRow(connection, row => onResult(row?.[0] ?? null));
+  if (when === 'at-once') connection.out.add(frontend.FLUSH);
+  else connection.expect(CLOSE);
+}
+
+/** Stores the result of {@link PEER_INFO_COLUMNS} on the connection. */
+export function recordPeerInfo(connection: BackendConnection, row: readonly (string | null)[] | undefined): void {
+  connection.closeReason.networkPath ??= classifyNetworkPath(row, connection);
+  connection.incarnation = { startedAtMs: Number(row?.[2]), statsResetAtMs: Number(row?.[3]) };
+}
+
+/**
+ * Queries the peer information, once per connection. The server flushes the result before it processes the following
+ * messages.
+ */
+export function requestPeerInfo(connection: BackendConnection): void {
+  if (connection.incarnation !== null) return;
+  prepare(PEER_INFO_QUERY, connection);
+  connection.out.add(PEER_INFO_QUERY.runInNamedPortal);
+  connection.expect(BIND);
+  expectRow(connection, row => recordPeerInfo(connection, row));
+  connection.expect(CLOSE);
+  connection.out.add(frontend.FLUSH);
+}
+
+function prepare(
+  { prepare: messages }: EncodedQuery,
+  connection: BackendConnection,
+  settle: PendingResponse['settle'] = null,
+): void {
+  connection.out.add(messages);
+  connection.expect(CLOSE);
+  connection.expect(hidden('parse', settle));
+}
+
+function expectRow(connection: BackendConnection, onResult: (row: (string | null)[] | undefined) => void): void {
+  const rows: (string | null)[][] = [];
+  connection.expect({ ...hidden('execute', ok => (ok ? onResult(rows[0]) : undefined)), rows });
+}
+
+function classifyNetworkPath(row: readonly (string | null)[] | undefined, { socket }: BackendConnection): NetworkPath {
+  const [local, remote] = [stripIpv6Prefix(socket.localAddress), stripIpv6Prefix(socket.remoteAddress)];
+  if (local === undefined || row?.[0] !== local || row[1] !== String(socket.localPort)) return 'relayed';
+  return local === remote ? 'same-machine' : 'direct';
+}
+
+/** Converts an IPv4-mapped IPv6 address to the form that a server listening on IPv4 reports. */
+const stripIpv6Prefix = (address: string | undefined): string | undefined => address?.replace(/^::ffff:/, '');

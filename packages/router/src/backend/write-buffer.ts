@@ -1,0 +1,124 @@
+// Batches outgoing bytes into as few socket writes, and as few copies, as possible. Used for both client and backend
+// sockets.
+
+import { writeSync } from 'node:fs';
+
+/** Undocumented members of a Node.js socket. */
+interface SocketInternals {
+  readonly _handle?: { readonly fd?: number } | null;
+  readonly encrypted?: boolean;
+  readonly connecting?: boolean;
+  readonly writableLength?: number;
+}
+
+/**
+ * Writes directly to the socket's file descriptor, which avoids the request object and callback of a stream write.
+ * Returns the number of bytes written. The caller passes the rest to `socket.write`, which also reports any error.
+ * Returns 0 unless the socket is unencrypted, has a descriptor and has nothing queued.
+ */
+export function tryWriteSync(socket: object, bytes: Buffer, start: number, end: number): number {
+  const { _handle: handle, encrypted, connecting, writableLength } = socket as SocketInternals;
+  if (encrypted === true || connecting !== false || writableLength !== 0) return 0;
+  const fd = handle?.fd ?? -1;
+  if (fd < 0) return 0;
+  try {
+    return writeSync(fd, bytes, start, end - start);
+  } catch {
+    return 0;
+  }
+}
+
+/** The writable side of a socket, or of its in-process substitute. */
+export interface WritableSocket {
+  readonly writable: boolean;
+  readonly writableNeedDrain: boolean;
+  /** Returns false to signal backpressure. */
+  write(bytes: Buffer): boolean;
+  cork(): void;
+  uncork(): void;
+}
+
+/** Up to this size, copying into one buffer is cheaper than a vectored write. */
+const MAX_COPY_BYTES = 16 * 1024;
+/** Up to this size, copying byte by byte is faster than creating a view. */
+const MAX_BYTEWISE_COPY = 96;
+
+/**
+ * Collects the output for one socket and writes it in one call. Adjacent ranges of the same chunk are merged, so
+ * forwarded rows are not copied.
+ */
+export class WriteBuffer {
+  readonly #socket: WritableSocket;
+  #first: Range | null = null;
+  #last: Range | null = null;
+  #bytes = 0;
+
+  constructor(socket: WritableSocket) {
+    this.#socket = socket;
+  }
+
+  /** Appends a range of a chunk, typically one received from another socket. */
+  addRange(chunk: Buffer, start: number, end: number): void {
+    const last = this.#last;
+    this.#bytes += end - start;
+    if (last !== null && chunk === last.chunk && start === last.end) {
+      last.end = end;
+      return;
+    }
+    this.#last = { chunk, start, end, next: null };
+    if (last === null) this.#first = this.#last;
+    else last.next = this.#last;
+  }
+
+  add(part: Buffer): void {
+    this.addRange(part, 0, part.length);
+  }
+
+  /**
+   * Writes the collected bytes. Returns false if the socket's buffer is full, in which case the caller should pause
+   * until it drains.
+   */
+  flush(): boolean {
+    const first = this.#first;
+    if (first === null) return !this.#socket.writableNeedDrain;
+    const bytes = this.#bytes;
+    this.#first = null;
+    this.#last = null;
+    this.#bytes = 0;
+    if (!this.#socket.writable) return true;
+    if (first.next === null) return this.#write(first.chunk, first.start, first.end);
+    if (bytes <= MAX_COPY_BYTES) return this.#write(concatRanges(first, bytes), 0, bytes);
+    this.#socket.cork();
+    let canWriteMore = true;
+    for (let range: Range | null = first; range !== null; range = range.next)
+      canWriteMore = this.#socket.write(toSubarray(range));
+    this.#socket.uncork();
+    return canWriteMore;
+  }
+
+  #write(chunk: Buffer, start: number, end: number): boolean {
+    const rest = start + tryWriteSync(this.#socket, chunk, start, end);
+    return rest === end || this.#socket.write(chunk.subarray(rest, end));
+  }
+}
+
+interface Range {
+  readonly chunk: Buffer;
+  readonly start: number;
+  end: number;
+  next: Range | null;
+}
+
+const toSubarray = ({ chunk, start, end }: Range): Buffer =>
+  start === 0 && end === chunk.length ? chunk : chunk.subarray(start, end);
+
+function concatRanges(first: Range, bytes: number): Buffer {
+  const result = Buffer.allocUnsafe(bytes);
+  let at = 0;
+  for (let range: Range | null = first; range !== null; range = range.next) {
+    const { chunk, start, end } = range;
+    if (end - start > MAX_BYTEWISE_COPY) at += chunk.copy(result, at, start, end);
+    else for (let i = start; i < end; i++) result[at++] = chunk[i] as number;
+  }
+  return result;
+}

@@ -1,0 +1,384 @@
+// Keeps a snapshot of one database's catalog up to date. The SQL classifier uses it to find out whether a statement can
+// write through a function, view or other object.
+//
+// A loop polls a cheap fingerprint of the catalog, and reloads the snapshot when the fingerprint changes or the router
+// has seen DDL. The loop stops when the database is no longer used.
+
+import { performance } from 'node:perf_hooks';
+import {
+  CATALOG_FINGERPRINT_QUERY,
+  CatalogSnapshot,
+  CurrentDatabaseFacts,
+  type FunctionSourceCache,
+  readCatalog,
+} from '@understudy/core/sql';
+import type { BackendConnection } from '../backend/connection.ts';
+import { LoginRefused } from '../backend/login.ts';
+import type { ServerAddress } from '../backend/socket.ts';
+
+/** Schema changes that bypass the router are detected within this interval. */
+const POLL_INTERVAL_MS = 1_000;
+/**
+ * The pause between polls is at least this many times the duration of a poll, which limits the load from a large
+ * catalog.
+ */
+const POLL_BACKOFF_FACTOR = 20;
+/** The pause between reloads is at least this many times the duration of the last reload. */
+const RELOAD_BACKOFF_FACTOR = 1;
+/** The next reload is optimistically assumed to be up to this many times faster than the last. */
+const MAX_RELOAD_SPEEDUP = 3;
+/** Names that were not found are looked up again after this long. */
+const MISSING_NAMES_TTL_MS = 10_000;
+const MAX_MISSING = 1_000;
+/** Polling stops when no client has used the database for this many polls. */
+const MAX_IDLE_POLLS = 60;
+/** Long enough for a catalog of any size. */
+const QUERY_TIMEOUT_MS = 30_000;
+
+const SERVER_GONE = new Error('the server is no longer part of the cluster');
+
+/** Finds user-defined rules other than the SELECT rules of views. */
+const HAS_RULES_SQL =
+  "SELECT 1 FROM pg_catalog.pg_rewrite WHERE ev_type OPERATOR(pg_catalog.<>) '1' AND oid OPERATOR(pg_catalog.>=) 16384 LIMIT 1";
+
+/**
+ * Finds collations with the same name in several schemas, and same-named relations whose columns differ in collation.
+ * Most columns have no collation or the default one (OID 100), and need not be compared.
+ */
+const AMBIGUOUS_COLLATIONS_SQL = `WITH columns AS NOT MATERIALIZED (
+    SELECT relname, attname, atttypid, attcollation FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
+    WHERE attrelid >= 16384 AND attcollation <> 0 AND relkind IN ('r', 'p', 'v', 'm', 'f') AND relpersistence <> 't')
+  SELECT 1 FROM pg_collation WHERE oid >= 16384 GROUP BY collname HAVING count(DISTINCT collnamespace) > 1
+  UNION ALL SELECT 1 FROM (SELECT DISTINCT * FROM columns WHERE attcollation <> 100) own JOIN columns other USING (relname, attname, atttypid)
+  WHERE own.attcollation <> other.attcollation LIMIT 1`;
+
+/**
+ * The same check for domains, which a RowDescription reports as their base type. Finds columns that have a different
+ * domain in each schema, and domain names (possible result types of casts and functions) that exist in several schemas.
+ * A different base type would show in the description.
+ */
+const AMBIGUOUS_DOMAINS_SQL = `WITH domains AS MATERIALIZED (SELECT oid, typname, typbasetype FROM pg_type WHERE oid >= 16384 AND typtype = 'd' AND NOT pg_is_other_temp_schema(typnamespace)),
+  columns AS NOT MATERIALIZED (
+    SELECT relname, attname, atttypid FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
+    WHERE attrelid >= 16384 AND relkind IN ('r', 'p', 'v', 'm', 'f') AND relpersistence <> 't')
+  SELECT 1 FROM domains GROUP BY typname HAVING count(*) > 1
+  UNION ALL SELECT 1 FROM (SELECT DISTINCT columns.*, typbasetype FROM columns JOIN domains ON domains.oid = atttypid) own JOIN columns other USING (relname, attname)
+  WHERE own.atttypid <> other.atttypid
+    AND (other.atttypid = own.typbasetype OR other.atttypid IN (SELECT oid FROM domains) OR own.typbasetype IN (SELECT oid FROM pg_type WHERE typtype = 'd'))
+  LIMIT 1`;
+
+export interface CatalogCacheOptions {
+  /** Returns the servers that can be queried, the primary first. */
+  readonly servers: () => readonly ServerAddress[];
+  readonly open: (address: ServerAddress) => Promise<BackendConnection>;
+  /** Called when the snapshot or its validity has changed. */
+  readonly onUpdate: () => void;
+}
+
+/**
+ * Caches the catalog of one database and detects changes to it. Holds an internal connection to the primary while
+ * clients use the database.
+ */
+export class CatalogCache {
+  readonly facts: CurrentDatabaseFacts = new CurrentDatabaseFacts();
+  readonly #options: CatalogCacheOptions;
+  readonly #sources: FunctionSourceCache = new Map();
+  #fingerprint: string | null = null;
+  #hasRules = true;
+  #typesDependOnSearchPath = false;
+  /** Number of schema changes that this router has seen, and how many of them the snapshot reflects. */
+  #invalidations = 1;
+  #handledInvalidations = 0;
+  /** True if the catalog has not been polled recently, or if a detected change could not be loaded. */
+  #needsCheck = true;
+  /** Unknown names that statements use, to be resolved by the next poll. */
+  readonly #requestedNames = new Set<string>();
+  /** Names that were looked up and do not exist in the catalog. */
+  readonly #missingNames = new Set<string>();
+  #missingSinceMs = 0;
+  readonly #waiting = new Set<() => void>();
+  #used = true;
+  #connection: BackendConnection | null = null;
+  #running = false;
+  /** True if the connection was closed on request. The next statement reopens it. */
+  #isDisconnected = false;
+  /** True if the last poll failed. Statements then do not wait for the next one. */
+  #failing = false;
+  #stopped = false;
+  #lastLoadAtMs = Number.NEGATIVE_INFINITY;
+  #lastLoadDurationMs = 0;
+  #loadingSinceMs: number | null = null;
+  /** Ends the pause between two polls. */
+  #wake: (() => void) | null = null;
+
+  constructor(options: CatalogCacheOptions) {
+    this.#options = options;
+  }
+
+  /** True if the snapshot may not match the database's current catalog. */
+  get isStale(): boolean {
+    return this.#needsCheck || this.#handledInvalidations !== this.#invalidations;
+  }
+
+  /** True if statements have run in the database recently. */
+  get isInUse(): boolean {
+    return this.#running;
+  }
+
+  /** True if a rule may rewrite a DML statement into several statements, each with its own result. */
+  get mayHaveRules(): boolean {
+    return this.isStale || this.#hasRules;
+  }
+
+  /**
+   * True if a text's result columns can have other collations or domains under another search path. A description does
+   * not show this, but the server would refuse to execute the prepared statement.
+   */
+  get typesDependOnSearchPath(): boolean {
+    return this.#typesDependOnSearchPath;
+  }
+
+  /** Names of the custom settings that the database's functions set. */
+  get settings(): ReadonlySet<string> {
+    return this.facts.snapshot?.settings ?? NO_SETTINGS;
+  }
+
+  /**
+   * Call this before running a statement, with the names in it that the snapshot lacks. Returns true if a poll is
+   * running or about to start, so that waiting for it may help.
+   */
+  touch(unknownNames: readonly string[]): boolean {
+    this.#used = true;
+    this.#isDisconnected = false;
+    if (!this.#running && !this.#stopped) {
+      this.#needsCheck = true;
+      void this.#run();
+    }
+    if (unknownNames.length === 0) return this.isStale && !this.#failing;
+    const requested = unknownNames.filter(name => !this.#missingNames.has(name));
+    for (const name of requested) if (this.#requestedNames.size < MAX_MISSING) this.#requestedNames.add(name);
+    if (requested.length > 0) this.#wake?.();
+    return (this.isStale || requested.length > 0) && !this.#failing;
+  }
+
+  /** True if all these names were looked up and do not exist. They are temporary tables or mistakes. */
+  areKnownMissing(names: readonly string[]): boolean {
+    return names.every(name => this.#loadingSinceMs === null && this.#missingNames.has(name));
+  }
+
+  /** Closes the connection to the database until the next statement runs in it. */
+  disconnect(): void {
+    this.#isDisconnected = true;
+    this.#connection?.destroy(new Error('nobody may be connected to the database'));
+    this.#wake?.();
+  }
+
+  /** Drops the connection if its server has left the topology, since it may never respond. */
+  onTopology(): void {
+    const { host, port } = this.#connection?.address ?? {};
+    if (!this.#options.servers().some(server => server.host === host && server.port === port))
+      this.#connection?.destroy(SERVER_GONE);
+  }
+
+  /** True if a reload may finish within `ms`, judging by the duration of the last one. */
+  mayLoadWithin(ms: number): boolean {
+    const now = performance.now();
+    return (this.#loadingSinceMs ?? now) + this.#lastLoadDurationMs - now <= MAX_RELOAD_SPEEDUP * ms;
+  }
+
+  /** Resolves when the catalog has been loaded, when loading fails, or after `timeoutMs`. */
+  waitForLoad(timeoutMs: number): Promise<void> {
+    // Use a real timer, so that a caller that retries in a loop does not starve the event loop.
+    if (this.#stopped) return new Promise(resolve => void setTimeout(resolve, timeoutMs).unref());
+    return new Promise(resolve => {
+      const done = (): void => {
+        clearTimeout(timer);
+        this.#waiting.delete(done);
+        resolve();
+      };
+      const timer = setTimeout(done, timeoutMs);
+      this.#waiting.add(done);
+    });
+  }
+
+  /** Records a schema change made through this router or another worker. */
+  invalidate(): void {
+    this.#invalidations += 1;
+    this.#wake?.();
+  }
+
+  stop(): void {
+    this.#stopped = true;
+    this.#wake?.();
+    this.#connection?.destroy(new Error('nobody asks for the database any more'));
+    this.facts.snapshot = null;
+    for (const done of this.#waiting) done();
+  }
+
+  async #run(): Promise<void> {
+    this.#running = true;
+    for (let idlePolls = 0; idlePolls < MAX_IDLE_POLLS && !this.#isDisconnected && !this.#stopped; idlePolls++) {
+      if (this.#used) idlePolls = 0;
+      this.#used = false;
+      let pollDurationMs = 0;
+      try {
+        pollDurationMs = await this.#poll(await this.#connect());
+      } catch (error) {
+        if (this.#connection?.closeReason.error === SERVER_GONE) continue;
+        // The database was dropped. Stop polling: test suites drop hundreds of databases, and each attempt would start
+        // a process on every server.
+        if (error instanceof LoginRefused && error.fields.code === '3D000' && !this.#used) this.#isDisconnected = true;
+        // No server responds, or the role may not read the catalog. Keep the current snapshot; statements with unknown
+        // names stay on the primary.
+        this.#connection?.destroy(error as Error);
+        this.#connection = null;
+      }
+      const failed = this.#connection === null;
+      this.#failing = failed;
+      if (failed || !this.#isReloadNeeded) for (const done of this.#waiting) done();
+      if (!this.#stopped) await this.#pause(pollDurationMs, failed);
+    }
+    this.#connection?.end();
+    this.#connection = null;
+    this.#running = false;
+  }
+
+  async #connect(): Promise<BackendConnection> {
+    const existing = this.#connection;
+    if (existing !== null && !existing.lost && this.#isOnPreferredServer(existing)) return existing;
+    existing?.end();
+    this.#connection = null;
+    const opened = await this.#open();
+    if (this.#stopped || this.#isDisconnected) {
+      opened.end();
+      throw new Error('nobody asks for the database any more');
+    }
+    this.#connection = opened;
+    return opened;
+  }
+
+  #isOnPreferredServer({ address }: BackendConnection): boolean {
+    const first = this.#options.servers()[0];
+    return first !== undefined && first.host === address.host && first.port === address.port;
+  }
+
+  async #open(): Promise<BackendConnection> {
+    let failure: unknown = new Error('there is no server');
+    for (const address of this.#options.servers()) {
+      try {
+        return await this.#options.open(address);
+      } catch (error) {
+        failure = error;
+      }
+    }
+    throw failure;
+  }
+
+  /**
+   * Checks the fingerprint and reloads if necessary. Returns the duration of the fingerprint query alone, in
+   * milliseconds, because only that query is repeated regularly.
+   */
+  async #poll(connection: BackendConnection): Promise<number> {
+    const timer = setTimeout(
+      () => connection.destroy(new Error('the catalogue was not read in time')),
+      QUERY_TIMEOUT_MS,
+    ).unref();
+    try {
+      const invalidations = this.#invalidations;
+      const beganAtMs = performance.now();
+      const requested = [...this.#requestedNames];
+      const [row] = await connection.query(CATALOG_FINGERPRINT_QUERY);
+      const tookMs = performance.now() - beganAtMs;
+      // An interrupted reload is started again.
+      const isDue = this.#loadingSinceMs !== null || invalidations !== this.#handledInvalidations;
+      if (isDue || (row?.[0] ?? '') !== this.#fingerprint) await this.#loadOrMarkStale(connection);
+      else this.#recordMissing(requested, beganAtMs);
+      this.#handledInvalidations = invalidations;
+      this.#needsCheck = false;
+      return tookMs;
+    } finally {
+      clearTimeout(timer);
+    }
+  }
+
+  /** True if statements may be waiting for the catalog to be reloaded. */
+  get #isReloadNeeded(): boolean {
+    return this.isStale || this.#requestedNames.size > 0;
+  }
+
+  /**
+   * A snapshot stays valid while no server responds, but not once a change has been detected and the reload has failed.
+   */
+  async #loadOrMarkStale(connection: BackendConnection): Promise<void> {
+    try {
+      await this.#load(connection);
+    } catch (error) {
+      this.#needsCheck = true;
+      this.#options.onUpdate();
+      throw error;
+    }
+  }
+
+  async #load(connection: BackendConnection): Promise<void> {
+    const beganAtMs = performance.now();
+    this.#loadingSinceMs = beganAtMs;
+    this.#recordMissing([...this.#requestedNames], beganAtMs);
+    const loader = readCatalog(this.#sources);
+    let step = loader.next();
+    while (!step.done) {
+      const [row] = await connection.query(step.value);
+      step = loader.next(row?.[0] ?? null);
+    }
+    this.#hasRules = (await connection.query(HAS_RULES_SQL)).length > 0;
+    this.#typesDependOnSearchPath =
+      (await connection.query(AMBIGUOUS_COLLATIONS_SQL)).length > 0 ||
+      (await connection.query(AMBIGUOUS_DOMAINS_SQL)).length > 0;
+    this.#fingerprint = step.value.fingerprint;
+    this.facts.snapshot = new CatalogSnapshot(step.value);
+    this.#lastLoadAtMs = performance.now();
+    this.#lastLoadDurationMs = this.#lastLoadAtMs - beganAtMs;
+    this.#loadingSinceMs = null;
+    this.#options.onUpdate();
+  }
+
+  /**
+   * Records names that were requested before this poll. Afterwards they are either in the snapshot or known not to
+   * exist.
+   */
+  #recordMissing(names: readonly string[], nowMs: number): void {
+    if (nowMs - this.#missingSinceMs > MISSING_NAMES_TTL_MS || this.#missingNames.size > MAX_MISSING) {
+      this.#missingNames.clear();
+      this.#missingSinceMs = nowMs;
+    }
+    for (const name of names) {
+      this.#missingNames.add(name);
+      this.#requestedNames.delete(name);
+    }
+  }
+
+  /**
+   * Waits until the next poll is due. If statements are waiting, the pause is only as long as the reload backoff
+   * requires.
+   */
+  async #pause(tookMs: number, failed: boolean): Promise<void> {
+    if (failed) return await this.#sleep(POLL_INTERVAL_MS, 'undisturbed');
+    if (!this.#isReloadNeeded)
+      await this.#sleep(Math.max(POLL_INTERVAL_MS, POLL_BACKOFF_FACTOR * tookMs), 'until-wanted');
+    const backoffMs = this.#lastLoadAtMs + RELOAD_BACKOFF_FACTOR * this.#lastLoadDurationMs - performance.now();
+    if (backoffMs > 0) await this.#sleep(backoffMs, 'undisturbed');
+  }
+
+  async #sleep(ms: number, how: 'undisturbed' | 'until-wanted'): Promise<void> {
+    await new Promise<void>(resolve => {
+      const timer = setTimeout(resolve, ms).unref();
+      if (how === 'undisturbed') return;
+      this.#wake = () => {
+        clearTimeout(timer);
+        resolve();
+      };
+    });
+    this.#wake = null;
+  }
+}
+
+const NO_SETTINGS: ReadonlySet<string> = new Set();

@@ -1,0 +1,152 @@
+// Holds the per-database state that routing needs: the catalog cache, the SQL classifier and the query text cache.
+
+import { type FunctionOverrides, SqlClassifier, type SqlParser } from '@understudy/core/sql';
+import type { BackendConnection } from '../backend/connection.ts';
+import { LoginRefused } from '../backend/login.ts';
+import { type PreparedCounts, QueryTextCache } from '../backend/query-text-cache.ts';
+import type { ServerAddress } from '../backend/socket.ts';
+import type { RouterOptions } from '../options.ts';
+import { connectAsClient, connectAsRouter } from '../pool/internal-connection.ts';
+import type { ClientIdentity } from '../pool/pool-users.ts';
+import { CatalogCache } from './catalog-cache.ts';
+
+/** Maximum number of databases whose state is cached. */
+const MAX_DATABASES = 100;
+/** Maximum number of prepared transaction names that are remembered. The oldest are evicted first. */
+const MAX_PREPARED_DDL_NAMES = 1_000;
+
+function toFunctionOverrides({ functions }: Pick<RouterOptions, 'functions'>): FunctionOverrides {
+  return { allow: new Set(functions.allow), deny: new Set(functions.deny) };
+}
+
+/** The router's cached state for one database. */
+export interface DatabaseState {
+  readonly classifier: SqlClassifier;
+  readonly texts: QueryTextCache;
+  readonly catalog: CatalogCache;
+  /** The client that logged in last. Its credentials are used if the router's role may not connect. */
+  lastClient: ClientIdentity;
+}
+
+/** Creates and caches a {@link DatabaseState} for each database that clients use. */
+export class DatabaseRegistry {
+  readonly #options: RouterOptions;
+  readonly #parser: SqlParser;
+  readonly #servers: () => readonly ServerAddress[];
+  /** Shared with the classifiers, and therefore updated in place. */
+  readonly #overrides: FunctionOverrides;
+  readonly #databases = new Map<string, DatabaseState>();
+  /**
+   * Names of two-phase transactions that changed the schema before they were prepared. These names are cluster-wide.
+   */
+  readonly #preparedWithDdl = new Set<string>();
+  #statementId = 0;
+  /** Totals for all databases since the router started. */
+  readonly prepared: PreparedCounts = { sent: 0, reused: 0 };
+
+  constructor(options: RouterOptions, parser: SqlParser, servers: () => readonly ServerAddress[]) {
+    this.#options = options;
+    this.#parser = parser;
+    this.#servers = servers;
+    this.#overrides = toFunctionOverrides(options);
+  }
+
+  /** Applies changed options. */
+  onOptions(): void {
+    Object.assign(this.#overrides, toFunctionOverrides(this.#options));
+    for (const { classifier } of this.#databases.values()) classifier.invalidate();
+  }
+
+  /** Called when the topology has changed. */
+  onTopology(): void {
+    for (const { catalog } of this.#databases.values()) catalog.onTopology();
+  }
+
+  /**
+   * Returns the state of the database that a client has logged in to. On first use, creates it and starts loading the
+   * catalog.
+   */
+  get(name: string, lastClient: ClientIdentity): DatabaseState {
+    const existing = this.#databases.get(name);
+    if (existing !== undefined) {
+      existing.lastClient = lastClient;
+      return existing;
+    }
+    if (this.#databases.size >= MAX_DATABASES) {
+      const all = [...this.#databases];
+      this.#evict((all.find(([, { catalog }]) => !catalog.isInUse) ?? all[0]!)[0]);
+    }
+    const catalog = new CatalogCache({
+      servers: this.#servers,
+      open: address => this.#open(address, name, database),
+      onUpdate: () => {
+        classifier.invalidate();
+        texts.invalidateStatements();
+      },
+    });
+    const classifier = new SqlClassifier({ parser: this.#parser, facts: catalog.facts, overrides: this.#overrides });
+    const texts = new QueryTextCache(
+      classifier,
+      () => ++this.#statementId,
+      this.prepared,
+      () => catalog.typesDependOnSearchPath || catalog.facts.snapshot?.hasSessionDependentPlans === true,
+    );
+    const database: DatabaseState = { classifier, texts, catalog, lastClient };
+    this.#databases.set(name, database);
+    catalog.touch([]);
+    return database;
+  }
+
+  /** Records a schema change. The database's statements run on the primary until its catalog has been reloaded. */
+  onSchemaChange(name: string): void {
+    const database = this.#databases.get(name);
+    database?.texts.invalidateStatements();
+    database?.catalog.invalidate();
+  }
+
+  /** Records a PREPARE TRANSACTION. Returns true if other workers need to be notified. */
+  recordPreparedTransaction(name: string, hasDdl: boolean): boolean {
+    if (!hasDdl) return this.#preparedWithDdl.delete(name);
+    if (this.#preparedWithDdl.size >= MAX_PREPARED_DDL_NAMES)
+      this.#preparedWithDdl.delete(this.#preparedWithDdl.values().next().value as string);
+    this.#preparedWithDdl.add(name);
+    return true;
+  }
+
+  /** True if the transaction last prepared under this name changed the schema. */
+  preparedTransactionHasDdl(name: string): boolean {
+    return this.#preparedWithDdl.has(name);
+  }
+
+  /** Closes the catalog connections, because they would block dropping, renaming or copying a database. */
+  closeIdle(): void {
+    for (const { catalog } of this.#databases.values()) catalog.disconnect();
+  }
+
+  stop(): void {
+    for (const { catalog } of this.#databases.values()) catalog.stop();
+    this.#databases.clear();
+  }
+
+  /** Sessions that still use the evicted state have no catalog, so their statements run on the primary. */
+  #evict(name: string): void {
+    const database = this.#databases.get(name);
+    this.#databases.delete(name);
+    database?.catalog.stop();
+    database?.classifier.invalidate();
+  }
+
+  async #open(address: ServerAddress, name: string, { lastClient }: DatabaseState): Promise<BackendConnection> {
+    const { router } = this.#options;
+    try {
+      return await connectAsRouter(address, {
+        ...this.#options,
+        router: { ...router, database: name, otherDatabases: [] },
+      });
+    } catch (error) {
+      // Many databases grant CONNECT only to specific roles, so try the client's role.
+      if (!(error instanceof LoginRefused) || error.fields.code === '3D000') throw error;
+      return await connectAsClient(address, lastClient, name, this.#options);
+    }
+  }
+}

@@ -1,0 +1,80 @@
+// Detects through Linux's /proc whether a process has started or reaped any child since a snapshot.
+// `IdlePrimaryDetector` uses it to watch the postmaster.
+
+import { closeSync, openSync, readFileSync, readSync } from 'node:fs';
+
+/** One read of a proc(5) file returns at most a page, so a list of this length may be truncated. */
+const MAX_BYTES = 4000;
+/** Field indexes in /proc/PID/stat, counted from the field after the command name. */
+const STAT_FIELD = { state: 0, parent: 1, childMinorFaults: 8 } as const;
+
+type ProcFiles = readonly [children: number, stat: number];
+
+const buffer = Buffer.allocUnsafeSlow(MAX_BYTES);
+
+/**
+ * The children of a single-threaded process at one moment, and a check whether it has had any other child since.
+ *
+ * A live child appears in the kernel's list of children. A child that has already exited added its page faults to a
+ * counter of its parent before it left that list (wait_task_zombie in kernel/exit.c). A check costs two reads and wakes
+ * no other process.
+ */
+export class ChildProcessSnapshot {
+  readonly #files: ProcFiles;
+  readonly #children: string;
+  readonly #stat: string;
+
+  private constructor(files: ProcFiles) {
+    this.#files = files;
+    this.#children = readProcFile(files[0]);
+    this.#stat = readProcFile(files[1]);
+  }
+
+  /**
+   * Takes a snapshot of process `pid` and its siblings. The caller must close it. Returns null if the parent is not
+   * sleeping, or if the system does not provide the data (it is not Linux, hides other users' processes, or does not
+   * count page faults).
+   */
+  static forSiblingsOf(pid: number): ChildProcessSnapshot | null {
+    const files: number[] = [];
+    try {
+      const parent = parseStatFields(readFileSync(`/proc/${pid}/stat`, 'latin1'))[STAT_FIELD.parent];
+      for (const name of [`task/${parent}/children`, 'stat']) files.push(openSync(`/proc/${parent}/${name}`, 'r'));
+      const list = new ChildProcessSnapshot(files as [number, number]);
+      const fields = parseStatFields(list.#stat);
+      const isComplete = list.#children.length < MAX_BYTES && list.pids.includes(pid);
+      if (isComplete && fields[STAT_FIELD.state] === 'S' && Number(fields[STAT_FIELD.childMinorFaults]) > 0)
+        return list;
+    } catch {
+      // Treat any error as "not available".
+    }
+    for (const file of files) closeSync(file);
+    return null;
+  }
+
+  get pids(): readonly number[] {
+    return this.#children.split(' ').filter(Boolean).map(Number);
+  }
+
+  /**
+   * True if no child has started or exited and the parent is still sleeping. May also return false for harmless
+   * reasons, such as a signal.
+   */
+  isUnchanged(): boolean {
+    try {
+      // The order matters: a child that leaves the list during the first read is already counted in the second.
+      return readProcFile(this.#files[0]) === this.#children && readProcFile(this.#files[1]) === this.#stat;
+    } catch {
+      return false;
+    }
+  }
+
+  close(): void {
+    for (const file of this.#files) closeSync(file);
+  }
+}
+
+const readProcFile = (file: number): string => buffer.toString('latin1', 0, readSync(file, buffer, 0, MAX_BYTES, 0));
+
+/** Splits after the last parenthesis, because the command name may contain any character. */
+const parseStatFields = (stat: string): readonly string[] => stat.slice(stat.lastIndexOf(')') + 2).split(' ');

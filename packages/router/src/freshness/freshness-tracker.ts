@@ -1,0 +1,565 @@
+// Tracks how far each server is in the WAL, so that a read goes to a replica only if that replica has replayed
+// everything the read must see. The routing decision itself is a pure function in core. This file supplies its inputs
+// and does the waiting.
+//
+// When a strong read starts, it takes a read barrier: the ID of the next probe of the primary. A probe fetches the
+// primary's current WAL insert position. Because the probe is sent after the read started, its result covers every
+// commit acknowledged before the read. That result becomes the read's floor, the minimum position that a replica must
+// have replayed. One probe serves all reads that started before it was sent, much like raft's read index. Replicas are
+// polled for their replay positions, rapidly while reads wait and slowly otherwise. If no replica reaches the floor
+// within `freshWaitMs`, the read goes to the primary or fails, as configured.
+//
+// Two optimizations hide the round trip to the primary. A speculative read is sent to a replica while the probe is
+// still in flight, and its response is withheld until the probe confirms that the replica was fresh enough. And if the
+// primary is on this machine and provably idle (`IdlePrimaryDetector`), the previous position is reused without a
+// probe.
+
+import { performance } from 'node:perf_hooks';
+import type { MemberId } from '@understudy/core/cluster';
+import {
+  buildRouterView,
+  type ConsistencyLevel,
+  chooseServer,
+  clockBehindMs,
+  computeFreshnessRequirement,
+  currentTimeline,
+  DEFAULT_READ_POLICY,
+  EVENTUAL_CONSISTENCY,
+  ejectOutliers,
+  type Floor,
+  getStandbySource,
+  type Histogram,
+  isProbeAnswered,
+  isReplicaUsable,
+  LagTracker,
+  mergeFloors,
+  newHistogram,
+  newRouterCausality,
+  nextProbeId,
+  observeReplay,
+  type ProbeCounters,
+  primaryAsCandidate,
+  type ReadBarrier,
+  type ReadPolicy,
+  type ReadRequest,
+  type ReplicaState,
+  type RoutableServer,
+  type RouteDecision,
+  type RouteReason,
+  type RouterCausality,
+  type RouterView,
+  reconcileReplicaStates,
+  recordCommit,
+  recordDuration,
+  recordOtherWorkerCommit,
+  recordPrimaryPosition,
+  recordPrimaryRead,
+  recordReplicaFailure,
+  recordReplicaRead,
+  recordRequestAbandoned,
+  recordRequestFinish,
+  recordRequestStart,
+  type SessionCausality,
+  satisfiesFloor,
+  type TimelinePosition,
+  type Topology,
+  withReadBarrier,
+} from '@understudy/core/routing';
+import type { RouterOptions } from '../options.ts';
+import type { ReplayStatus } from './position-monitor.ts';
+import { PrimaryProber, type PrimaryProberHost, type ProbePurpose } from './primary-probe.ts';
+import { ReadWaiters } from './read-waiters.ts';
+import { ReplicaPoller, type ReplicaPollerHost } from './replica-poll.ts';
+import type { SharedCommitCounter } from './shared-commit-counter.ts';
+
+/** Polling interval while no read is waiting. */
+const SLOW_POLL_MS = 250;
+/**
+ * After this many polls without a read, only every `IDLE_POLL_DIVISOR`th poll runs. That is still often enough for
+ * replicas to count as healthy.
+ */
+const POLLS_UNTIL_IDLE = 20;
+const IDLE_POLL_DIVISOR = 4;
+/**
+ * Delay after a commit before the primary is probed even though no read needs it, so that the floor is known if the
+ * primary dies.
+ */
+const POST_COMMIT_PROBE_MS = 5;
+/**
+ * A lag bound is only as accurate as the samples of the primary's position, so at least this many are taken per
+ * `maxLagMs`.
+ */
+const SAMPLES_PER_BOUND = 4;
+/** Latency outliers are checked every this many slow polls, which is once a second. */
+const POLLS_PER_OUTLIER_CHECK = 4;
+
+/** After a speculative read has missed a commit, reads wait for the probe instead of speculating for this long. */
+const SPECULATION_BACKOFF_MS = 50;
+
+/** A read that was sent to a replica before its barrier was resolved. */
+export interface SpeculativeRead {
+  readonly server: RoutableServer;
+  /** The position that the replica was known to have reached when it was chosen. */
+  readonly position: TimelinePosition;
+  readonly barrier: ReadBarrier;
+}
+
+/** A routing decision to wait until a server reports its position. */
+type WaitDecision = Extract<RouteDecision, { readonly kind: 'wait-probe' | 'wait-replay' }>;
+
+/**
+ * Probes the primary, polls the replicas, stores their positions and wakes the reads that wait for them. The primary's
+ * floor is probed only when a read needs it or shortly after a commit.
+ */
+export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
+  readonly #options: RouterOptions;
+  #policy: ReadPolicy;
+  readonly #causality: RouterCausality = newRouterCausality();
+  readonly #commits: SharedCommitCounter;
+  readonly #waiters: ReadWaiters;
+  readonly lag: LagTracker = new LagTracker();
+  readonly floors: PrimaryProberHost['floors'] = { asked: 0, proven: 0 };
+  readonly connectionsTo: PrimaryProberHost['connectionsTo'];
+  #view: RouterView;
+  #primary: PrimaryProber | null = null;
+  readonly #pollers = new Map<MemberId, ReplicaPoller>();
+  #states: ReadonlyMap<MemberId, ReplicaState> = new Map();
+  #primaryCandidate: ReplicaState | null = null;
+  #probeTimer: NodeJS.Timeout | null = null;
+  #slowTimer: NodeJS.Timeout | null = null;
+  #slowPolls = 0;
+  /** Number of slow polls since the last read. */
+  #pollsSinceLastRead = 0;
+  #stopped = false;
+  /** Speculative reads are suspended until this time, because writes are in progress. */
+  #noSpeculationUntilMs = 0;
+  /** Histograms of wait times, by reason. One read may wait first for its floor and then for a replica. */
+  readonly waits: Map<RouteReason, Histogram> = new Map();
+  /**
+   * The system identifier from pg_control in decimal, to which tokens are bound. Null until a primary has reported it.
+   */
+  systemIdentifier: string | null = null;
+
+  constructor(
+    options: RouterOptions,
+    topology: Topology,
+    commits: SharedCommitCounter,
+    connectionsTo: PrimaryProberHost['connectionsTo'],
+  ) {
+    this.connectionsTo = connectionsTo;
+    this.#options = options;
+    this.#commits = commits;
+    this.#policy = toReadPolicy(options);
+    this.#waiters = new ReadWaiters(options.maxClients);
+    this.#view = this.#buildView(topology, 'warm');
+    this.#syncPollers(topology);
+  }
+
+  get probes(): ProbeCounters {
+    return this.#causality.probes;
+  }
+
+  /** Starts polling. Resolves when every server has been queried once, so that the first reads do not have to wait. */
+  async start(): Promise<void> {
+    this.#slowTimer = setInterval(() => this.#slowPoll(), SLOW_POLL_MS).unref();
+    await Promise.all([this.#primary?.probe('floor'), ...[...this.#pollers.values()].map(poll => poll.poll())]);
+  }
+
+  stop(): void {
+    this.#stopped = true;
+    if (this.#slowTimer) clearInterval(this.#slowTimer);
+    if (this.#probeTimer) clearTimeout(this.#probeTimer);
+    this.#primary?.end();
+    for (const poll of this.#pollers.values()) poll.end();
+    this.#waiters.wakeAll();
+  }
+
+  onTopology(topology: Topology): void {
+    this.#view = this.#buildView(topology, 'slow');
+    this.#syncPollers(topology);
+    this.#probe(this.#probePurpose());
+    this.#pollAll();
+    this.#waiters.wakeAll();
+  }
+
+  /** Applies changed options. */
+  onOptions(): void {
+    this.#policy = toReadPolicy(this.#options);
+    this.onTopology(this.#view.topology);
+  }
+
+  #buildView(topology: Topology, start: 'warm' | 'slow'): RouterView {
+    const now = performance.now();
+    const replicas = reconcileReplicaStates(topology, [...this.#states.values()], now, start);
+    this.#primaryCandidate = this.#getPrimaryCandidate(topology, now);
+    const primary = this.#primaryCandidate;
+    this.#states = new Map([...replicas, ...(primary ? [primary] : [])].map(state => [state.server.id, state]));
+    return buildRouterView({ topology, replicas, primary, causality: this.#causality, policy: this.#policy });
+  }
+
+  /**
+   * Returns the primary as a load-balancing candidate if `readsOnPrimary` is `share`, otherwise null. Its load
+   * statistics are kept while it remains the primary on the same timeline.
+   */
+  #getPrimaryCandidate({ primary, ...topology }: Topology, nowMs: number): ReplicaState | null {
+    if (this.#policy.readsOnPrimary !== 'share' || primary.kind === 'absent') return null;
+    const before = this.#primaryCandidate;
+    const same =
+      before !== null &&
+      isSameServer(before.server, primary.server) &&
+      before.server.timeline === primary.server.timeline;
+    return same ? before : primaryAsCandidate(primary.server, { ...topology, primary }, nowMs);
+  }
+
+  #syncPollers(topology: Topology): void {
+    const server = topology.primary.kind === 'absent' ? null : topology.primary.server;
+    const probed = this.#primary;
+    if (probed === null || server === null || !isSameServer(probed.server, server) || probed.term !== topology.term) {
+      probed?.end();
+      this.#primary = server === null ? null : new PrimaryProber(server, topology.term, this.#options, this);
+    }
+    for (const [id, poll] of this.#pollers) {
+      if (topology.replicas.some(replica => replica.id === id) && this.#states.get(id) === poll.state) continue;
+      poll.end();
+      this.#pollers.delete(id);
+    }
+    for (const { id } of topology.replicas) {
+      const state = this.#states.get(id);
+      if (state && !this.#pollers.has(id)) this.#pollers.set(id, new ReplicaPoller(state, this.#options, this));
+    }
+  }
+
+  // ---- Notifications from sessions
+
+  /** Must be called before a commit is acknowledged to a client. */
+  noteCommit(session: SessionCausality): void {
+    this.#commits.increment();
+    recordCommit(this.#causality, session);
+    this.#probeTimer ??= setTimeout(() => {
+      this.#probeTimer = null;
+      if (this.#probePurpose() === 'floor') this.#probe('floor');
+    }, POST_COMMIT_PROBE_MS);
+  }
+
+  notePrimaryRead(session: SessionCausality): void {
+    recordPrimaryRead(this.#causality, session);
+  }
+
+  noteReplicaRead(id: MemberId, session: SessionCausality): void {
+    const state = this.#states.get(id);
+    if (state !== undefined) recordReplicaRead(state, session);
+  }
+
+  onReadStarted(id: MemberId): void {
+    const state = this.#states.get(id);
+    if (state !== undefined) recordRequestStart(state);
+  }
+
+  onReadFinished(id: MemberId, latencyMs: number): void {
+    const state = this.#states.get(id);
+    if (state !== undefined) recordRequestFinish(state, latencyMs, performance.now());
+  }
+
+  onReadAbandoned(id: MemberId): void {
+    const state = this.#states.get(id);
+    if (state !== undefined) recordRequestAbandoned(state);
+  }
+
+  onReadFailed(id: MemberId, sent: 'started' | 'not-started'): void {
+    const state = this.#states.get(id);
+    if (state !== undefined) recordReplicaFailure(state, sent, performance.now(), this.#policy.balance);
+  }
+
+  // ---- Queries from sessions
+
+  /**
+   * Creates the barrier for a read that starts now. Other clients may have just committed, and only the next probe is
+   * guaranteed to cover those commits.
+   */
+  createBarrier(): ReadBarrier {
+    this.#pollsSinceLastRead = 0;
+    if (this.#commits.checkForPeerCommits()) recordOtherWorkerCommit(this.#causality);
+    const probeId = this.#options.strongSees === 'everybody' ? nextProbeId(this.probes) : this.#causality.probeId;
+    return { probeId, floor: null };
+  }
+
+  /** True if the barrier's probe has not completed, so its floor is still unknown. */
+  isPending({ floor, probeId }: ReadBarrier): boolean {
+    return floor === null && !isProbeAnswered(this.probes, probeId);
+  }
+
+  /**
+   * Chooses a replica for a strong read whose barrier is still pending. Usually nothing has been written since the last
+   * probe, so the read can run immediately as long as its response is withheld until validation. Returns null if
+   * speculation is not possible or unlikely to succeed.
+   */
+  planSpeculativeRead(request: ReadRequest, barrier: ReadBarrier, session: SessionCausality): SpeculativeRead | null {
+    const now = performance.now();
+    if (request.level.kind !== 'strong' || !this.isPending(barrier) || now < this.#noSpeculationUntilMs) return null;
+    const { floor } = this.#causality;
+    const known = withReadBarrier(this.#view, { probeId: this.probes.answered, floor });
+    const decision = chooseServer(known, toRouteRequest(request), session, now, Math.random);
+    if (decision.kind !== 'replica') return null;
+    return { server: decision.replica.server, position: decision.replica.position, barrier };
+  }
+
+  /**
+   * Starts resolving the barrier of a speculative read while the replica executes it. If the primary is idle and other
+   * reads are in flight, this is put off until a response arrives, so that one idle check covers more reads.
+   */
+  startValidation({ barrier }: SpeculativeRead): void {
+    const canWait = this.#primary?.isPrimaryIdle === true && this.#view.candidates.some(hasReadsInFlight);
+    if (!canWait) this.#primary?.requestProbe(barrier.probeId);
+  }
+
+  /**
+   * Checks whether the replica had replayed everything that the speculative read had to see. Returns `unknown` while
+   * the barrier is pending.
+   */
+  validateSpeculativeRead({ position, barrier }: SpeculativeRead): 'right' | 'wrong' | 'unknown' {
+    if (this.isPending(barrier) && this.#primary?.isPrimaryIdle === true) this.#primary.tryResolveLocally();
+    if (this.isPending(barrier)) return 'unknown';
+    barrier.floor ??= this.#causality.floor;
+    if (satisfiesFloor(position, barrier.floor, this.#view.topology)) return 'right';
+    // While writes are in progress, the next speculative reads would be wasted too.
+    this.#noSpeculationUntilMs = performance.now() + SPECULATION_BACKOFF_MS;
+    return 'wrong';
+  }
+
+  /**
+   * Decides which server serves the read, or what the read must wait for. Starts the probes that the decision needs.
+   */
+  choose(request: ReadRequest, barrier: ReadBarrier, session: SessionCausality): RouteDecision {
+    const now = performance.now();
+    if (request.level.kind === 'bounded' && now - this.lag.sampledAtMs > request.level.maxLagMs / SAMPLES_PER_BOUND) {
+      this.#probe('sample');
+      this.#pollAll();
+    }
+    const decision = chooseServer(this.#viewFor(barrier), toRouteRequest(request), session, now, Math.random);
+    if (decision.kind === 'wait-probe') this.#primary?.requestProbe(decision.probeId);
+    return decision;
+  }
+
+  /** Resolves when the caller should call {@link choose} again, and records the wait time. */
+  async waitToRetry(decision: WaitDecision): Promise<void> {
+    if (this.#stopped) return;
+    const sinceMs = performance.now();
+    await this.#waitForUpdate(decision);
+    let waits = this.waits.get(decision.reason);
+    if (waits === undefined) this.waits.set(decision.reason, (waits = newHistogram()));
+    recordDuration(waits, performance.now() - sinceMs);
+  }
+
+  #waitForUpdate(decision: WaitDecision): Promise<void> {
+    if (decision.kind === 'wait-probe') return this.#waiters.waitForProbe(decision.probeId, decision.timeoutMs);
+    const done = this.#waiters.waitForReplay(decision.floor.lsn, decision.timeoutMs);
+    this.#pollAll();
+    return done;
+  }
+
+  /** True if replica `id`, which is already running other reads of the session, is also fresh enough for this read. */
+  canPipelineOn(id: MemberId, level: ConsistencyLevel, barrier: ReadBarrier, session: SessionCausality): boolean {
+    const state = this.#states.get(id);
+    if (state === undefined) return false;
+    const view = this.#viewFor(barrier);
+    const now = performance.now();
+    const required = computeFreshnessRequirement(level, session, view, now);
+    return (
+      required.kind === 'floor' &&
+      (required.onlyReplica === null || required.onlyReplica === id) &&
+      isReplicaUsable(state, level, now, this.#policy.balance) &&
+      satisfiesFloor(state.position, required.floor, view.topology)
+    );
+  }
+
+  /**
+   * Resolves to true once the replica has replayed up to the barrier, or to false after `freshWaitMs`. Resolves to true
+   * immediately if there is no primary to probe, since no newer position can be learned.
+   */
+  async waitUntilReplayed(id: MemberId, barrier: ReadBarrier): Promise<boolean> {
+    const deadlineMs = performance.now() + this.#options.freshWaitMs;
+    for (;;) {
+      const { topology } = this.#view;
+      if (
+        this.#stopped ||
+        topology.primary.kind === 'absent' ||
+        topology.isStale ||
+        getStandbySource(topology) !== null
+      )
+        return true;
+      this.#viewFor(barrier);
+      const state = this.#states.get(id);
+      if (barrier.floor !== null && state !== undefined && satisfiesFloor(state.position, barrier.floor, topology))
+        return true;
+      const leftMs = deadlineMs - performance.now();
+      if (leftMs <= 0) return false;
+      const done =
+        barrier.floor === null
+          ? this.#waiters.waitForProbe(barrier.probeId, leftMs)
+          : this.#waiters.waitForReplay(barrier.floor.lsn, leftMs);
+      if (barrier.floor === null) this.#probe('floor');
+      else this.#pollAll();
+      await done;
+    }
+  }
+
+  /** Returns the routing view as of the barrier, so that commits made after the read started do not delay it. */
+  #viewFor(barrier: ReadBarrier): RouterView {
+    const { probes, probeId, floor } = this.#causality;
+    if (barrier.floor === null && isProbeAnswered(probes, barrier.probeId)) barrier.floor = floor;
+    // Without a primary there are no new commits and nothing to probe, so the positions that this router has seen are
+    // the best available.
+    if (barrier.floor === null && this.#view.topology.primary.kind === 'absent') return this.#view;
+    if (barrier.probeId === probeId && (barrier.floor === null || barrier.floor === floor)) return this.#view;
+    return withReadBarrier(this.#view, barrier);
+  }
+
+  /**
+   * Returns the floor that covers all of the session's reads and writes, for its token. Returns null while a probe is
+   * outstanding; call again after {@link waitForNextProbe}.
+   */
+  sessionFloor(session: SessionCausality): Floor | null {
+    const required = computeFreshnessRequirement({ kind: 'session' }, session, this.#view, performance.now());
+    if (required.kind === 'floor' && required.onlyReplica === null && required.floor.lsn > 0n) return required.floor;
+    if (required.kind === 'floor' && isProbeAnswered(this.#causality.probes, 1))
+      return mergeFloors(required.floor, this.#causality.floor, this.#view.topology);
+    return null;
+  }
+
+  /** Resolves when the barrier's probe has completed, or after `freshWaitMs`. */
+  waitForBarrier({ probeId }: ReadBarrier): Promise<void> {
+    if (this.#stopped) return Promise.resolve();
+    this.#primary?.requestProbe(probeId);
+    return this.#waiters.waitForProbeShared(probeId, this.#policy.freshWaitMs);
+  }
+
+  /** Resolves when a pending barrier is resolved or a replica reaches the barrier's floor, or after `freshWaitMs`. */
+  waitForProgress(barrier: ReadBarrier): Promise<void> {
+    if (this.#stopped || this.isPending(barrier)) return this.waitForBarrier(barrier);
+    const done = this.#waiters.waitForReplay((barrier.floor ?? this.#causality.floor).lsn, this.#policy.freshWaitMs);
+    this.#pollAll();
+    return done;
+  }
+
+  /** Starts a new probe and resolves when it completes, or after `timeoutMs`. */
+  waitForNextProbe(timeoutMs: number): Promise<void> {
+    if (this.#stopped) return Promise.resolve();
+    const done = this.#waiters.waitForProbe(this.probes.sent + 1, timeoutMs);
+    this.#probe('floor');
+    return done;
+  }
+
+  /**
+   * Resolves when the servers have reported all positions that the session's floor depends on, or after `timeoutMs`.
+   */
+  async resolveSessionFloor(session: SessionCausality, timeoutMs: number): Promise<void> {
+    const endMs = performance.now() + timeoutMs;
+    for (;;) {
+      computeFreshnessRequirement({ kind: 'session' }, session, this.#view, performance.now());
+      const leftMs = endMs - performance.now();
+      if ((session.primaryProbeId === 0 && session.replicaId === null) || leftMs <= 0 || this.#stopped) return;
+      if (session.primaryProbeId > 0) await this.waitForNextProbe(leftMs);
+      else {
+        // Check again after a response from any replica.
+        const answered = this.#waiters.waitForReplay(0n, Math.min(leftMs, SLOW_POLL_MS));
+        this.#pollAll();
+        await answered;
+      }
+    }
+  }
+
+  /**
+   * Upper bound, in milliseconds, of how far the clocks of replicas on other machines are behind the primary's. A read
+   * that uses the current time on such a replica could miss rows that have just become due on the primary.
+   */
+  get clocksBehindMs(): number {
+    const primary = this.#primary;
+    if (primary === null) return 0;
+    const others = [...this.#pollers.values()].filter(({ server }) => server.host !== primary.server.host);
+    return Math.max(0, ...others.map(({ clock }) => clockBehindMs(clock, primary.clock)));
+  }
+
+  /** The state of each replica, for display. */
+  get replicas(): readonly ReplicaState[] {
+    return this.#view.candidates;
+  }
+
+  /** Number of reads that are waiting for a fresh replica. */
+  get waiting(): number {
+    return this.#waiters.size;
+  }
+
+  // ---- Callbacks of the prober and the pollers
+
+  get wantedLsn(): bigint | null {
+    return this.#stopped ? null : this.#waiters.wantedLsn;
+  }
+
+  onProbeResult(probeId: number, position: TimelinePosition): void {
+    recordPrimaryPosition(this.#causality, probeId, position, this.#view.topology);
+    this.#waiters.onProbeResult(this.probes.answered);
+  }
+
+  onIdentity(systemIdentifier: string): void {
+    this.systemIdentifier ??= systemIdentifier;
+  }
+
+  onReplay(state: ReplicaState, probe: number, timeline: number, { lsn, paused }: ReplayStatus): void {
+    const now = performance.now();
+    const position = { timeline, lsn };
+    const { topology } = this.#view;
+    // A replica past the fork point has diverged, so its LSNs cannot be compared with the primary's.
+    const isOnCurrentHistory = satisfiesFloor(position, { timeline: currentTimeline(topology), lsn: 1n }, topology);
+    const observation = {
+      position,
+      primaryLsn: this.lag.newest ?? 0n,
+      lagMs: isOnCurrentHistory ? this.lag.ageMs(lsn, now) : Number.POSITIVE_INFINITY,
+      replayPaused: paused,
+      probe,
+    };
+    observeReplay(state, observation, now, this.#policy.balance);
+    // Progress of an unusable replica does not help any waiting read.
+    if (isReplicaUsable(state, EVENTUAL_CONSISTENCY, now, this.#policy.balance)) this.#waiters.onReplay(lsn);
+  }
+
+  // ---- Polling
+
+  #probePurpose(): ProbePurpose {
+    return isProbeAnswered(this.probes, this.#causality.probeId) ? 'sample' : 'floor';
+  }
+
+  #probe(purpose: ProbePurpose): void {
+    if (!this.#stopped) void this.#primary?.probe(purpose);
+  }
+
+  #pollAll(): void {
+    if (this.#stopped) return;
+    this.#primary?.flushTrigger.schedule();
+    for (const poll of this.#pollers.values()) void poll.poll();
+  }
+
+  #slowPoll(): void {
+    this.#slowPolls += 1;
+    this.#pollsSinceLastRead += 1;
+    if (this.#pollsSinceLastRead > POLLS_UNTIL_IDLE && this.#slowPolls % IDLE_POLL_DIVISOR !== 0) return;
+    this.#probe(this.#probePurpose());
+    this.#pollAll();
+    if (this.#slowPolls % POLLS_PER_OUTLIER_CHECK === 0)
+      ejectOutliers(this.#view.candidates, performance.now(), this.#policy.balance);
+  }
+}
+
+const hasReadsInFlight = ({ inFlight }: ReplicaState): boolean => inFlight > 0;
+
+const toRouteRequest = ({ preference, level, waitedMs, batchReplicaId }: ReadRequest) =>
+  ({ demand: 'replica', preference, level, waitedMs, batchReplicaId }) as const;
+
+function toReadPolicy(options: RouterOptions): ReadPolicy {
+  const { freshWaitMs, onStale, readsOnPrimary, zone, replicaMaxLagMs, replicaMaxLagBytes } = options;
+  const balance = { ...DEFAULT_READ_POLICY.balance, maxLagMs: replicaMaxLagMs, maxLagBytes: replicaMaxLagBytes };
+  return { balance, freshWaitMs, onStale, readsOnPrimary, zone };
+}
+
+function isSameServer(a: RoutableServer, b: RoutableServer): boolean {
+  return a.id === b.id && a.host === b.host && a.port === b.port;
+}

@@ -1,0 +1,125 @@
+// Avoids probing a primary on this machine when it provably has not committed anything since the last probe.
+//
+// Every commit needs a server process. The detector takes a census of the postmaster's children and checks that each is
+// either a process that never commits user data or the backend of one of the router's pooled connections. As long as
+// the set of children is unchanged (`ChildProcessSnapshot`) and the router has sent nothing on those connections, no
+// commit can have happened, and the last position is still valid. In any uncertain case the primary is probed.
+
+import { performance } from 'node:perf_hooks';
+import { AGENT_ROLE, REPLICATION_ROLE } from '@understudy/core/cluster';
+import type { TimelinePosition } from '@understudy/core/routing';
+import type { BackendConnection } from '../backend/connection.ts';
+import { ChildProcessSnapshot } from './child-process-snapshot.ts';
+import type { PositionMonitor } from './position-monitor.ts';
+
+/**
+ * Selects the processes that never commit user data: PostgreSQL's auxiliary processes, WAL senders that cannot run SQL,
+ * and the sessions in which Understudy monitors the server and maintains its roles. Any other process might, such as a
+ * background worker or a WAL sender that is still logging in and has no database yet.
+ *
+ * The lock timeout is needed because the view reads catalogs that another session may have locked, and probes queued
+ * behind this query must not wait for that.
+ */
+const NON_WRITING_PIDS_SQL = `SET LOCAL lock_timeout = 1;
+  SELECT pid FROM pg_stat_activity
+  WHERE backend_type IN ('checkpointer', 'background writer', 'walwriter', 'walsummarizer', 'io worker', 'archiver', 'autovacuum launcher', 'logical replication launcher')
+    OR backend_type = 'walsender' AND datid IS NULL AND usesysid IS NOT NULL
+    OR backend_type IN ('client backend', 'walsender') AND (usename = current_user OR usename IN ('${AGENT_ROLE}', '${REPLICATION_ROLE}') AND datname = current_database())`;
+
+/** A census costs more than a probe, so it is taken only after this many probes without one. */
+const PROBES_PER_CENSUS = 100;
+/** Delay before retrying after a census that found an unknown process. */
+const RETRY_MS = 1000;
+
+/** A snapshot in which every process of the primary is either non-writing or the backend of one of `connections`. */
+interface Census {
+  readonly processes: ChildProcessSnapshot;
+  readonly connections: readonly BackendConnection[];
+}
+
+/** Probes the primary, and reuses the result for as long as the primary is provably idle. */
+export class IdlePrimaryDetector {
+  readonly #monitor: PositionMonitor;
+  readonly #pooled: () => Iterable<BackendConnection>;
+  #census: Census | null = null;
+  /** The last probe result, and the message count just before that probe was sent. */
+  #lastProbe: { readonly position: TimelinePosition; readonly messageCount: number } | null = null;
+  #probesSinceCensus = 0;
+  #notBeforeMs = 0;
+
+  /** @param pooled Returns the router's pooled client connections to the primary. */
+  constructor(monitor: PositionMonitor, pooled: () => Iterable<BackendConnection>) {
+    this.#monitor = monitor;
+    this.#pooled = pooled;
+  }
+
+  /** Returns a position that covers every commit so far, or null if the primary must be probed. */
+  position(): TimelinePosition | null {
+    const [census, lastProbe] = [this.#census, this.#lastProbe];
+    if (census === null || lastProbe === null || countMessages(census) !== lastProbe.messageCount) return null;
+    if (census.processes.isUnchanged()) return lastProbe.position;
+    this.#discardCensus();
+    return null;
+  }
+
+  /** Probes the primary. Calls must not overlap. Rejects like {@link PositionMonitor.probePrimary}. */
+  async probe(): Promise<TimelinePosition> {
+    const census = this.#census;
+    const messageCount = census === null ? null : countMessages(census);
+    this.#lastProbe = null;
+    if (census?.connections.some(connection => connection.lost)) this.#discardCensus();
+    const position = await this.#monitor.probePrimary();
+    if (messageCount !== null && census === this.#census) this.#lastProbe = { position, messageCount };
+    if (
+      this.#census === null &&
+      ++this.#probesSinceCensus >= PROBES_PER_CENSUS &&
+      performance.now() >= this.#notBeforeMs
+    )
+      void this.#takeCensus();
+    return position;
+  }
+
+  end(): void {
+    this.#notBeforeMs = Number.POSITIVE_INFINITY;
+    this.#discardCensus();
+  }
+
+  async #takeCensus(): Promise<void> {
+    const { server, processId } = this.#monitor;
+    this.#probesSinceCensus = 0;
+    this.#notBeforeMs = performance.now() + RETRY_MS;
+    // The server's PIDs are known to belong to this machine only if it is reached through a Unix socket.
+    const processes =
+      server.socket === undefined || processId === null ? null : ChildProcessSnapshot.forSiblingsOf(processId);
+    if (processes === null) return;
+    // Query after taking the snapshot: a PID in the result is then the same process as in the snapshot, or else the
+    // snapshot shows a change.
+    const nonWriting = await this.#monitor.query(NON_WRITING_PIDS_SQL).catch(() => []);
+    const connections = [...this.#pooled()];
+    const known = new Set([...nonWriting.map(([pid]) => Number(pid)), ...connections.map(({ key }) => key?.processId)]);
+    const hasEnded = this.#notBeforeMs === Number.POSITIVE_INFINITY;
+    if (hasEnded || !processes.pids.every(pid => known.has(pid))) return processes.close();
+    this.#discardCensus();
+    this.#census = { processes, connections };
+    this.#notBeforeMs = 0;
+  }
+
+  #discardCensus(): void {
+    this.#census?.processes.close();
+    this.#census = null;
+    this.#lastProbe = null;
+  }
+}
+
+/**
+ * Returns a counter that increases with every message sent on the census's connections. Returns null if one of them is
+ * busy, or was lost and may still be running a statement.
+ */
+function countMessages({ connections }: Census): number | null {
+  let messageCount = 0;
+  for (const { pendingResponses, lost } of connections) {
+    if (lost || pendingResponses.size > 0) return null;
+    messageCount += pendingResponses.total;
+  }
+  return messageCount;
+}

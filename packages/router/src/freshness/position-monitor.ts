@@ -1,0 +1,209 @@
+// The internal connection over which the router queries one server's WAL position and samples its clock.
+
+import { performance } from 'node:perf_hooks';
+import { endOfLastRecord, formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
+import {
+  type RoutableServer,
+  ServerClock,
+  SYSTEM_IDENTIFIER_QUERY,
+  type TimelinePosition,
+} from '@understudy/core/routing';
+import type { BackendConnection } from '../backend/connection.ts';
+import { StatementRefused } from '../backend/errors.ts';
+import { InternalQuery } from '../backend/internal-query.ts';
+import type { RouterOptions } from '../options.ts';
+import { connectAsRouter } from '../pool/internal-connection.ts';
+import { fetchInsertLsn } from './insert-lsn.ts';
+
+/** Each query has a `timed` variant that also returns the server's clock, in seconds, as its last column. */
+interface PositionQuery {
+  readonly plain: InternalQuery;
+  readonly timed: InternalQuery;
+}
+
+const positionQuery = (columns: string, from = ''): PositionQuery => ({
+  plain: new InternalQuery(`SELECT ${columns} ${from}`),
+  timed: new InternalQuery(`SELECT ${columns}, pg_catalog.date_part('epoch', pg_catalog.clock_timestamp()) ${from}`),
+});
+
+const PROBE_PRIMARY = positionQuery(
+  'l, pg_catalog.pg_walfile_name(l)',
+  'FROM pg_catalog.pg_current_wal_insert_lsn() AS l',
+);
+const POLL_REPLICA = positionQuery(
+  "pg_catalog.pg_last_wal_replay_lsn(), pg_catalog.pg_is_in_recovery() AND pg_catalog.pg_get_wal_replay_pause_state() <> 'not paused'",
+);
+/** Interval between samples of the server's clock. */
+const CLOCK_INTERVAL_MS = 200;
+/** The first PostgreSQL version that supports WAIT FOR LSN. */
+const WAIT_FOR_LSN_VERSION = 19;
+const RECONNECT_MS = 200;
+
+/** The replay position of a replica, and whether replay is paused. */
+export interface ReplayStatus {
+  readonly lsn: Lsn;
+  readonly paused: boolean;
+}
+
+/** A connection to one server, as the router's role, for position queries. It reconnects on demand. */
+export class PositionMonitor {
+  readonly server: RoutableServer;
+  readonly clock: ServerClock = new ServerClock();
+  readonly #options: RouterOptions;
+  #connection: BackendConnection | null = null;
+  /** Cached per connection, because a primary cannot change its timeline while a connection to it stays open. */
+  #timeline: { readonly connection: BackendConnection; readonly timeline: number } | null = null;
+  /** A pooler between the router and the server may not support the fast path. */
+  #fastPath: 'untried' | 'works' | 'refused' = 'untried';
+  #opening: Promise<BackendConnection> | null = null;
+  #closedAtMs = Number.NEGATIVE_INFINITY;
+  #ended = false;
+  #clockAtMs = Number.NEGATIVE_INFINITY;
+  /** Number of unanswered queries, and the time at which the last one was sent. */
+  #pendingQueries = 0;
+  #lastQueryAtMs = 0;
+  #watchdog: NodeJS.Timeout | null = null;
+
+  constructor(server: RoutableServer, options: RouterOptions) {
+    this.server = server;
+    this.#options = options;
+  }
+
+  /** PID of the backend, or null if there is no connection. */
+  get processId(): number | null {
+    return this.#connection?.key?.processId ?? null;
+  }
+
+  /** Runs any other query and returns its rows as text. Rejects on a server error or a timeout. */
+  query(sql: string): Promise<(string | null)[][]> {
+    return this.#withTimeout(connection => connection.query(sql));
+  }
+
+  /** Returns the primary's insert position. Rejects if the server is not a primary or does not respond in time. */
+  probePrimary(): Promise<TimelinePosition> {
+    const known = this.#timeline;
+    if (known?.connection !== this.#connection || performance.now() - this.#clockAtMs >= CLOCK_INTERVAL_MS)
+      return this.#probeWithSql();
+    return this.#withTimeout(fetchInsertLsn).then(
+      lsn => {
+        this.#fastPath = 'works';
+        return { lsn: endOfLastRecord(lsn), timeline: known.timeline };
+      },
+      () => {
+        if (this.#fastPath === 'untried') this.#fastPath = 'refused';
+        this.#timeline = null;
+        return this.#probeWithSql();
+      },
+    );
+  }
+
+  async #probeWithSql(): Promise<TimelinePosition> {
+    const connection = this.#connection;
+    const row = await this.#queryPosition(PROBE_PRIMARY);
+    if (!row) throw new Error('no position');
+    // A WAL segment name starts with the timeline, as eight hexadecimal digits.
+    const timeline = Number.parseInt(String(row[1]).slice(0, 8), 16);
+    if (connection !== null && this.#fastPath !== 'refused') this.#timeline = { connection, timeline };
+    return { lsn: endOfLastRecord(parseLsn(String(row[0]))), timeline };
+  }
+
+  /** Returns the replica's replay status, or null if the server is not a replica. */
+  async fetchReplayStatus(): Promise<ReplayStatus | null> {
+    const row = await this.#queryPosition(POLL_REPLICA);
+    const text = row?.[0];
+    return text === null || text === undefined ? null : { lsn: parseLsn(text), paused: row?.[1] === 't' };
+  }
+
+  /**
+   * On PostgreSQL 19 and later, waits on the replica until it has replayed up to `lsn` or `timeoutMs` has passed, which
+   * avoids polling. WAIT FOR LSN ignores timelines, so the caller must confirm the position with {@link
+   * fetchReplayStatus}. Returns false if the server is older or not connected yet.
+   */
+  async waitForReplay(lsn: Lsn, timeoutMs: number): Promise<boolean> {
+    const version = Number.parseInt(this.#connection?.parameters.get('server_version') ?? '0', 10);
+    if (version < WAIT_FOR_LSN_VERSION) return false;
+    await this.query(`WAIT FOR LSN '${formatLsn(lsn)}' WITH (TIMEOUT '${Math.ceil(timeoutMs)}ms', NO_THROW)`);
+    return true;
+  }
+
+  /**
+   * Returns the system identifier, which all servers of a cluster share. Returns null if the role may not read it, in
+   * which case tokens are not bound to the cluster.
+   */
+  async systemIdentifier(): Promise<string | null> {
+    try {
+      return (await this.query(SYSTEM_IDENTIFIER_QUERY))[0]?.[0] ?? null;
+    } catch (error) {
+      if (error instanceof StatementRefused) return null;
+      throw error;
+    }
+  }
+
+  end(): void {
+    this.#ended = true;
+    this.#connection?.end();
+    this.#connection = null;
+  }
+
+  /** Runs a single-row query, and samples the server's clock if a sample is due. */
+  async #queryPosition({ plain, timed }: PositionQuery): Promise<(string | null)[] | undefined> {
+    // Connect first, so that connection setup does not count as round-trip time.
+    if (this.#connection === null) await this.#open();
+    const askedAtMs = performance.now();
+    if (askedAtMs - this.#clockAtMs < CLOCK_INTERVAL_MS)
+      return (await this.#withTimeout(connection => plain.run(connection)))[0];
+    this.#clockAtMs = askedAtMs;
+    const [row] = await this.#withTimeout(connection => timed.run(connection));
+    if (row) this.clock.record({ askedAtMs, clockMs: Number(row.at(-1)) * 1000, answeredAtMs: performance.now() });
+    return row;
+  }
+
+  /** Runs a query, and destroys the connection if the server does not respond within the connect timeout. */
+  async #withTimeout<T>(query: (connection: BackendConnection) => Promise<T>): Promise<T> {
+    const connection = this.#connection ?? (await this.#open());
+    this.#pendingQueries += 1;
+    this.#lastQueryAtMs = performance.now();
+    if (this.#watchdog === null)
+      this.#watchdog = setTimeout(() => this.#closeIfUnresponsive(), this.#options.connectTimeoutMs).unref();
+    try {
+      return await query(connection);
+    } finally {
+      this.#pendingQueries -= 1;
+    }
+  }
+
+  /** One timer covers many queries, since most complete long before it fires. */
+  #closeIfUnresponsive(): void {
+    this.#watchdog = null;
+    if (this.#pendingQueries === 0) return;
+    const leftMs = this.#lastQueryAtMs + this.#options.connectTimeoutMs - performance.now();
+    if (leftMs <= 0) this.#connection?.destroy(new Error('the server did not answer in time'));
+    else this.#watchdog = setTimeout(() => this.#closeIfUnresponsive(), leftMs).unref();
+  }
+
+  #open(): Promise<BackendConnection> {
+    if (this.#ended) return Promise.reject(new Error('the monitor has ended'));
+    if (performance.now() - this.#closedAtMs < RECONNECT_MS)
+      return Promise.reject(new Error('the server was unreachable a moment ago'));
+    this.#opening ??= this.#connect().finally(() => {
+      this.#opening = null;
+    });
+    return this.#opening;
+  }
+
+  async #connect(): Promise<BackendConnection> {
+    try {
+      const connection = await connectAsRouter(this.server, this.#options, { member: this.server.id });
+      connection.socket.once('close', () => {
+        if (this.#connection === connection) this.#connection = null;
+        this.#closedAtMs = performance.now();
+      });
+      if (this.#ended) connection.end();
+      else this.#connection = connection;
+      return connection;
+    } catch (error) {
+      this.#closedAtMs = performance.now();
+      throw error;
+    }
+  }
+}

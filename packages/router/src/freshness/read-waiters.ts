@@ -1,0 +1,105 @@
+// Wait queues for reads that cannot be routed yet. `FreshnessTracker` wakes them as the servers report their positions.
+
+import { performance } from 'node:perf_hooks';
+import type { Lsn } from '@understudy/core/cluster';
+import { WaitQueue } from '@understudy/core/routing';
+
+type Wake = () => void;
+
+/**
+ * Reads that wait for a probe of the primary to complete, or for a replica to reach their floor. A new position wakes
+ * only the reads that it satisfies.
+ */
+export class ReadWaiters {
+  readonly #probeWaiters: WaitQueue<number, Wake>;
+  readonly #replayWaiters: WaitQueue<Lsn, Wake>;
+  #sharedWait: { readonly probeId: number; readonly done: Promise<void> } | null = null;
+  #timer: { readonly atMs: number; readonly handle: NodeJS.Timeout } | null = null;
+
+  /** @param capacity Maximum number of waiters in each queue. Further reads simply wait for their timeout. */
+  constructor(capacity: number) {
+    this.#probeWaiters = new WaitQueue(capacity);
+    this.#replayWaiters = new WaitQueue(capacity);
+  }
+
+  /** Number of waiting reads. */
+  get size(): number {
+    return this.#probeWaiters.size + this.#replayWaiters.size;
+  }
+
+  /** The lowest position that a read is waiting for, or null if no read waits for a replica. */
+  get wantedLsn(): Lsn | null {
+    return this.#replayWaiters.first;
+  }
+
+  /** Resolves when probe `probeId` has completed, on {@link wakeAll}, or on timeout. */
+  waitForProbe(probeId: number, timeoutMs: number): Promise<void> {
+    return this.#wait(this.#probeWaiters, probeId, timeoutMs);
+  }
+
+  /**
+   * Like {@link waitForProbe}, but reads that wait for the same probe share the first read's promise and timeout. The
+   * callers must check their condition again afterwards.
+   */
+  waitForProbeShared(probeId: number, timeoutMs: number): Promise<void> {
+    if (this.#sharedWait?.probeId === probeId) return this.#sharedWait.done;
+    const done = this.waitForProbe(probeId, timeoutMs);
+    this.#sharedWait = { probeId, done };
+    void done.then(() => {
+      if (this.#sharedWait?.done === done) this.#sharedWait = null;
+    });
+    return done;
+  }
+
+  /** Resolves when any replica has replayed up to `lsn`, on {@link wakeAll}, or on timeout. */
+  waitForReplay(lsn: Lsn, timeoutMs: number): Promise<void> {
+    return this.#wait(this.#replayWaiters, lsn, timeoutMs);
+  }
+
+  onProbeResult(answeredProbeId: number): void {
+    wake(this.#probeWaiters.advance(answeredProbeId));
+  }
+
+  onReplay(lsn: Lsn): void {
+    wake(this.#replayWaiters.advance(lsn));
+  }
+
+  /** Wakes all reads so that they are routed again. Called when the topology changes or the router stops. */
+  wakeAll(): void {
+    wake(this.#probeWaiters.drain());
+    wake(this.#replayWaiters.drain());
+  }
+
+  #wait<K extends bigint | number>(list: WaitQueue<K, Wake>, key: K, timeoutMs: number): Promise<void> {
+    const expiresAtMs = performance.now() + timeoutMs;
+    return new Promise(resolve => {
+      if (list.add({ key, expiresAtMs, value: resolve })) this.#armTimer(expiresAtMs);
+      else setTimeout(resolve, timeoutMs).unref();
+    });
+  }
+
+  /** A single timer, set to the earliest deadline, serves all waiters. */
+  #armTimer(expiresAtMs: number): void {
+    if (this.#timer !== null && this.#timer.atMs <= expiresAtMs) return;
+    if (this.#timer !== null) clearTimeout(this.#timer.handle);
+    // Waiting clients keep the process alive through their own connections. A timer that outlives them must not.
+    const handle = setTimeout(() => this.#expire(), Math.max(0, expiresAtMs - performance.now())).unref();
+    this.#timer = { atMs: expiresAtMs, handle };
+  }
+
+  #expire(): void {
+    this.#timer = null;
+    const now = performance.now();
+    wake(this.#probeWaiters.expire(now));
+    wake(this.#replayWaiters.expire(now));
+    const next = Math.min(
+      this.#probeWaiters.nextDeadlineMs() ?? Number.POSITIVE_INFINITY,
+      this.#replayWaiters.nextDeadlineMs() ?? Number.POSITIVE_INFINITY,
+    );
+    if (next < Number.POSITIVE_INFINITY) this.#armTimer(next);
+  }
+}
+
+function wake(waiters: readonly { readonly value: Wake }[]): void {
+  for (const { value } of waiters) value();
+}

@@ -1,0 +1,47 @@
+// Makes the primary flush WAL that reads are waiting for.
+
+import { formatLsn, type Lsn } from '@understudy/core/cluster';
+import type { PositionMonitor } from './position-monitor.ts';
+
+/** WAL flushed by a commit reaches a replica much sooner than this. */
+const FLUSH_DELAY_MS = 5;
+
+/**
+ * An empty transaction with an ID. Its asynchronous commit makes the WAL writer flush all earlier WAL
+ * (XLogSetAsyncXactLSN in xlog.c) and does not wait for standbys.
+ */
+const flushSql = (lsn: Lsn): string =>
+  `SET LOCAL synchronous_commit = off; SELECT pg_current_xact_id() WHERE pg_current_wal_flush_lsn() < '${formatLsn(lsn)}'`;
+
+/**
+ * Triggers a WAL flush when a read has waited for the same position for `FLUSH_DELAY_MS`. A floor can include WAL
+ * written by an open transaction, but replicas receive only flushed WAL. On a quiet server, that WAL would stay
+ * unflushed until the next commit, or for up to 15 seconds.
+ */
+export class WalFlushTrigger {
+  readonly #monitor: PositionMonitor;
+  readonly #wantedLsn: () => Lsn | null;
+  #isScheduled = false;
+
+  /** @param wantedLsn Returns the lowest position that a read is waiting for, or null. */
+  constructor(monitor: PositionMonitor, wantedLsn: () => Lsn | null) {
+    this.#monitor = monitor;
+    this.#wantedLsn = wantedLsn;
+  }
+
+  /** Call this when a read starts to wait. */
+  schedule(): void {
+    const lsn = this.#wantedLsn();
+    if (lsn === null || this.#isScheduled) return;
+    this.#isScheduled = true;
+    setTimeout(() => void this.#flushIfStillNeeded(lsn), FLUSH_DELAY_MS).unref();
+  }
+
+  async #flushIfStillNeeded(lsn: Lsn): Promise<void> {
+    const isStillNeeded = this.#wantedLsn() === lsn;
+    // If this fails, the reads go to the primary when they time out.
+    if (isStillNeeded) await this.#monitor.query(flushSql(lsn)).catch(() => undefined);
+    this.#isScheduled = false;
+    if (!isStillNeeded) this.schedule();
+  }
+}

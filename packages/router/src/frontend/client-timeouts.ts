@@ -1,0 +1,100 @@
+// Enforces the idle, idle-in-transaction and query timeouts of clients.
+
+import { performance } from 'node:perf_hooks';
+import { idleInTransactionTimeoutError, idleSessionTimeoutError, type RouterFailure } from '../errors.ts';
+import type { RouterOptions } from '../options.ts';
+
+/** A client's current state: idle, idle in a transaction, or waiting for a response. */
+export type ClientActivity = 'idle' | 'in-transaction' | 'active';
+
+/** A client that is subject to timeouts. */
+export interface TimedClient {
+  readonly activity: ClientActivity;
+  /** Number of requests received so far. A change restarts the timeout even if the activity is the same. */
+  readonly requestCount: number;
+  fail(failure: RouterFailure): void;
+  cancel(): Promise<void>;
+}
+
+type TimeoutOptions = Pick<RouterOptions, 'idleTimeoutMs' | 'idleInTransactionTimeoutMs' | 'queryTimeoutMs'>;
+
+function timeoutsByActivity({
+  idleTimeoutMs,
+  idleInTransactionTimeoutMs,
+  queryTimeoutMs,
+}: TimeoutOptions): Readonly<Record<ClientActivity, number>> {
+  return { idle: idleTimeoutMs, 'in-transaction': idleInTransactionTimeoutMs, active: queryTimeoutMs };
+}
+
+interface Observation {
+  activity: ClientActivity;
+  requestCount: number;
+  sinceMs: number;
+}
+
+const MAX_SWEEP_MS = 1_000;
+const MIN_SWEEP_MS = 20;
+
+/**
+ * Checks all clients periodically, so that timeouts add no cost per statement. The interval is a quarter of the
+ * shortest timeout, and at most one second.
+ */
+export class ClientTimeouts {
+  readonly #options: TimeoutOptions;
+  readonly #clients: () => Iterable<TimedClient>;
+  readonly #observations = new WeakMap<TimedClient, Observation>();
+  #timer: NodeJS.Timeout | null = null;
+
+  constructor(options: TimeoutOptions, clients: () => Iterable<TimedClient>) {
+    this.#options = options;
+    this.#clients = clients;
+  }
+
+  /** Starts the periodic check, or restarts it after the options have changed. */
+  start(): void {
+    this.stop();
+    const enabled = Object.values(timeoutsByActivity(this.#options)).filter(timeoutMs => timeoutMs > 0);
+    if (enabled.length === 0) return;
+    const intervalMs = Math.max(MIN_SWEEP_MS, Math.min(MAX_SWEEP_MS, ...enabled.map(timeoutMs => timeoutMs / 4)));
+    this.#timer = setInterval(() => this.sweep(performance.now()), intervalMs);
+    this.#timer.unref();
+  }
+
+  stop(): void {
+    if (this.#timer !== null) clearInterval(this.#timer);
+    this.#timer = null;
+  }
+
+  sweep(nowMs: number): void {
+    const timeouts = timeoutsByActivity(this.#options);
+    for (const client of this.#clients()) {
+      const { activity, requestCount } = client;
+      const previous = this.#observations.get(client);
+      if (previous === undefined || previous.activity !== activity || previous.requestCount !== requestCount) {
+        this.#observations.set(client, { activity, requestCount, sinceMs: nowMs });
+        continue;
+      }
+      const timeoutMs = timeouts[activity];
+      if (timeoutMs === 0 || nowMs - previous.sinceMs < timeoutMs) continue;
+      // If the statement survives the cancel, it is cancelled again after another timeout.
+      previous.sinceMs = nowMs;
+      enforceTimeout(client, activity);
+    }
+  }
+}
+
+function enforceTimeout(client: TimedClient, activity: ClientActivity): void {
+  switch (activity) {
+    case 'idle':
+      client.fail(idleSessionTimeoutError());
+      return;
+    case 'in-transaction':
+      client.fail(idleInTransactionTimeoutError());
+      return;
+    case 'active':
+      void client.cancel().catch(() => undefined);
+      return;
+    default:
+      activity satisfies never;
+  }
+}

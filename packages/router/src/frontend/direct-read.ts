@@ -1,0 +1,52 @@
+// A fast path for reading from client sockets that bypasses Node's stream machinery. It relies on undocumented
+// internals, and is not used where they are missing.
+
+import { Socket } from 'node:net';
+
+/** Undocumented properties of a Node socket. */
+interface SocketInternals {
+  [key: symbol]: unknown;
+  readonly _handle?: { useUserBuffer?: (buffer: Buffer) => void } | null;
+  readonly encrypted?: boolean;
+  readonly readableLength?: number;
+}
+
+/** All sockets of a thread read into this buffer, one at a time. */
+const SHARED_READ_BUFFER = Buffer.allocUnsafeSlow(64 * 1024);
+/** Up to this size, copying byte by byte is faster than creating a view. */
+const MAX_BYTEWISE_COPY = 160;
+
+/** The symbols under which a socket stores its `onread` option. Null if this runtime stores it differently. */
+const ONREAD_SYMBOLS = ((): { readonly buffer: symbol; readonly callback: symbol } | null => {
+  const onread = { buffer: SHARED_READ_BUFFER, callback: (): boolean => true };
+  const probe = new Socket({ onread } as object) as unknown as SocketInternals;
+  const [buffer, callback] = [onread.buffer, onread.callback].map(value =>
+    Object.getOwnPropertySymbols(probe).find(key => probe[key] === value),
+  );
+  return buffer === undefined || callback === undefined ? null : { buffer, callback };
+})();
+
+/**
+ * Delivers incoming data directly to `onChunk`, bypassing the socket's stream, which allocates 64 KiB and takes an
+ * extra tick per read. This enables Node's `onread` option, which has no public API for accepted sockets. Pausing, end
+ * and errors work as usual.
+ *
+ * Returns false unless the socket is unencrypted and has no unread data. The caller must then use `data` events.
+ */
+export function enableDirectRead(socket: object, onChunk: (chunk: Buffer) => void): boolean {
+  const internals = socket as SocketInternals;
+  const { _handle: handle, encrypted, readableLength } = internals;
+  if (ONREAD_SYMBOLS === null || encrypted === true || readableLength !== 0 || handle?.useUserBuffer === undefined)
+    return false;
+  internals[ONREAD_SYMBOLS.buffer] = SHARED_READ_BUFFER;
+  internals[ONREAD_SYMBOLS.callback] = (bytes: number): void => onChunk(copyFromSharedBuffer(bytes));
+  handle.useUserBuffer(SHARED_READ_BUFFER);
+  return true;
+}
+
+function copyFromSharedBuffer(bytes: number): Buffer {
+  const chunk = Buffer.allocUnsafe(bytes);
+  if (bytes > MAX_BYTEWISE_COPY) SHARED_READ_BUFFER.copy(chunk, 0, 0, bytes);
+  else for (let i = 0; i < bytes; i++) chunk[i] = SHARED_READ_BUFFER[i] as number;
+  return chunk;
+}

@@ -1,0 +1,50 @@
+// Restores a session's LISTEN registrations on a new connection to the primary, for example after a failover.
+
+import type { BackendConnection } from '../backend/connection.ts';
+import { LoginRefused } from '../backend/login.ts';
+import { quoteAsciiIdentifier } from '../backend/settings-set.ts';
+import { RouterFailure } from '../errors.ts';
+import type { RequestWaiter } from './request-waiter.ts';
+import type { SessionParts } from './session-parts.ts';
+import { RECONNECT_DELAY_MS } from './session-startup.ts';
+
+/** Wrong password, no permission to log in or connect, or no such database. */
+const PERMANENT_LOGIN_ERRORS: ReadonlySet<string> = new Set(['28P01', '28000', '42501', '3D000']);
+
+/**
+ * Reconnects an idle listening session to the primary. Such a client sends nothing that would trigger a checkout, but
+ * must still receive notifications. If its login is rejected permanently, `end` is called, so that the client does not
+ * miss notifications silently.
+ */
+export function keepListening(
+  { context, state, backends, queue, inFlight }: SessionParts,
+  wait: RequestWaiter,
+  end: (error: RouterFailure) => void,
+): void {
+  const { topology } = context.watch;
+  const { channels } = state.pins;
+  if (channels.size === 0 || backends.primary !== null || wait.isWaiting || queue.size > 0 || inFlight.size > 0) return;
+  if (topology.primary.kind !== 'open' || backends.hasEnded) return;
+  const listening = backends
+    .acquire(topology.primary.server, 'primary', topology.term)
+    .then(connection => restoreListenChannels(connection, channels))
+    .catch((error: unknown) =>
+      error instanceof LoginRefused && PERMANENT_LOGIN_ERRORS.has(error.fields.code)
+        ? end(new RouterFailure(error.fields))
+        : context.watch.nextTopology(RECONNECT_DELAY_MS).over,
+    );
+  wait.blockOn(listening);
+}
+
+/** Runs LISTEN for each channel. On failure, destroys the connection and rejects. */
+export async function restoreListenChannels(
+  connection: BackendConnection,
+  channels: ReadonlySet<string>,
+): Promise<void> {
+  try {
+    for (const channel of channels) await connection.query(`LISTEN ${quoteAsciiIdentifier(channel)}`);
+  } catch (error) {
+    connection.destroy(error as Error);
+    throw error;
+  }
+}

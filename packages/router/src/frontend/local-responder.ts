@@ -1,0 +1,141 @@
+// Responds to requests that no backend sees: router commands, transaction control before the first statement, requests
+// that follow a lost transaction, and errors raised by the router.
+
+import { backend, type TransactionStatus } from '@understudy/wire';
+import type { ReportedParameters } from '../backend/reported-parameters.ts';
+import { RouterFailure } from '../errors.ts';
+import {
+  type ClientRequest,
+  createRequest,
+  skipUnsentMessages,
+  transactionEndKind,
+} from '../requests/client-request.ts';
+import { encodeLocalResponse, isResolvedResult, type LocalResult, tagOnlyResult } from '../requests/local-response.ts';
+import type { SessionState } from '../state/session-state.ts';
+import type { ClientStream } from './client-stream.ts';
+import { runRouterRequest } from './router-commands.ts';
+import type { SessionContext } from './session-context.ts';
+
+/**
+ * Invalid SQL that aborts a transaction. It fails before taking a snapshot, which would be stale on a lagging replica.
+ * The wording is for readers of the server log.
+ */
+const INVALID_SQL = 'a statement of this transaction has failed in the router';
+
+/** Sends one client the responses that the router generates itself. */
+export class LocalResponder {
+  readonly #context: SessionContext;
+  readonly #state: SessionState;
+  readonly #client: ClientStream;
+
+  constructor(context: SessionContext, state: SessionState, client: ClientStream) {
+    this.#context = context;
+    this.#state = state;
+    this.#client = client;
+  }
+
+  /**
+   * Responds to the request and returns null, or returns a promise if the response is not available yet. The promise
+   * resolves to results for {@link sendResults}, a failure for {@link failStatement}, or null if the caller must call
+   * this method again.
+   */
+  respond(request: ClientRequest): Promise<readonly LocalResult[] | RouterFailure | null> | null {
+    if (request.skipped) {
+      // The rest of a failed request is skipped up to its Sync.
+      this.#sendReadyForQuery(request, this.#state.status);
+      skipUnsentMessages(request);
+      request.sent = request.messages.length;
+      return null;
+    }
+    // Handle BEGIN before reporting a loss. Drivers do not wait for its response, and without it their next statements
+    // would autocommit.
+    if (this.#state.isDeferredTransactionControl(request)) {
+      this.sendResults(request, [tagOnlyResult(this.#state.applyDeferredTransactionControl(request))]);
+      return null;
+    }
+    if (this.#state.hasPendingLoss) {
+      const { failure, status } = this.#state.respondAfterLoss(request);
+      if (failure === null) this.sendResults(request, [tagOnlyResult('ROLLBACK')]);
+      else this.sendError(request, failure, status);
+      return null;
+    }
+    const { freshness, options } = this.#context;
+    const results = runRouterRequest(request, this.#state, this.#context);
+    if (results === 'wait') return freshness.waitForNextProbe(options.freshWaitMs).then(() => null);
+    if (results instanceof RouterFailure) return this.abortBackendTransaction(request).then(() => results);
+    if (!results.every(isResolvedResult)) return Promise.all(results);
+    this.sendResults(request, results);
+    return null;
+  }
+
+  sendResults(request: ClientRequest, results: readonly LocalResult[]): void {
+    if (this.#state.status === 'I') this.#client.flushNotifications();
+    for (const part of encodeLocalResponse(request, results, this.#state.status)) this.#client.add(part);
+    for (const { statement } of request.messages) if (statement !== null) statement.state = 'accepted';
+    // The remaining messages before the Sync may be meant for a backend.
+    if (!request.complete)
+      Object.assign(request, createRequest(request.kind, request.arrivedAtMs), { waitingBytes: request.waitingBytes });
+    request.sent = request.messages.length;
+  }
+
+  /**
+   * Puts the open transaction into the failed state on its backend. Nothing may be in flight. Nothing may be sent until
+   * this resolves, because sending depends on the status that the backend reports.
+   */
+  async abortBackendTransaction(request: ClientRequest): Promise<void> {
+    const connection = this.#state.transaction?.connection;
+    if (connection?.status === 'T' && request.sent === 0) await connection.query(INVALID_SQL).catch(() => undefined);
+  }
+
+  /**
+   * Fails the request like an ordinary statement error if the backend's transaction has failed ({@link
+   * abortBackendTransaction}), so that the client can still roll back to a savepoint. Otherwise behaves like {@link
+   * fail}.
+   */
+  failStatement(request: ClientRequest, failure: RouterFailure): void {
+    const { transaction, scopes, settings } = this.#state;
+    const connection = transaction?.connection ?? null;
+    if (connection?.status !== 'E' || connection.lost || request.sent > 0 || transactionEndKind(request) !== null)
+      return this.fail(request, failure);
+    scopes.applyStatements([], true, true);
+    settings.markPossiblyUndone();
+    this.sendError(request, failure, 'E', connection.parameters);
+  }
+
+  /**
+   * Fails the request and the open transaction. As in PostgreSQL, a failed COMMIT ends the transaction, and ROLLBACK
+   * never fails.
+   */
+  fail(request: ClientRequest, failure: RouterFailure): void {
+    const { status } = this.#state;
+    const end = status !== 'I' && request.complete && request.sent === 0 ? transactionEndKind(request) : null;
+    this.#state.markRequestRejected(request);
+    if (end === 'rollback' || (end === 'commit' && status === 'E')) return void this.respond(request);
+    if (end === 'commit') this.#state.markLossReported('I');
+    this.sendError(request, failure, this.#state.status);
+  }
+
+  /**
+   * Sends the error and skips the rest of the request. `settings` are the parameters of the backend on which the
+   * failure reverted some.
+   */
+  sendError(
+    request: ClientRequest,
+    failure: RouterFailure,
+    status: TransactionStatus,
+    settings: ReportedParameters | null = null,
+  ): void {
+    this.#state.status = status;
+    this.#client.add(failure.frame());
+    if (settings !== null) this.#client.syncParameters(settings);
+    this.#sendReadyForQuery(request, status);
+    request.skipped = !request.complete || request.endsInFlush;
+    skipUnsentMessages(request);
+    request.sent = request.messages.length;
+  }
+
+  #sendReadyForQuery({ complete, endsInFlush }: ClientRequest, status: TransactionStatus): void {
+    if (status === 'I') this.#client.flushNotifications();
+    if (complete && !endsInFlush) this.#client.add(backend.READY_FOR_QUERY[status]);
+  }
+}

@@ -1,0 +1,35 @@
+// Caches the ParameterStatus values that a new session receives, so that most logins need no backend connection.
+
+import type { ReportedParameters } from '../backend/reported-parameters.ts';
+import type { SettingsSet } from '../backend/settings-set.ts';
+import type { PoolUser } from '../pool/pool-users.ts';
+
+const MAX_ENTRIES = 10_000;
+interface CacheEntry {
+  readonly parameters: ReportedParameters;
+  /**
+   * When the server last loaded its configuration. A reload may change the reported values, and so invalidates the
+   * entry.
+   */
+  readonly configurationLoaded: string;
+}
+
+/**
+ * Startup parameters by user, database and startup settings. A client that logs in like an earlier one gets the same
+ * values from the cache, so clients that connect and stay idle cost the servers nothing.
+ */
+export class ParameterStatusCache {
+  readonly #entries = new Map<string, CacheEntry>();
+
+  find(user: PoolUser, settings: SettingsSet): ReportedParameters | null {
+    const found = this.#entries.get(cacheKey(user, settings));
+    return found?.configurationLoaded === user.profile.configLoadTime ? found.parameters : null;
+  }
+
+  store(user: PoolUser, settings: SettingsSet, parameters: ReportedParameters): void {
+    if (this.#entries.size >= MAX_ENTRIES) this.#entries.delete(this.#entries.keys().next().value as string);
+    this.#entries.set(cacheKey(user, settings), { parameters, configurationLoaded: user.profile.configLoadTime });
+  }
+}
+
+const cacheKey = (user: PoolUser, settings: SettingsSet): string => `${user.signature} ${settings.signature}`;

@@ -1,0 +1,291 @@
+// Checks backend connections out of the pools for one session, and returns or cleans them when it is done. Also has the
+// functions that read session state back from a backend.
+
+import type { RoutableServer } from '@understudy/core/routing';
+import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
+import { StatementRefused } from '../backend/errors.ts';
+import { SettingsSet } from '../backend/settings-set.ts';
+import type { ServerRole } from '../pool/open-connection.ts';
+import type { PendingCheckout } from '../pool/pool.ts';
+import { type PoolUser, withLoginSettings } from '../pool/pool-users.ts';
+import { buildAuditQuery, parseAuditRow } from '../state/audit.ts';
+import type { AuditResult } from '../state/pins.ts';
+import { parseSettingsRow } from '../state/session-settings.ts';
+import type { SessionState } from '../state/session-state.ts';
+import type { SessionContext } from './session-context.ts';
+
+/** Number of requests that a session may run on one checkout while other clients wait for a connection. */
+const FAIR_SHARE_REQUESTS = 64;
+/** Timeout for cleaning a connection after its client has disconnected. */
+const CLEANUP_TIMEOUT_MS = 5_000;
+
+/** The connections that a session has checked out: at most one to the primary and one to a replica. */
+export class SessionBackends {
+  readonly #context: SessionContext;
+  readonly #owner: BackendConnectionOwner;
+  readonly #user: PoolUser;
+  /** The pool user with which the session's connections log in. */
+  #login: PoolUser;
+  /** The client's settings with which its connections log in. Null if it uses the shared connections. */
+  #loginSettings: SettingsSet | null = null;
+  #primary: BackendConnection | null = null;
+  #replica: BackendConnection | null = null;
+  #acquisition: PendingCheckout | null = null;
+  /** Number of requests sent since the last checkout. */
+  #requestsSinceCheckout = 0;
+  #ended = false;
+  /**
+   * The server role for which the session needs a new connection, because state left by other clients is in its way.
+   */
+  #needsNewConnection: ServerRole | null = null;
+  /**
+   * The idle connections to the primary hold sequence state that other clients may still read, so a new connection is
+   * preferred.
+   */
+  #avoidsIdlePrimaries = false;
+
+  constructor(context: SessionContext, owner: BackendConnectionOwner, user: PoolUser) {
+    this.#context = context;
+    this.#owner = owner;
+    this.#user = user;
+    this.#login = user;
+    user.clients += 1;
+  }
+
+  /**
+   * Returns true if the session's connections log in with exactly these settings. The client's startup settings grow
+   * when login defaults that it must keep are changed.
+   */
+  areLoggedInWith(settings: SettingsSet): boolean {
+    return this.#loginSettings?.equals(settings) === true;
+  }
+
+  /**
+   * Switches to connections that log in with these settings. Current connections are released, so they must hold no
+   * session state.
+   */
+  logInWith(settings: SettingsSet): void {
+    this.forEach(connection => this.release(connection));
+    this.#login = withLoginSettings(this.#user, settings.values);
+    this.#loginSettings = settings;
+  }
+
+  get hasEnded(): boolean {
+    return this.#ended;
+  }
+
+  get user(): PoolUser {
+    return this.#user;
+  }
+
+  get primary(): BackendConnection | null {
+    return this.#primary;
+  }
+
+  get replica(): BackendConnection | null {
+    return this.#replica;
+  }
+
+  /** Calls `action` for each checked-out connection. */
+  forEach(action: (connection: BackendConnection) => void): void {
+    if (this.#primary !== null) action(this.#primary);
+    if (this.#replica !== null) action(this.#replica);
+  }
+
+  /** Checks out an idle connection. Returns null if the caller must wait for one. */
+  tryAcquire(
+    server: RoutableServer,
+    role: ServerRole,
+    term: number,
+    settings: SettingsSet,
+    isSuitable?: (connection: BackendConnection) => boolean,
+  ): BackendConnection | null {
+    if (this.#needsNewConnection === role) return null;
+    const connection = this.#context.pools.getPool(server, role, term, this.#login).tryAcquire(settings, isSuitable);
+    return connection === null ? null : this.#attach(connection);
+  }
+
+  /**
+   * Like {@link tryAcquire}, for the primary. Prefers the connection that has this session's sequence state, and then
+   * one whose sequence state no other client may need. While few connections are open, a new one is preferred to taking
+   * another client's.
+   */
+  tryAcquirePrimary(
+    server: RoutableServer,
+    term: number,
+    settings: SettingsSet,
+    isSuitable: (connection: BackendConnection) => boolean,
+  ): BackendConnection | null {
+    if (this.#needsNewConnection === 'primary' || this.#avoidsIdlePrimaries) return null;
+    const pool = this.#context.pools.getPool(server, 'primary', term, this.#login);
+    const connection = pool.tryAcquireWithAffinity(this, settings, isSuitable);
+    this.#avoidsIdlePrimaries = connection === null && pool.idleCount > 0;
+    return connection === null ? null : this.#attach(connection);
+  }
+
+  /**
+   * Waits for a connection. Rejects with `RouterFailure`, `LoginRefused`, `CheckoutSuperseded` or a connection error.
+   */
+  async acquire(server: RoutableServer, role: ServerRole, term: number): Promise<BackendConnection> {
+    const mode =
+      this.#needsNewConnection === role
+        ? 'new'
+        : this.#avoidsIdlePrimaries && role === 'primary'
+          ? 'prefer-new'
+          : 'address';
+    const acquisition = this.#context.pools.getPool(server, role, term, this.#login).acquire(mode);
+    this.#acquisition = acquisition;
+    try {
+      const connection = await acquisition.connection;
+      if (!this.#ended && !connection.lost) return this.#attach(connection);
+      this.#context.pools.release(connection);
+      throw new Error('the session has ended, or the connection was lost');
+    } finally {
+      if (this.#acquisition === acquisition) this.#acquisition = null;
+    }
+  }
+
+  /** Cancels the wait for a connection. */
+  cancelAcquisition(): void {
+    this.#acquisition?.cancel();
+  }
+
+  #attach(connection: BackendConnection): BackendConnection {
+    connection.owner = this.#owner;
+    connection.awaitsFirstResponse = true;
+    connection.isConfirmedAlive = false;
+    this.#requestsSinceCheckout = 0;
+    if (this.#needsNewConnection === connection.role) this.#needsNewConnection = null;
+    if (connection.role === 'primary') this.#avoidsIdlePrimaries = false;
+    if (connection.role === 'primary') this.#primary = connection;
+    else this.#replica = connection;
+    return connection;
+  }
+
+  countRequest(): void {
+    this.#requestsSinceCheckout += 1;
+  }
+
+  /** Returns true if the session has had its share of this connection and other clients are waiting. */
+  mustYield(connection: BackendConnection): boolean {
+    return this.#requestsSinceCheckout >= FAIR_SHARE_REQUESTS && (connection.pool?.waitingCount ?? 0) > 0;
+  }
+
+  /** Returns a connection with nothing in flight to its pool. */
+  release(connection: BackendConnection): void {
+    this.detach(connection);
+    this.#context.pools.release(connection);
+  }
+
+  /** Releases the connection, and makes the next checkout for its role use one that no client has used. */
+  replaceWithNew(connection: BackendConnection): void {
+    this.release(connection);
+    this.#needsNewConnection = connection.role;
+  }
+
+  detach(connection: BackendConnection): void {
+    if (this.#primary === connection) this.#primary = null;
+    if (this.#replica === connection) this.#replica = null;
+  }
+
+  /**
+   * Disposes of the connections after the client has disconnected. A clean connection goes back to its pool. A busy one
+   * is closed, which PostgreSQL handles like any lost client. Others are cleaned first, if that is possible.
+   */
+  end(state: SessionState): void {
+    if (!this.#ended) this.#user.clients -= 1;
+    this.#ended = true;
+    this.cancelAcquisition();
+    const { primary, replica } = this;
+    this.#primary = null;
+    this.#replica = null;
+    if (replica !== null) this.#context.pools.release(replica);
+    if (primary === null) return;
+    const clean = primary.idle && !state.pins.isPinned && !state.pins.needsAudit && !state.settings.hasTouched;
+    // Code that was not audited may have defined custom setting names, which DISCARD ALL does not remove.
+    if (clean || primary.pendingResponses.size > 0 || state.pins.preventsBackendReuse || state.pins.needsAudit) {
+      if (clean) this.#context.pools.release(primary);
+      else {
+        primary.owner = null;
+        primary.destroy(new Error('the client is gone'));
+      }
+    } else void cleanUp(primary, this.#context);
+  }
+}
+
+/** Resets a connection to its state after login, and returns it to the pool. */
+async function cleanUp(connection: BackendConnection, { pools }: SessionContext): Promise<void> {
+  connection.owner = connection.pool;
+  const timer = setTimeout(
+    () => connection.destroy(new Error('the connection could not be cleaned in time')),
+    CLEANUP_TIMEOUT_MS,
+  );
+  try {
+    if (connection.status !== 'I') await connection.query('ROLLBACK');
+    await connection.query('DISCARD ALL');
+    connection.prepared.forgetAll();
+    connection.prepared.onTransactionEnd();
+    connection.appliedSettings = SettingsSet.EMPTY;
+    connection.dirty = false;
+    pools.release(connection);
+  } catch (error) {
+    connection.destroy(error as Error);
+  } finally {
+    clearTimeout(timer);
+  }
+}
+
+/** Queries the connection for the current values of the settings that the session has touched. */
+export async function readBackSettings(connection: BackendConnection, { settings }: SessionState): Promise<void> {
+  const query = settings.takeReadBackQuery();
+  if (query === null) return;
+  const [row] = await connection.query(query.sql);
+  connection.appliedSettings = settings.applyReadBack(
+    parseSettingsRow(query.names, row),
+    connection.appliedSettings,
+    connection.loginSettingNames,
+  );
+}
+
+/**
+ * Audits the connection, and updates the session's settings and pins. `namesSetByCode` holds the custom settings that
+ * the database's functions set.
+ */
+export async function auditSession(
+  connection: BackendConnection,
+  state: SessionState,
+  user: PoolUser,
+  namesSetByCode: ReadonlySet<string>,
+): Promise<void> {
+  state.pins.applyAudit(await auditSettings(connection, state, user, namesSetByCode));
+}
+
+/**
+ * Audits the connection, but updates only the session's settings. Any other state that is found ends with the
+ * connection.
+ */
+export async function auditSettings(
+  connection: BackendConnection,
+  { settings, settingNames }: SessionState,
+  user: PoolUser,
+  namesSetByCode: ReadonlySet<string>,
+): Promise<AuditResult> {
+  const customNames = [...new Set([...settings.customNames, ...namesSetByCode])];
+  settings.clearTouched();
+  const [row] = await connection.query(buildAuditQuery(user.identity.user, customNames));
+  const result = parseAuditRow(row);
+  if (result === null)
+    throw new StatementRefused({
+      severity: 'ERROR',
+      code: 'XX000',
+      message: 'the audit of a session was not answered',
+    });
+  // A name that the connection did not have before was defined by this session.
+  for (const name of result.custom.keys()) if (!connection.customSettingNames.has(name)) settingNames.add(name);
+  for (const name of result.custom.keys()) connection.customSettingNames.add(name);
+  connection.appliedSettings = settings.applyAudit(result.settings, result.custom, connection.loginSettingNames);
+  if (result.pins.includes('temporary objects')) connection.prepared.hasTempObjects = true;
+  // Server-side code can deallocate all prepared statements, but not a single one by name.
+  if (!result.hasStatements) connection.prepared.forgetAll();
+  return result;
+}

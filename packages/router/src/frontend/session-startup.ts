@@ -1,0 +1,96 @@
+// Gets the ParameterStatus values that a client expects after login, and classifies the errors that can prevent a
+// session from starting.
+
+import { performance } from 'node:perf_hooks';
+import { applySettings } from '../backend/apply-settings.ts';
+import { StatementRefused } from '../backend/errors.ts';
+import { LoginRefused } from '../backend/login.ts';
+import type { ReportedParameters } from '../backend/reported-parameters.ts';
+import type { SettingsSet } from '../backend/settings-set.ts';
+import { holdQueueFullError, noServerError, RouterFailure } from '../errors.ts';
+import type { SessionBackends } from './session-backends.ts';
+import type { SessionContext } from './session-context.ts';
+
+/** Delay before reconnecting to a server that refused a connection, unless the topology changes sooner. */
+export const RECONNECT_DELAY_MS = 100;
+/** Errors of a server that is starting or stopping. A retry may succeed. */
+const TRANSIENT_LOGIN_ERRORS: ReadonlySet<string> = new Set(['57P01', '57P02', '57P03']);
+
+/**
+ * Returns true for an error that waiting will not fix, such as a wrong password, a missing database or an unknown
+ * setting.
+ */
+export function isPermanentError(error: unknown): error is LoginRefused | StatementRefused | RouterFailure {
+  if (error instanceof LoginRefused) return !TRANSIENT_LOGIN_ERRORS.has(error.fields.code);
+  return error instanceof StatementRefused || error instanceof RouterFailure;
+}
+
+/** Encodes the FATAL ErrorResponse for a session that could not start. */
+export function encodeStartupError(error: Error): Buffer {
+  const hasFields =
+    error instanceof RouterFailure || error instanceof LoginRefused || error instanceof StatementRefused;
+  const { fields } = hasFields ? error : noServerError(error.message);
+  return new RouterFailure({ ...fields, severity: 'FATAL' }).frame();
+}
+
+/**
+ * Returns the parameters to report to a new session. They come from the cache, else from the primary, else from a
+ * replica, so that logins continue without a primary just as reads do. Throws `RouterFailure`, or the error with which
+ * a server rejected the login or the settings.
+ */
+export async function getStartupParameters(
+  context: SessionContext,
+  backends: SessionBackends,
+  settings: SettingsSet,
+  isClientGone: () => boolean,
+): Promise<ReportedParameters> {
+  const { user } = backends;
+  if (user.logins === 'own') return await fetchStartupParameters(context, backends, settings, isClientGone);
+  const cached = context.parameterStatusCache.find(user, settings);
+  if (cached !== null) return cached;
+  const parameters = await fetchStartupParameters(context, backends, settings, isClientGone);
+  context.parameterStatusCache.store(user, settings, parameters);
+  return parameters;
+}
+
+async function fetchStartupParameters(
+  context: SessionContext,
+  backends: SessionBackends,
+  settings: SettingsSet,
+  isClientGone: () => boolean,
+): Promise<ReportedParameters> {
+  const deadline = performance.now() + context.options.holdTimeoutMs;
+  for (;;) {
+    const { topology } = context.watch;
+    let failure: Error | null = null;
+    const primary =
+      topology.primary.kind === 'open' ? [{ server: topology.primary.server, role: 'primary' as const }] : [];
+    for (const { server, role } of [
+      ...primary,
+      ...topology.replicas.map(replica => ({ server: replica, role: 'replica' as const })),
+    ]) {
+      try {
+        const connection =
+          backends.tryAcquire(server, role, topology.term, settings) ??
+          (await backends.acquire(server, role, topology.term));
+        try {
+          await applySettings(connection, settings);
+          // An idle backend reports configuration changes only in response to a query.
+          await connection.query('');
+          return connection.parameters;
+        } finally {
+          // A replica may have accepted settings under which it cannot run anything.
+          if (role === 'replica' && settings.values.size > 0) connection.destroy(new Error('used for a greeting only'));
+          else if (backends.user.logins === 'shared') backends.release(connection);
+        }
+      } catch (error) {
+        if (isPermanentError(error)) throw error;
+        failure ??= error as Error;
+      }
+    }
+    const remainingMs = deadline - performance.now();
+    if (remainingMs <= 0 || isClientGone()) throw noServerError(failure?.message ?? context.watch.reason);
+    if (!context.watch.canHoldMore) throw holdQueueFullError();
+    await context.watch.nextTopology(Math.min(remainingMs, RECONNECT_DELAY_MS)).over;
+  }
+}

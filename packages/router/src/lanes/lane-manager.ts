@@ -1,0 +1,406 @@
+// Manages the lanes (multiplexed connections) of a router, and decides which reads may use them.
+//
+// Clients can share a backend only if they cannot tell the difference, so lanes are grouped by server, user, database
+// and settings, and accept only plain reads that have proved quick and small. A lane is a connection checked out from
+// the ordinary pool. It goes back when it is idle or when other clients need it.
+
+import { performance } from 'node:perf_hooks';
+import type { MemberId } from '@understudy/core/cluster';
+import type { RoutableServer, Topology } from '@understudy/core/routing';
+import type { CachedStatement } from '@understudy/core/sql';
+import { Frontend } from '@understudy/wire';
+import { applySettings, resetSettings } from '../backend/apply-settings.ts';
+import type { BackendConnection } from '../backend/connection.ts';
+import type { SettingsSet } from '../backend/settings-set.ts';
+import { RouterFailure } from '../errors.ts';
+import type { RouterOptions } from '../options.ts';
+import { CheckoutSuperseded, type ServerRole } from '../pool/open-connection.ts';
+import type { BackendPool, PendingCheckout } from '../pool/pool.ts';
+import type { PoolManager } from '../pool/pool-manager.ts';
+import type { PoolUser } from '../pool/pool-users.ts';
+import type { ClientRequest } from '../requests/client-request.ts';
+import type { SendContext } from '../requests/send-request.ts';
+import { Lane, type LaneRead, type LaneReadListener } from './lane.ts';
+
+/** Maximum number of lanes to one server for the same user, database and settings. */
+const MAX_LANES = 4;
+/** Another lane is opened when the best available lane has this many reads in flight. */
+const CROWDED_DEPTH = 64;
+/** An idle lane goes back to the pool after this time. */
+const IDLE_MS = 1_000;
+const SWEEP_MS = 25;
+/**
+ * A statement may be multiplexed once it has run this many times, and its mean duration and response size are within
+ * the limits below.
+ */
+const MIN_RUNS = 3;
+const MAX_MEAN_MS = 5;
+/** Number of CPU cores that a server is assumed to have. */
+const ASSUMED_CORES = 2;
+const MAX_MEAN_BYTES = 16 * 1024;
+const MAX_REQUEST_BYTES = 8 * 1024;
+const MAX_MESSAGES = 8;
+
+interface LaneGroup {
+  readonly lanes: Lane[];
+  opening: PendingLane | null;
+}
+
+/** A read to multiplex, with the properties that select its lane. */
+export interface LaneSubmission {
+  readonly request: ClientRequest;
+  readonly listener: LaneReadListener;
+  readonly server: RoutableServer;
+  readonly role: ServerRole;
+  readonly term: number;
+  readonly user: PoolUser;
+  readonly settings: SettingsSet;
+  readonly sendContext: SendContext;
+}
+
+/** The group used by the last read to a server, with the properties that selected it. */
+interface CachedGroup extends Pick<LaneSubmission, 'role' | 'term' | 'user' | 'settings'> {
+  readonly key: string;
+  readonly group: LaneGroup;
+}
+
+/** The latest reads of this turn of the event loop, which go to one lane in one write. */
+interface Batch extends Pick<LaneSubmission, 'user' | 'settings'> {
+  readonly lane: Lane;
+  reads: number;
+}
+
+const batchHasCapacity = ({ lane, reads }: Batch): boolean =>
+  reads + 1 <= lane.maxBatchSize && lane.depth < CROWDED_DEPTH;
+
+/** Returns the lane with the fewest reads among those with capacity, or null if none has capacity. */
+function findLeastLoadedLane({ lanes }: LaneGroup, nowMs: number): Lane | null {
+  let best: Lane | null = null;
+  for (const lane of lanes) if (lane.hasCapacity(nowMs) && (best === null || lane.depth < best.depth)) best = lane;
+  return best;
+}
+
+function groupKey({ server: { id, host, port }, role, term, user, settings }: LaneSubmission): string {
+  return `${id} ${host} ${port} ${role === 'primary' ? term : ''} ${user.signature} ${settings.signature}`;
+}
+
+/** A lane that is being opened. */
+interface PendingLane {
+  readonly acquisition: PendingCheckout;
+  readonly done: Promise<LaneOpenOutcome>;
+}
+
+/**
+ * Result of opening a lane. `withdrawn` means that the attempt was abandoned, which implies nothing about the server's
+ * health.
+ */
+export type LaneOpenOutcome = 'open' | 'withdrawn' | 'failed';
+
+/**
+ * Exchanges the connection for a new one if earlier clients defined custom setting names on it, which the lane's
+ * clients must not see.
+ */
+async function replaceIfForeignSettingNames(
+  connection: BackendConnection,
+  { values }: SettingsSet,
+  pool: BackendPool,
+): Promise<BackendConnection> {
+  if ([...connection.customSettingNames].every(name => values.has(name))) return connection;
+  pool.release(connection);
+  return await pool.acquire('new').connection;
+}
+
+/** Applies the lane's settings, after resetting any that server-side code may have changed without an audit. */
+async function prepareConnection(connection: BackendConnection, settings: SettingsSet): Promise<void> {
+  if (connection.dirty) await resetSettings(connection);
+  await applySettings(connection, settings);
+}
+
+/** Timeouts that would not count the time a read spends queued on a lane. */
+const TIMEOUT_SETTINGS = ['statement_timeout', 'transaction_timeout'] as const;
+
+/**
+ * Returns true if a request may share a connection with other clients' reads. It must be one complete, plain read,
+ * executed once, of a statement known to be quick and small.
+ */
+export function canMultiplex(request: ClientRequest, settings: SettingsSet): boolean {
+  if (
+    !request.complete ||
+    request.needsOwnConnection ||
+    request.sent > 0 ||
+    request.bytes > MAX_REQUEST_BYTES ||
+    request.messages.length > MAX_MESSAGES
+  )
+    return false;
+  if (
+    request.statements.length !== 1 ||
+    request.effects.length > 0 ||
+    request.runsUnknown ||
+    request.demand !== 'replica'
+  )
+    return false;
+  for (const text of request.texts)
+    if (!text.parsed.plainRead || !isQuick(text) || readsConnectionAddress(text)) return false;
+  for (const name of TIMEOUT_SETTINGS) if (settings.values.has(name)) return false;
+  // The client receives server log messages, which would reveal the router's names for prepared statements.
+  if (settings.receivesLogMessages) return false;
+  return request.kind === 'query' || (request.kind === 'extended' && request.messages.every(isStatelessMessage));
+}
+
+function isQuick({ runStats }: CachedStatement): boolean {
+  return (
+    runStats.runs >= MIN_RUNS &&
+    runStats.meanMs <= MAX_MEAN_MS &&
+    runStats.meanBytes <= MAX_MEAN_BYTES &&
+    !runStats.refusedReadOnly
+  );
+}
+
+/**
+ * Returns true if the statement queries the connection's network address. A lane may use a Unix socket, which has none.
+ */
+function readsConnectionAddress({ parsed }: CachedStatement): boolean {
+  for (const { name } of parsed.functions)
+    if (name.startsWith('inet_server_') || name.startsWith('inet_client_')) return true;
+  return false;
+}
+
+/** Returns true for messages that belong to a single read and leave no state on the connection. */
+function isStatelessMessage({ type, statement, chunk, end }: ClientRequest['messages'][number]): boolean {
+  switch (type) {
+    case Frontend.parse:
+    case Frontend.bind:
+    case Frontend.describe:
+      return (
+        statement !== null &&
+        statement.state !== 'refused' &&
+        statement.conflictsWith === null &&
+        statement.deallocates === null
+      );
+    case Frontend.execute:
+      // The last four bytes are the row limit. Zero fetches all rows.
+      return statement !== null && chunk.readInt32BE(end - 4) === 0;
+    case Frontend.sync:
+      return true;
+    default:
+      return false;
+  }
+}
+
+/**
+ * Estimates how long a statement would have taken on an otherwise idle server. Under load a statement mostly waits for
+ * a CPU. Without this correction, quick statements would look slow and never leave the dedicated connections that cause
+ * the load.
+ */
+export function estimateUnloadedMs(ms: number, busyConnections: number): number {
+  return ms / Math.max(1, busyConnections / ASSUMED_CORES);
+}
+
+/**
+ * Records the duration and response size of one execution in the statement's moving averages, which span about eight
+ * executions.
+ */
+export function recordExecution(text: CachedStatement, ms: number, bytes: number): void {
+  const { runStats } = text;
+  runStats.runs += 1;
+  const weight = 1 / Math.min(runStats.runs, 8);
+  runStats.meanMs += (ms - runStats.meanMs) * weight;
+  runStats.meanBytes += (bytes - runStats.meanBytes) * weight;
+}
+
+/** The lanes of a router, grouped by server, user, database and settings. */
+export class LaneManager {
+  readonly #pools: PoolManager;
+  readonly #options: RouterOptions;
+  readonly #groups = new Map<string, LaneGroup>();
+  readonly #lastGroup = new WeakMap<RoutableServer, CachedGroup>();
+  readonly #unflushed = new Set<Lane>();
+  /** Null while there is nothing to sweep. */
+  #sweeper: NodeJS.Timeout | null = null;
+  #flushing = false;
+  #batch: Batch | null = null;
+
+  constructor(pools: PoolManager, options: RouterOptions) {
+    this.#pools = pools;
+    this.#options = options;
+  }
+
+  get count(): number {
+    let count = 0;
+    for (const group of this.#groups.values()) count += group.lanes.length;
+    return count;
+  }
+
+  /**
+   * Sends a read on a lane to the given server, and returns the queued read.
+   *
+   * Returns a promise if no lane has capacity but one is being opened; the read can be sent once it resolves to `open`.
+   * Waiting matters: if reads fell back to dedicated connections meanwhile, a burst of clients would empty the pool
+   * before the first lane had a connection. Returns null if no lane has capacity and none is being opened.
+   */
+  send(submission: LaneSubmission): LaneRead | Promise<LaneOpenOutcome> | null {
+    if (this.#options.lanes === 'off') return null;
+    const group = this.#findGroup(submission);
+    const now = performance.now();
+    const batchTarget = this.#batch !== null && batchHasCapacity(this.#batch) ? this.#batch.lane : null;
+    const best =
+      batchTarget !== null && group.lanes.includes(batchTarget) && batchTarget.hasCapacity(now)
+        ? batchTarget
+        : findLeastLoadedLane(group, now);
+    if (best === null || (best.depth >= CROWDED_DEPTH && group.lanes.length < MAX_LANES)) {
+      this.#open(group, submission);
+    }
+    if (best === null) return group.opening?.done ?? null;
+    const read = best.send(submission.request, submission.listener, now);
+    if (this.#batch?.lane === best) this.#batch.reads += 1;
+    else this.#batch = { lane: best, user: submission.user, settings: submission.settings, reads: 1 };
+    this.#flushSoon(best);
+    return read;
+  }
+
+  /**
+   * Returns the server for which a batch with this user and these settings is being collected, if the batch can take
+   * another read. Otherwise returns null.
+   */
+  batchTarget(user: PoolUser, settings: SettingsSet): MemberId | null {
+    const batch = this.#batch;
+    if (batch === null || batch.user !== user || !batch.settings.equals(settings)) return null;
+    return batchHasCapacity(batch) ? batch.lane.connection.member : null;
+  }
+
+  /** Most reads to a server use the same group as the previous one, so that group is cached. */
+  #findGroup(submission: LaneSubmission): LaneGroup {
+    const last = this.#lastGroup.get(submission.server);
+    if (
+      last !== undefined &&
+      last.user === submission.user &&
+      last.settings.equals(submission.settings) &&
+      last.term === submission.term
+    ) {
+      if (last.role === submission.role && this.#groups.get(last.key) === last.group) return last.group;
+    }
+    const { server, role, term, user, settings } = submission;
+    const key = groupKey(submission);
+    const group = this.#getOrCreateGroup(key);
+    this.#lastGroup.set(server, { role, term, user, settings, key, group });
+    return group;
+  }
+
+  #getOrCreateGroup(key: string): LaneGroup {
+    let group = this.#groups.get(key);
+    if (group === undefined) {
+      group = { lanes: [], opening: null };
+      this.#groups.set(key, group);
+      this.#sweeper ??= setInterval(() => this.#sweep(), SWEEP_MS).unref();
+    }
+    return group;
+  }
+
+  /** Flushes at the end of this turn of the event loop, so that each lane needs only one write. */
+  #flushSoon(lane: Lane): void {
+    this.#unflushed.add(lane);
+    if (this.#flushing) return;
+    this.#flushing = true;
+    setImmediate(() => {
+      this.#flushing = false;
+      this.#batch = null;
+      for (const unflushed of this.#unflushed) unflushed.connection.out.flush();
+      this.#unflushed.clear();
+    });
+  }
+
+  /** Checks out a connection from the pool and turns it into a lane. */
+  #open(group: LaneGroup, { server, role, term, user, settings, sendContext }: LaneSubmission): void {
+    if (group.opening !== null) return;
+    const pool = this.#pools.getPool(server, role, term, user);
+    if (!pool.canSpareForLane) return;
+    const acquisition = pool.acquire('socket');
+    const done = acquisition.connection
+      .then(async (taken): Promise<LaneOpenOutcome> => {
+        const connection = await replaceIfForeignSettingNames(taken, settings, pool);
+        connection.owner = connection.pool;
+        await prepareConnection(connection, settings).catch((error: unknown) => {
+          connection.destroy(error as Error);
+          throw error;
+        });
+        if (connection.lost) return 'failed';
+        group.lanes.push(this.#createLane(connection, group, sendContext));
+        return 'open';
+      })
+      // Without a lane, reads fall back to dedicated connections, and that path reports the error.
+      .catch((error: unknown) =>
+        error instanceof CheckoutSuperseded || error instanceof RouterFailure ? 'withdrawn' : 'failed',
+      )
+      .finally(() => {
+        group.opening = null;
+      });
+    group.opening = { acquisition, done };
+  }
+
+  #createLane(connection: BackendConnection, group: LaneGroup, sendContext: SendContext): Lane {
+    const drop = (lane: Lane): void => this.#drop(lane, group);
+    const onEmpty = (lane: Lane): void => {
+      if (!lane.closing && !connection.pool?.lanesMustYield) return;
+      drop(lane);
+      this.#pools.release(connection);
+    };
+    connection.pool?.adjustLaneCount(1);
+    return new Lane(connection, sendContext, onEmpty, drop);
+  }
+
+  #drop(lane: Lane, group: LaneGroup): void {
+    this.#unflushed.delete(lane);
+    const at = group.lanes.indexOf(lane);
+    if (at < 0) return;
+    group.lanes.splice(at, 1);
+    lane.connection.pool?.adjustLaneCount(-1);
+  }
+
+  /** Evicts reads queued behind a slow one, and returns unneeded lanes to their pools. */
+  #sweep(): void {
+    const now = performance.now();
+    for (const [key, group] of this.#groups) {
+      for (const lane of group.lanes.slice()) {
+        lane.shedIfStalled(now);
+        if (now - lane.connection.openedAtMs > this.#options.serverLifetimeMs) lane.closing = true;
+        if (lane.depth > 0 || (now - lane.emptySinceMs < IDLE_MS && !this.#isNeededByPool(lane))) continue;
+        this.#drop(lane, group);
+        this.#pools.release(lane.connection);
+      }
+      if (group.lanes.length === 0 && group.opening === null) this.#groups.delete(key);
+    }
+    if (this.#groups.size === 0) this.#stopSweeper();
+  }
+
+  /**
+   * Returns true if clients are waiting for a connection of this pool, or for a free slot on its server. Checking once
+   * per sweep is often enough.
+   */
+  #isNeededByPool({ connection }: Lane): boolean {
+    return connection.pool?.isExhausted ?? false;
+  }
+
+  onTopology(topology: Topology): void {
+    for (const group of this.#groups.values()) {
+      for (const lane of group.lanes.slice()) {
+        const { member, role, term } = lane.connection;
+        const stays = role === 'primary' ? term >= topology.term : topology.replicas.some(r => r.id === member);
+        if (!stays) lane.destroy(new Error(`${member} is no ${role} any more`));
+      }
+    }
+  }
+
+  #stopSweeper(): void {
+    if (this.#sweeper !== null) clearInterval(this.#sweeper);
+    this.#sweeper = null;
+  }
+
+  stop(): void {
+    this.#stopSweeper();
+    for (const group of this.#groups.values()) {
+      group.opening?.acquisition.cancel();
+      for (const lane of group.lanes.slice()) lane.destroy(new Error('the proxy stops'));
+    }
+    this.#groups.clear();
+  }
+}

@@ -1,0 +1,97 @@
+// Opens the unpooled connections on which the router runs its internal queries.
+
+import type { ScramCredential } from '@understudy/wire';
+import { BackendConnection } from '../backend/connection.ts';
+import { LoginRefused } from '../backend/login.ts';
+import type { ServerAddress } from '../backend/socket.ts';
+import type { RouterOptions } from '../options.ts';
+import type { ClientIdentity } from './pool-users.ts';
+
+/** The role, database and credential to log in with. */
+interface LoginTarget {
+  readonly user: string;
+  readonly database: string;
+  readonly credential: ScramCredential;
+}
+
+type InternalConnectOptions = Pick<RouterOptions, 'serverTls' | 'connectTimeoutMs'> &
+  Partial<Pick<RouterOptions, 'connect'>>;
+
+/**
+ * Opens an internal connection as the router's role, trying each configured database in turn. `search_path` is set to
+ * pg_catalog, whatever the role or database specifies. `member` labels the connection for its owner, and `signal`
+ * aborts the attempt. Rejects like {@link BackendConnection.open}.
+ */
+export async function connectAsRouter(
+  address: ServerAddress,
+  { router, ...options }: Pick<RouterOptions, 'router'> & InternalConnectOptions,
+  extra: { readonly member?: string; readonly signal?: AbortSignal } = {},
+): Promise<BackendConnection> {
+  const { user, otherDatabases = [] } = router;
+  let firstError: unknown = null;
+  for (const database of [router.database, ...otherDatabases]) {
+    try {
+      return await tryEachPassword(router, credential => open(address, { user, database, credential }, options, extra));
+    } catch (error) {
+      firstError ??= error;
+      if (!(error instanceof LoginRefused && DATABASE_UNAVAILABLE_CODES.has(error.fields.code))) throw error;
+    }
+  }
+  throw firstError;
+}
+
+/** Logs in with the first of the role's passwords that the server accepts. */
+export async function tryEachPassword(
+  { password, otherPasswords = [] }: Pick<RouterOptions['router'], 'password' | 'otherPasswords'>,
+  logIn: (credential: ScramCredential) => Promise<BackendConnection>,
+): Promise<BackendConnection> {
+  try {
+    return await logIn({ kind: 'password', password });
+  } catch (error) {
+    const [next, ...rest] = otherPasswords;
+    if (next === undefined || !(error instanceof LoginRefused && error.fields.code === '28P01')) throw error;
+    return await tryEachPassword({ password: next, otherPasswords: rest }, logIn);
+  }
+}
+
+/** SQLSTATEs for: the database does not exist, the role may not connect to it, or it accepts no connections. */
+const DATABASE_UNAVAILABLE_CODES: ReadonlySet<string> = new Set(['3D000', '42501', '55000']);
+
+/** Opens an internal connection as a client's role, for a database that the router's role may not connect to. */
+export function connectAsClient(
+  address: ServerAddress,
+  { user, keys }: ClientIdentity,
+  database: string,
+  options: InternalConnectOptions,
+): Promise<BackendConnection> {
+  return open(address, { user, database, credential: { kind: 'keys', keys } }, options, {});
+}
+
+function open(
+  address: ServerAddress,
+  { user, database, credential }: LoginTarget,
+  { serverTls, connect = null, connectTimeoutMs }: InternalConnectOptions,
+  { member = '', signal }: { readonly member?: string; readonly signal?: AbortSignal },
+): Promise<BackendConnection> {
+  return BackendConnection.open({
+    address,
+    member,
+    role: 'replica',
+    term: 0,
+    parameters: new Map([
+      ['user', user],
+      ['database', database],
+      ['application_name', 'understudy router'],
+      ['client_encoding', 'UTF8'],
+      ['search_path', 'pg_catalog'],
+      // The planner overestimates the cost of the catalog queries, and a server with LLVM would spend seconds compiling
+      // them.
+      ['jit', 'off'],
+    ]),
+    credential,
+    tls: serverTls,
+    connect,
+    timeoutMs: connectTimeoutMs,
+    ...(signal ? { signal } : {}),
+  });
+}

@@ -1,0 +1,140 @@
+// Keeps a client's default settings stable when ALTER ROLE … SET or ALTER DATABASE … SET changes them while the client
+// is connected.
+
+import type { BackendConnection } from '../backend/connection.ts';
+import { LoginRefused } from '../backend/login.ts';
+import { decodeHexText, hexEncodeSql, SettingsSet } from '../backend/settings-set.ts';
+import { PEER_INFO_COLUMNS, recordPeerInfo } from '../backend/transaction-id.ts';
+
+const DATABASE_OID_SQL =
+  '(SELECT d.oid FROM pg_catalog.pg_database AS d WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database())';
+/** Selects the ALTER ROLE … SET and ALTER DATABASE … SET entries that apply to this login. */
+const ROLE_SETTINGS_SQL = `SELECT * FROM pg_catalog.pg_db_role_setting AS s
+  WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, ${DATABASE_OID_SQL}])
+    AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, (SELECT r.oid FROM pg_catalog.pg_roles AS r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER)])`;
+/** Selects a hash of those entries, the database's OID and the peer information. */
+const VERSION_SQL = `SELECT pg_catalog.hashtextextended(pg_catalog.json_agg(s ORDER BY s.setdatabase, s.setrole)::pg_catalog.text, 0), ${DATABASE_OID_SQL}, ${PEER_INFO_COLUMNS}
+  FROM (${ROLE_SETTINGS_SQL}) AS s`;
+/**
+ * Selects the login default of every user-settable setting, and whether it comes from ALTER ROLE or ALTER DATABASE
+ * rather than from the configuration.
+ *
+ * Per-transaction settings and the like have no default of their own and are excluded. `role` and custom settings are
+ * not in pg_settings and are added separately; for custom settings, later entries take precedence. Settings of an
+ * extension that is not loaded yet are excluded, because they may be superuser-only.
+ */
+const VALUES_SQL = `SELECT pg_catalog.json_object_agg(name, pg_catalog.json_build_array(value, is_given, is_custom) ORDER BY of_role, of_database) FROM (
+  SELECT pg_catalog.lower(s.name), s.reset_val, s.source OPERATOR(pg_catalog.=) ANY ('{global,database,user,database user}'::pg_catalog.text[]), false, false, false
+    FROM pg_catalog.pg_settings AS s
+    WHERE s.context OPERATOR(pg_catalog.=) 'user' AND s.name !~ '^(transaction_(isolation|read_only|deferrable)$|role$|seed$|session_authorization$)'
+  UNION ALL SELECT 'role', r, r OPERATOR(pg_catalog.<>) 'none', false, false, false FROM pg_catalog.current_setting('role') AS r
+  UNION ALL SELECT n, pg_catalog.substr(c, pg_catalog.length(n) OPERATOR(pg_catalog.+) 2), true, true, s.setrole OPERATOR(pg_catalog.<>) 0, s.setdatabase OPERATOR(pg_catalog.<>) 0
+    FROM (${ROLE_SETTINGS_SQL}) AS s, pg_catalog.unnest(s.setconfig) AS c, pg_catalog.lower(pg_catalog.split_part(c, '=', 1) COLLATE pg_catalog."C") AS n
+    WHERE n OPERATOR(pg_catalog.~~) '%.%' AND n OPERATOR(pg_catalog.!~~) 'understudy.%'
+      AND NOT EXISTS (SELECT FROM pg_catalog.pg_settings AS listed WHERE pg_catalog.lower(listed.name) OPERATOR(pg_catalog.=) n)
+      AND NOT EXISTS (SELECT FROM pg_catalog.pg_extension AS e WHERE e.extname OPERATOR(pg_catalog.=) pg_catalog.split_part(n, '.', 1))
+  ) AS found (name, value, is_given, is_custom, of_role, of_database)`;
+
+/** Thrown when the database name that a client logged in to now refers to a different database. */
+export class DatabaseReplaced extends LoginRefused {
+  constructor() {
+    super({
+      severity: 'FATAL',
+      code: '3D000',
+      message: 'terminating connection because its database was dropped or renamed',
+    });
+  }
+}
+
+type DefaultValues = Readonly<Record<string, readonly [value: string | null, isGiven: boolean, isCustom?: boolean]>>;
+
+interface DefaultsSnapshot {
+  readonly version: string | null;
+  readonly values: DefaultValues;
+}
+
+/**
+ * The default settings seen by the first login of a pool user. On a dedicated connection, a client keeps these defaults
+ * after ALTER ROLE or ALTER DATABASE … SET. Pooled connections opened after such a change have other defaults, which
+ * must be overridden.
+ */
+export class LoginDefaults {
+  #first: DefaultsSnapshot | null = null;
+  #overrides: SettingsSet = SettingsSet.EMPTY;
+  #latest: DefaultsSnapshot | null = null;
+  readonly #shared: LoginDefaults | null;
+  /** True if a connection of a derived, client-specific pool had other defaults than the first login. */
+  #haveChangedElsewhere = false;
+
+  /**
+   * @param shared For a pool whose connections log in with a client's own settings: the defaults of that client's
+   *   original login, which are notified of changes.
+   */
+  constructor(shared: LoginDefaults | null = null) {
+    this.#shared = shared;
+  }
+
+  /** Settings to apply to connections opened after a change, to restore the original defaults. */
+  get overrides(): SettingsSet {
+    return this.#overrides;
+  }
+
+  /** True if some connections have other defaults than the first login. Not all such differences can be overridden. */
+  get haveChanged(): boolean {
+    return this.#haveChangedElsewhere || this.#latest?.version !== this.#first?.version;
+  }
+
+  /**
+   * Reads the defaults of a newly opened connection, and records on it which settings come from its login.
+   *
+   * @param database OID of the database that the pool's clients logged in to, or '' if unknown.
+   * @throws DatabaseReplaced, the server's error, or the error that closed the connection.
+   */
+  async inspect(connection: BackendConnection, database: string): Promise<void> {
+    const [[version = null, databaseOid, ...peer] = []] = await connection.query(VERSION_SQL);
+    if (database !== '' && databaseOid !== database) {
+      connection.end();
+      throw new DatabaseReplaced();
+    }
+    // If the connection is lost during its first commit, recovery needs the network path to decide whether all output
+    // was received.
+    recordPeerInfo(connection, peer);
+    const known = [this.#first, this.#latest].find(found => found?.version === version);
+    const { values } = known ?? (await this.#loadSnapshot(connection, version));
+    for (const [name, [, isExplicit]] of Object.entries(values)) if (isExplicit) connection.loginSettingNames.add(name);
+  }
+
+  async #loadSnapshot(connection: BackendConnection, version: string | null): Promise<DefaultsSnapshot> {
+    const values = JSON.parse(
+      decodeHexText((await connection.query(`SELECT ${hexEncodeSql(VALUES_SQL)}`))[0]?.[0]) ?? '{}',
+    ) as DefaultValues;
+    this.#latest = { version, values };
+    this.#first ??= this.#latest;
+    // Keep the earlier overrides, because connections opened between two changes may still exist.
+    this.#overrides = this.#overrides.with(diffLoginDefaults(this.#first.values, values));
+    if (this.#shared !== null) this.#shared.#onDerivedSnapshot(this.#latest);
+    return this.#latest;
+  }
+
+  #onDerivedSnapshot({ version, values }: DefaultsSnapshot): void {
+    if (this.#first === null || this.#first.version === version) return;
+    this.#haveChangedElsewhere = true;
+    // The client's DateStyle may specify only one of its two parts. The other part is then inherited from the login,
+    // although pg_settings.source does not show that.
+    const now: DefaultValues = { ...values, datestyle: [values['datestyle']?.[0] ?? null, true] };
+    this.#overrides = this.#overrides.with(diffLoginDefaults(this.#first.values, now));
+  }
+}
+
+/** Returns the settings to apply on a connection with the defaults `now` to restore the defaults `first`. */
+export function diffLoginDefaults(first: DefaultValues, now: DefaultValues): ReadonlyMap<string, string> {
+  const found = new Map<string, string>();
+  for (const [name, [value, wasExplicit]] of Object.entries(first)) {
+    // A custom setting disappears when its default is removed.
+    const [other, isExplicit] = now[name] ?? [name.includes('.') ? null : value, false];
+    if (value !== null && other !== value && (wasExplicit || isExplicit)) found.set(name, value);
+  }
+  // A custom setting that was added since cannot be undefined again, so it is set to ''.
+  for (const [name, [, , isCustom]] of Object.entries(now)) if (isCustom && !(name in first)) found.set(name, '');
+  return found;
+}

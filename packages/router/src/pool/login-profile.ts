@@ -1,0 +1,90 @@
+// Queries the server-side properties that determine which session a login produces. Clients share a pool only if these
+// match.
+
+/** The server-side properties of a login, as opposed to the parameters that the client sends. */
+export interface LoginProfile {
+  /**
+   * Stays the same as long as a login produces an equivalent session: the same role and database OIDs, ALTER ROLE … SET
+   * and ALTER DATABASE … SET entries, preloaded libraries and right to connect. A connection opened before a change
+   * must not serve a client that logged in after it.
+   */
+  readonly signature: string;
+  /** OID of the role. A role that was dropped and recreated has a different one. */
+  readonly role: string;
+  /** OID of the database, or '' if unknown. */
+  readonly database: string;
+  /** A login event trigger (PostgreSQL 17) can make every session different. */
+  readonly hasLoginTrigger: boolean;
+  /** True if ALTER ROLE … SET or ALTER DATABASE … SET specifies a DateStyle. */
+  readonly hasDateStyle: boolean;
+  /**
+   * The time at which the server last loaded its configuration, as text. A reload may change the reported parameters.
+   */
+  readonly configLoadTime: string;
+  /** Number of connection slots that the server reserves for roles like this one. */
+  readonly reservedSlots: number;
+  /**
+   * The `understudy.…` settings from ALTER ROLE … SET and ALTER DATABASE … SET, as `name=value` without the prefix.
+   * Later entries take precedence.
+   */
+  readonly routerSettings: readonly string[];
+}
+
+/** Used if the role or database does not exist, or if no server was queried. The server reports any error at login. */
+export const UNKNOWN_LOGIN_PROFILE: LoginProfile = {
+  signature: '',
+  role: '',
+  database: '',
+  hasLoginTrigger: false,
+  hasDateStyle: false,
+  configLoadTime: '',
+  reservedSlots: 0,
+  routerSettings: [],
+};
+
+/** Number of columns in {@link LOGIN_PROFILE_COLUMNS}. */
+const COLUMNS = 8;
+
+/**
+ * The select list that {@link parseLoginProfile} parses. `r` must be a pg_roles row and `d` a pg_database row, possibly
+ * null. Any role may run it. Changes that also affect running sessions (role membership, role attributes, the
+ * configuration file) need no new connection and are omitted.
+ */
+export const LOGIN_PROFILE_COLUMNS = `
+  pg_catalog.hashtextextended(pg_catalog.concat_ws(' ', r.oid, r.rolsuper, r.rolcanlogin, d.oid, d.datallowconn,
+    pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), pg_catalog.current_setting('local_preload_libraries'),
+    CASE WHEN pg_catalog.pg_has_role('pg_read_all_settings', 'USAGE') THEN pg_catalog.current_setting('session_preload_libraries') END,
+    (SELECT pg_catalog.json_agg(s ORDER BY s.setdatabase, s.setrole) FROM pg_catalog.pg_db_role_setting AS s
+      WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid]) AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid]))), 0),
+  r.oid,
+  d.oid,
+  COALESCE((pg_catalog.to_json(d) OPERATOR(pg_catalog.->>) 'dathasloginevt')::pg_catalog.bool, false),
+  EXISTS (SELECT FROM pg_catalog.pg_db_role_setting AS s, pg_catalog.unnest(s.setconfig) AS c
+    WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid]) AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid])
+      AND pg_catalog.starts_with(c, 'DateStyle=')),
+  pg_catalog.pg_conf_load_time(),
+  CASE WHEN r.rolsuper THEN pg_catalog.current_setting('superuser_reserved_connections')::pg_catalog.int4 ELSE 0 END
+    OPERATOR(pg_catalog.+)
+  CASE WHEN r.rolsuper OR EXISTS (SELECT 1 FROM pg_catalog.pg_roles AS g
+      WHERE g.rolname OPERATOR(pg_catalog.=) 'pg_use_reserved_connections' AND pg_catalog.pg_has_role(r.oid, g.oid, 'USAGE'))
+    THEN COALESCE(pg_catalog.current_setting('reserved_connections', true), '0')::pg_catalog.int4 ELSE 0 END,
+  (SELECT pg_catalog.json_agg(pg_catalog.substr(c, 12) ORDER BY s.setrole OPERATOR(pg_catalog.<>) 0, s.setdatabase OPERATOR(pg_catalog.<>) 0)
+     FROM pg_catalog.pg_db_role_setting AS s, pg_catalog.unnest(s.setconfig) AS c
+    WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid]) AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid])
+      AND pg_catalog.starts_with(c, 'understudy.'))`;
+
+/** Parses the last columns of a row. Returns {@link UNKNOWN_LOGIN_PROFILE} if there is no row. */
+export function parseLoginProfile(row: readonly (string | null)[] | undefined): LoginProfile {
+  if (row === undefined || row.length < COLUMNS) return UNKNOWN_LOGIN_PROFILE;
+  const [signature, role, database, trigger, dateStyle, loaded, reserved, routerSettings] = row.slice(-COLUMNS);
+  return {
+    signature: signature ?? '',
+    role: role ?? '',
+    database: database ?? '',
+    hasLoginTrigger: trigger === 't',
+    hasDateStyle: dateStyle === 't',
+    configLoadTime: loaded ?? '',
+    reservedSlots: Number(reserved ?? 0),
+    routerSettings: routerSettings == null ? [] : (JSON.parse(routerSettings) as string[]),
+  };
+}

@@ -1,0 +1,87 @@
+// Opens a new connection for a pool, and defines the errors that make a session route its request again.
+
+import type { ReadBarrier, RoutableServer } from '@understudy/core/routing';
+import { BackendConnection } from '../backend/connection.ts';
+import { StatementRefused } from '../backend/errors.ts';
+import type { RouterOptions } from '../options.ts';
+import type { PoolUser } from './pool-users.ts';
+
+export type ServerRole = 'primary' | 'replica';
+
+/** Identifies a pool. Its backends are on one server and differ only in what SET can change. */
+export interface PoolKey {
+  readonly server: RoutableServer;
+  readonly role: ServerRole;
+  readonly term: number;
+  readonly user: PoolUser;
+}
+
+/** Resolves to true once the member has replayed up to the barrier, or to false on timeout. */
+export type ReplayCheck = (member: string, barrier: ReadBarrier) => Promise<boolean>;
+
+/** Thrown when a pool checkout is canceled or the topology has changed. The caller must route its request again. */
+export class CheckoutSuperseded extends Error {
+  override readonly name: string = 'CheckoutSuperseded';
+}
+
+/** Thrown when a replica may not have replayed the role or settings that a login sees on the primary. */
+export class ReplicaBehindLogin extends CheckoutSuperseded {
+  constructor(member: string) {
+    super(`${member} has not replayed yet what a login finds on the primary`);
+  }
+}
+
+/**
+ * Opens a connection that any client of the pool can use. On a replica, it first waits until the login would have the
+ * same result as on the primary. It also records how the connection's defaults differ from those of the pool's other
+ * connections.
+ *
+ * Rejects with ReplicaBehindLogin, DatabaseReplaced, or any error of {@link BackendConnection.open}.
+ */
+export async function openPooledConnection(
+  { server, role, term, user }: PoolKey,
+  via: 'address' | 'socket',
+  options: RouterOptions,
+  hasReplayed: ReplayCheck,
+  signal: AbortSignal,
+): Promise<BackendConnection> {
+  if (role === 'replica' && user.loginBarrier !== null && !(await hasReplayed(server.id, user.loginBarrier)))
+    throw new ReplicaBehindLogin(server.id);
+  const connection = await BackendConnection.open({
+    address: via === 'socket' ? server : { host: server.host, port: server.port },
+    member: server.id,
+    role,
+    term,
+    parameters: new Map([['user', user.identity.user], ['database', user.database], ...user.fixedParameters]),
+    credential: { kind: 'keys', keys: user.identity.keys },
+    tls: options.serverTls,
+    connect: options.connect,
+    timeoutMs: options.connectTimeoutMs,
+    signal,
+  });
+  if (user.logins === 'shared') await inspectDefaults(connection, user, options.connectTimeoutMs, signal);
+  if (connection.lost) throw new Error('the connection was lost right after the login');
+  return connection;
+}
+
+/** This step is part of opening the connection, so it is aborted when the pool closes or the timeout expires. */
+async function inspectDefaults(
+  connection: BackendConnection,
+  user: PoolUser,
+  timeoutMs: number,
+  signal: AbortSignal,
+): Promise<void> {
+  const abort = (): void => connection.destroy(new Error('the server did not answer in time, or is not what it was'));
+  const timer = setTimeout(abort, timeoutMs);
+  signal.addEventListener('abort', abort);
+  if (signal.aborted) abort();
+  try {
+    await user.defaults.inspect(connection, user.profile.database);
+  } catch (error) {
+    // A restricted role may not be allowed to run these queries. It then keeps whatever defaults the connection has.
+    if (!(error instanceof StatementRefused)) throw error;
+  } finally {
+    clearTimeout(timer);
+    signal.removeEventListener('abort', abort);
+  }
+}

@@ -1,0 +1,171 @@
+// Creates and owns the connection pools of all servers, and keeps them in step with the topology.
+
+import { performance } from 'node:perf_hooks';
+import type { PoolUsage, RoutableServer, Topology } from '@understudy/core/routing';
+import type { BackendConnection } from '../backend/connection.ts';
+import type { RouterOptions } from '../options.ts';
+import type { ReplayCheck, ServerRole } from './open-connection.ts';
+import { BackendPool, type ServerBudget } from './pool.ts';
+import type { PoolUser } from './pool-users.ts';
+
+/** One row of `SHOW understudy.pools`. */
+export interface PoolReport {
+  readonly server: string;
+  readonly role: ServerRole;
+  readonly user: string;
+  readonly database: string;
+  readonly connections: number;
+  readonly idle: number;
+  readonly waiting: number;
+}
+
+/**
+ * After a failover, this many connections per pool of the old primary are opened in advance, for at most `WARM_POOLS`
+ * pools. Other pools connect on demand.
+ */
+const WARM_CONNECTIONS = 2;
+const WARM_POOLS = 16;
+
+/** The pools of all servers, keyed by server, role, term and pool user. */
+export class PoolManager {
+  readonly #options: RouterOptions;
+  readonly #pools = new Map<string, BackendPool>();
+  readonly #budgets = new Map<string, ServerBudget>();
+  readonly #hasReplayed: ReplayCheck;
+  /**
+   * Users that had a pool on the previous primary. Their connections to the next primary are opened before it starts
+   * taking writes.
+   */
+  readonly #usersToWarm = new Map<string, PoolUser>();
+  #reaper: NodeJS.Timeout;
+
+  constructor(options: RouterOptions, hasReplayed: ReplayCheck) {
+    this.#options = options;
+    this.#hasReplayed = hasReplayed;
+    this.#reaper = this.#startReaper();
+  }
+
+  #startReaper(): NodeJS.Timeout {
+    return setInterval(() => this.#reap(), Math.max(100, this.#options.serverIdleMs / 4)).unref();
+  }
+
+  /** Applies changed options. */
+  onOptions(): void {
+    clearInterval(this.#reaper);
+    this.#reaper = this.#startReaper();
+    for (const pool of this.#pools.values()) pool.onOptions();
+  }
+
+  getPool(server: RoutableServer, role: ServerRole, term: number, user: PoolUser): BackendPool {
+    const key = `${server.id} ${server.host} ${server.port} ${role} ${role === 'primary' ? term : 0} ${user.signature}`;
+    let pool = this.#pools.get(key);
+    if (pool === undefined) {
+      // A new pool often means that a user's login has changed, which makes idle connections of its old pool useless.
+      for (const other of this.#pools.values()) other.trim();
+      pool = new BackendPool({ server, role, term, user }, this.#options, this.#getBudget(server), this.#hasReplayed);
+      this.#pools.set(key, pool);
+    }
+    return pool;
+  }
+
+  #getBudget({ host, port }: RoutableServer): ServerBudget {
+    const key = `${host} ${port}`;
+    let budget = this.#budgets.get(key);
+    if (budget === undefined) {
+      budget = { used: 0, pools: new Set() };
+      this.#budgets.set(key, budget);
+    }
+    return budget;
+  }
+
+  /** Closes the pools of servers whose role, address or term has changed. */
+  onTopology(topology: Topology): void {
+    for (const [key, pool] of this.#pools) {
+      const { server, role, term, user } = pool.key;
+      const isCurrent =
+        role === 'primary'
+          ? term >= topology.term
+          : topology.replicas.some(r => r.id === server.id && r.host === server.host && r.port === server.port);
+      if (isCurrent) continue;
+      this.#pools.delete(key);
+      pool.close();
+      if (role === 'primary' && user.logins === 'shared' && this.#usersToWarm.size < WARM_POOLS)
+        this.#usersToWarm.set(user.signature, user);
+    }
+    const { primary, term } = topology;
+    const next = primary.kind === 'absent' ? primary.next : primary.server;
+    if (next !== undefined) this.#warm(next, term);
+  }
+
+  /** Opening a connection takes longer than a write, so connect to the new primary while it is still being promoted. */
+  #warm(server: RoutableServer, term: number): void {
+    for (const user of this.#usersToWarm.values()) this.getPool(server, 'primary', term, user).warm(WARM_CONNECTIONS);
+    this.#usersToWarm.clear();
+  }
+
+  /** Returns all open pooled connections to a server. */
+  connectionsTo(server: RoutableServer): BackendConnection[] {
+    return [...this.#getBudget(server).pools].flatMap(pool => [...pool.connections]);
+  }
+
+  /** Returns a session's connection to its pool. */
+  release(connection: BackendConnection): void {
+    if (connection.pool === null) connection.destroy(new Error('the connection belongs to no pool'));
+    else connection.pool.release(connection);
+  }
+
+  /**
+   * Closes all idle connections, and marks the others to be closed on release.
+   *
+   * PostgreSQL drops, renames, moves or copies a database only if no other session is connected to it, and waits five
+   * seconds for them to leave (CountOtherDBBackends in procarray.c). The router's unused connections must not block
+   * that, including those that become free a moment later, such as lanes and connections being cleaned after their
+   * client left.
+   */
+  closeIdle(): void {
+    for (const pool of this.#pools.values()) pool.invalidateConnections();
+  }
+
+  /** Connection counts of each pool, without user and database names. */
+  usage(): PoolUsage[] {
+    return this.report().map(({ server, role, connections, idle, waiting }) => ({
+      member: server,
+      role,
+      connections,
+      idle,
+      waiting,
+    }));
+  }
+
+  report(): PoolReport[] {
+    return [...this.#pools.values()].map(pool => {
+      const { server, role, user } = pool.key;
+      const { identity, database } = user;
+      return {
+        server: server.id,
+        role,
+        user: identity.user,
+        database,
+        connections: pool.size,
+        idle: pool.idleCount,
+        waiting: pool.waitingCount,
+      };
+    });
+  }
+
+  stop(): void {
+    clearInterval(this.#reaper);
+    for (const pool of this.#pools.values()) pool.close();
+    this.#pools.clear();
+  }
+
+  #reap(): void {
+    const before = performance.now() - this.#options.serverIdleMs;
+    for (const [key, pool] of this.#pools) {
+      pool.closeIdle(before);
+      if (!pool.unused) continue;
+      this.#pools.delete(key);
+      pool.close();
+    }
+  }
+}

@@ -1,0 +1,139 @@
+// Groups clients into pool users. Clients whose logins produce equivalent sessions get the same `PoolUser`, and so
+// share backend connections.
+
+import type { ReadBarrier } from '@understudy/core/routing';
+import type { ClientKeys } from '@understudy/wire';
+import { LoginDefaults } from './login-defaults.ts';
+import type { LoginProfile } from './login-profile.ts';
+
+/** An authenticated role, and the SCRAM keys with which the proxy logs in to the servers on its behalf. */
+export interface ClientIdentity {
+  readonly user: string;
+  readonly keys: ClientKeys;
+}
+
+/**
+ * A role with its most recently verified keys. After a password change, clients that are already logged in use the new
+ * keys.
+ */
+interface RoleIdentity {
+  readonly user: string;
+  keys: ClientKeys;
+}
+
+/** The part of a pool's key other than the server. Clients with equivalent logins share one instance. */
+export interface PoolUser {
+  readonly identity: ClientIdentity;
+  readonly database: string;
+  readonly fixedParameters: ReadonlyMap<string, string>;
+  /** Derived from the fields above and the login profile. Clients with the same signature may share backends. */
+  readonly signature: string;
+  /**
+   * `own` if the effect of a login is unpredictable (a login trigger). The client then keeps the connection that was
+   * opened for it.
+   */
+  readonly logins: 'shared' | 'own';
+  /**
+   * A replica that has not reached this barrier may still apply outdated role settings at login. Null disables the
+   * check.
+   */
+  readonly loginBarrier: ReadBarrier | null;
+  /** The profile seen by the most recent login. */
+  profile: LoginProfile;
+  readonly defaults: LoginDefaults;
+  /**
+   * False once the same login produces a different session. Only clients that are already connected then use this
+   * user's connections.
+   */
+  isCurrent: boolean;
+  /** Number of connected sessions. */
+  clients: number;
+}
+
+/**
+ * Returns a derived user with separate pools, whose connections log in with `settings` as their defaults. All other
+ * fields are live views of `user`.
+ */
+export function withLoginSettings(user: PoolUser, settings: ReadonlyMap<string, string>): PoolUser {
+  const overrides: Partial<PoolUser> = {
+    fixedParameters: new Map([...settings, ...user.fixedParameters]),
+    signature: `${user.signature} ${JSON.stringify([...settings])}`,
+    defaults: new LoginDefaults(user.defaults),
+  };
+  return Object.assign(Object.create(user) as PoolUser, overrides);
+}
+
+/** Beyond this size the oldest entry is evicted. The same login then gets a new `PoolUser`, which only costs memory. */
+const MAX_ENTRIES = 10_000;
+
+/** Interns pool users, so that thousands of clients of one application share one instance and one copy of its keys. */
+export class PoolUserRegistry {
+  readonly #bySignature = new Map<string, PoolUser>();
+  /** The most recent user for each combination of role, database and startup parameters. */
+  readonly #current = new Map<string, PoolUser>();
+  readonly #roles = new Map<string, RoleIdentity>();
+  readonly #onNewLogin: () => ReadBarrier | null;
+  #lastId = 0;
+
+  /**
+   * @param onNewLogin Called for a login that differs from all earlier ones. The change behind it may not have reached
+   *   the replicas yet, so the callback returns the barrier that they must reach.
+   */
+  constructor(onNewLogin: () => ReadBarrier | null) {
+    this.#onNewLogin = onNewLogin;
+  }
+
+  /** Returns the pool user for a client that has just authenticated. */
+  resolve(
+    identity: ClientIdentity,
+    database: string,
+    fixedParameters: ReadonlyMap<string, string>,
+    profile: LoginProfile,
+  ): PoolUser {
+    const role = this.#getRoleIdentity(identity, profile);
+    const loginKey = JSON.stringify([identity.user, database, ...fixedParameters]);
+    const base = {
+      identity: role,
+      database,
+      fixedParameters,
+      profile,
+      defaults: new LoginDefaults(),
+      isCurrent: true,
+      clients: 0,
+    };
+    if (profile.hasLoginTrigger) {
+      this.#lastId += 1;
+      return { ...base, signature: `${this.#lastId} ${loginKey}`, logins: 'own', loginBarrier: this.#onNewLogin() };
+    }
+    const signature = `${profile.signature} ${loginKey}`;
+    let user = this.#bySignature.get(signature);
+    // Reverting a change restores the old signature, but connections opened in between must not serve new clients.
+    if (user === undefined || user.defaults.haveChanged) {
+      this.#lastId += 1;
+      user = { ...base, signature: `${this.#lastId} ${signature}`, logins: 'shared', loginBarrier: this.#onNewLogin() };
+      setBounded(this.#bySignature, signature, user);
+    }
+    const before = this.#current.get(loginKey);
+    if (before !== user) {
+      if (before !== undefined) before.isCurrent = false;
+      user.isCurrent = true;
+      setBounded(this.#current, loginKey, user);
+    }
+    user.profile = profile;
+    return user;
+  }
+
+  #getRoleIdentity({ user, keys }: ClientIdentity, profile: LoginProfile): ClientIdentity {
+    // A role that was dropped and recreated has a new OID. Clients of the old role must not use its password.
+    const name = `${profile.role} ${user}`;
+    let role = this.#roles.get(name);
+    if (role === undefined) setBounded(this.#roles, name, (role = { user, keys }));
+    role.keys = keys;
+    return role;
+  }
+}
+
+function setBounded<T>(map: Map<string, T>, name: string, value: T): void {
+  if (map.size >= MAX_ENTRIES) map.delete(map.keys().next().value as string);
+  map.set(name, value);
+}

@@ -1,0 +1,484 @@
+// A transaction-mode connection pool for one user and database on one server. It queues waiting sessions, enforces the
+// per-pool and per-server limits, and closes connections that cannot be reused.
+
+import { performance } from 'node:perf_hooks';
+import type { BackendConnection, OwningPool, SequenceOwner } from '../backend/connection.ts';
+import { Deque } from '../backend/deque.ts';
+import { LoginRefused } from '../backend/login.ts';
+import type { SettingsSet } from '../backend/settings-set.ts';
+import { poolQueueFullError } from '../errors.ts';
+import type { RouterOptions } from '../options.ts';
+import { CheckoutSuperseded, openPooledConnection, type PoolKey, type ReplayCheck } from './open-connection.ts';
+import { ReservedSlots } from './reserved-slots.ts';
+import { type CheckoutMode, PoolWaiter } from './waiter.ts';
+
+/** A pending checkout of a connection. */
+export interface PendingCheckout {
+  readonly connection: Promise<BackendConnection>;
+  /** Leaves the queue. A connection that is being opened for this checkout goes to the pool. */
+  readonly cancel: () => void;
+}
+
+/** Counts the connections of all pools of one server, which share the `maxServerConnections` limit. */
+export interface ServerBudget {
+  used: number;
+  readonly pools: Set<BackendPool>;
+}
+
+/**
+ * Maximum number of connections being opened at once. Each costs the server a new process, and the first few usually
+ * clear a burst of waiters. If more are needed, they are still opened as fast as the server can start them.
+ */
+const MAX_OPENING = 4;
+/**
+ * Up to this pool size, each writing session keeps to its own connection, so that an application with few clients can
+ * use currval() and lastval() as on a plain server.
+ */
+const DEFAULT_AFFINITY_CONNECTIONS = 8;
+/**
+ * Lanes give up a connection when a session has waited this long and they hold more than one in `CONNECTIONS_PER_LANE`
+ * connections.
+ */
+const LANE_YIELD_AFTER_MS = 250;
+const CONNECTIONS_PER_LANE = 8;
+/** After a server reports too many connections, no new one is opened for this long. */
+const REFUSAL_BACKOFF_MS = 500;
+/** A closed connection counts against the server's limits until its backend has exited. */
+const BACKEND_EXIT_MS = 20;
+/**
+ * How long a client that can no longer log in waits for an existing connection. The wait is limited because the holders
+ * may never release theirs.
+ */
+const REVOKED_LOGIN_WAIT_MS = 1_000;
+const TOO_MANY_CONNECTIONS = '53300';
+/**
+ * SQLSTATEs for: wrong password, role or address not allowed to log in, database not accepting connections, and no
+ * CONNECT privilege.
+ */
+const LOGIN_REVOKED_CODES: ReadonlySet<string | null> = new Set(['28P01', '28000', '55000', '42501']);
+
+const acceptAny = (): boolean => true;
+
+/**
+ * The connections of one user to one database on one server. Sessions check them out for a request or transaction, and
+ * waiters are served in FIFO order.
+ */
+export class BackendPool implements OwningPool {
+  readonly key: PoolKey;
+  /** All open connections, idle or checked out. */
+  readonly connections: Set<BackendConnection> = new Set();
+  readonly #options: RouterOptions;
+  readonly #budget: ServerBudget;
+  readonly #hasReplayed: ReplayCheck;
+  /** Idle connections, the most recently used last. */
+  readonly #idle: BackendConnection[] = [];
+  readonly #waiting = new Deque<PoolWaiter>();
+  readonly #opening = new Set<AbortController>();
+  /** Connections opened since the last {@link invalidateConnections}. */
+  #valid = new WeakSet<BackendConnection>();
+  #size = 0;
+  #closed = false;
+  /** Guards against reentrancy: closing a connection calls `serve` again. */
+  #serving = false;
+  #refusedUntilMs = 0;
+  #laneCount = 0;
+  #hasSequenceAffinity = false;
+  readonly #reserved = new ReservedSlots(() => this.serve());
+
+  constructor(key: PoolKey, options: RouterOptions, budget: ServerBudget, hasReplayed: ReplayCheck) {
+    this.key = key;
+    this.#options = options;
+    this.#budget = budget;
+    this.#hasReplayed = hasReplayed;
+    budget.pools.add(this);
+  }
+
+  /** Number of connections that are open or being opened. */
+  get size(): number {
+    return this.#size;
+  }
+
+  get idleCount(): number {
+    return this.#idle.length;
+  }
+
+  /** Number of checked-out connections. */
+  get busyCount(): number {
+    return this.#size - this.#idle.length - this.#opening.size;
+  }
+
+  get waitingCount(): number {
+    return this.#waiting.size;
+  }
+
+  /**
+   * True if lanes (multiplexed connections) should return a connection to waiting sessions. Normally they need not: a
+   * short queue clears quickly, and closing a lane would add all its reads to the queue. They must if they hold more
+   * than half of the pool, or if they hold a sizable share and a session has waited long.
+   */
+  get lanesMustYield(): boolean {
+    const first = this.#waiting.peek();
+    if (first === undefined) return false;
+    if (this.#laneCount * 2 > this.#size) return true;
+    return (
+      this.#laneCount * CONNECTIONS_PER_LANE > this.#size && performance.now() - first.sinceMs > LANE_YIELD_AFTER_MS
+    );
+  }
+
+  adjustLaneCount(change: 1 | -1): void {
+    this.#laneCount += change;
+  }
+
+  /** True if clients are waiting in this pool, or in another pool because the server's limit is reached. */
+  get isExhausted(): boolean {
+    if (this.#waiting.size > 0) return true;
+    if (this.#budget.used < this.#options.maxServerConnections) return false;
+    for (const pool of this.#budget.pools) if (pool.waitingCount > 0) return true;
+    return false;
+  }
+
+  get unused(): boolean {
+    return this.#size === 0 && this.#waiting.size === 0;
+  }
+
+  /**
+   * True if a connection can be given to a lane without starving sessions that need a dedicated one. If sessions are
+   * already waiting, a few lanes shorten the queue, so they may join it.
+   */
+  get canSpareForLane(): boolean {
+    if (this.#waiting.size > 0) return (this.#laneCount + 1) * CONNECTIONS_PER_LANE <= this.#size;
+    return this.#idle.length > 0 || this.#size < this.#options.poolSize / 2;
+  }
+
+  /**
+   * Checks out an idle connection without waiting. Prefers a suitable one that already has these settings, then any
+   * suitable one, then any. Returns null if the caller must queue.
+   */
+  tryAcquire(
+    settings: SettingsSet,
+    isSuitable: (connection: BackendConnection) => boolean = acceptAny,
+  ): BackendConnection | null {
+    if (this.#waiting.size > 0) return null;
+    return (
+      this.#pop('address', settings, isSuitable) ?? this.#pop('address', null, isSuitable) ?? this.#pop('address', null)
+    );
+  }
+
+  /**
+   * Like {@link tryAcquire}, for a session that may call currval() or lastval(), or may overwrite these values for
+   * others. Prefers the session's previous connection, then one whose sequence state no live session owns. May return
+   * null despite idle connections if opening a new one is better.
+   */
+  tryAcquireWithAffinity(
+    session: SequenceOwner,
+    settings: SettingsSet,
+    isSuitable: (connection: BackendConnection) => boolean,
+  ): BackendConnection | null {
+    if (this.#waiting.size > 0) return null;
+    const isOwn = (connection: BackendConnection): boolean =>
+      connection.sequenceOwner === session && isSuitable(connection);
+    const isFree = ({ sequenceOwner }: BackendConnection): boolean => sequenceOwner === null || sequenceOwner.hasEnded;
+    const found =
+      this.#pop('address', null, isOwn) ??
+      this.#pop('address', settings, c => isFree(c) && isSuitable(c)) ??
+      this.#pop('address', null, isFree);
+    if (found !== null || this.#size < this.#affinityLimit) return found;
+    // Sessions read their sequence values soon after writing, so take the connection that has been idle the longest.
+    const at = this.#hasSequenceAffinity ? this.#idle.findIndex(({ address }) => address.socket === undefined) : -1;
+    return at < 0 ? this.tryAcquire(settings, isSuitable) : (this.#idle.splice(at, 1)[0] ?? null);
+  }
+
+  /** Up to this pool size, each connection is reserved for the session that last wrote on it. */
+  get #affinityLimit(): number {
+    const { poolSize, maxServerConnections } = this.#options;
+    const share = Math.floor(Math.min(poolSize, maxServerConnections) / 2);
+    return this.#hasSequenceAffinity ? share : Math.min(share, DEFAULT_AFFINITY_CONNECTIONS);
+  }
+
+  enableSequenceAffinity(): void {
+    this.#hasSequenceAffinity = true;
+  }
+
+  get hasSequenceAffinity(): boolean {
+    return this.#hasSequenceAffinity;
+  }
+
+  /** Removes and returns the most recently used idle connection that matches, or null. */
+  #pop(
+    mode: CheckoutMode,
+    settings: SettingsSet | null,
+    isSuitable: (connection: BackendConnection) => boolean = acceptAny,
+  ): BackendConnection | null {
+    const fits = (connection: BackendConnection): boolean =>
+      (connection.address.socket === undefined || mode === 'socket') &&
+      (settings === null || connection.appliedSettings === settings) &&
+      isSuitable(connection);
+    const at = this.#idle.findLastIndex(fits);
+    return at < 0 ? null : (this.#idle.splice(at, 1)[0] ?? null);
+  }
+
+  /**
+   * Queues for a connection. The promise rejects with RouterFailure (queue full or timeout), LoginRefused,
+   * CheckoutSuperseded or a connection error.
+   */
+  acquire(mode: CheckoutMode = 'address'): PendingCheckout {
+    if (this.#closed) return { connection: Promise.reject(new CheckoutSuperseded()), cancel: () => undefined };
+    if (this.#waiting.size >= this.#options.maxWaiting)
+      return { connection: Promise.reject(poolQueueFullError()), cancel: () => undefined };
+    const waiter = new PoolWaiter(mode, this.#options.queueTimeoutMs, () => this.#size);
+    this.#waiting.push(waiter);
+    this.serve();
+    return { connection: waiter.connection, cancel: () => waiter.fail(new CheckoutSuperseded()) };
+  }
+
+  /** Opens connections in advance. */
+  warm(count: number): void {
+    for (let i = 0; i < count; i++) {
+      this.acquire().connection.then(
+        connection => this.release(connection),
+        () => undefined,
+      );
+    }
+  }
+
+  /** Returns a connection to the pool, or closes it if it cannot be reused. */
+  release(connection: BackendConnection): void {
+    connection.owner = this;
+    connection.isNew = false;
+    if (connection.lost) return;
+    if (connection.pendingCancels > 0) {
+      // A cancel request in flight must not hit the next client's statement.
+      connection.onCancelsDone = () => this.release(connection);
+      return;
+    }
+    if (this.key.user.logins === 'own') {
+      // No other client may use this connection, and its own client checks out again only after losing it.
+      connection.end();
+      return;
+    }
+    // Dirty replica connections are closed rather than cleaned. User code runs on a replica only if a client forces it.
+    const unclean =
+      !this.#valid.has(connection) || !connection.idle || (connection.role === 'replica' && connection.dirty);
+    // Connections in reserved slots are closed as soon as they are released.
+    const tooMany = this.#size > this.#options.poolSize || this.#budget.used > this.#options.maxServerConnections;
+    if (this.#closed || unclean || tooMany) {
+      connection.destroy(new Error('the connection cannot be used again'));
+      return;
+    }
+    if (this.#isExpired(connection) || !this.#mayKeepIdle(this.#idle.length + 1)) {
+      connection.end();
+      return;
+    }
+    connection.prepared.hasTempObjects = false;
+    connection.socket.resume();
+    connection.idleSinceMs = performance.now();
+    this.#idle.push(connection);
+    this.serve();
+  }
+
+  /** Hands idle connections to waiters, and opens new ones if the limits allow. */
+  serve(): void {
+    if (this.#serving) return;
+    this.#serving = true;
+    while (this.#serveFirst());
+    this.#serving = false;
+  }
+
+  /** Tries to serve the first waiter. Returns true if the caller should continue with the next. */
+  #serveFirst(): boolean {
+    const waiter = this.#waiting.peek();
+    if (waiter === undefined) return false;
+    if (waiter.isDone) {
+      this.#waiting.shift();
+      return true;
+    }
+    const isFull = this.#budget.used >= this.#options.maxServerConnections;
+    if (waiter.mode === 'prefer-new' && (isFull || !this.#hasRoom())) waiter.mode = 'address';
+    const free = this.#popIdleFor(waiter.mode);
+    if (free === null && (this.#opening.size >= MAX_OPENING || !(this.#hasRoom() || this.#evictToMakeRoom())))
+      return false;
+    this.#waiting.shift();
+    if (free === null) void this.#open(waiter);
+    else waiter.fulfill(free);
+    return true;
+  }
+
+  /** If the server has a Unix socket, a lane takes only a socket connection. Otherwise it takes a TCP connection. */
+  #popIdleFor(mode: CheckoutMode): BackendConnection | null {
+    if (mode === 'new' || mode === 'prefer-new') return null;
+    if (mode === 'address' || this.key.server.socket === undefined) return this.#pop(mode, null);
+    const at = this.#idle.findLastIndex(({ address }) => address.socket !== undefined);
+    return at < 0 ? null : (this.#idle.splice(at, 1)[0] ?? null);
+  }
+
+  /** Closes an idle connection, which is of a kind that the first waiter cannot use. Returns true if that made room. */
+  #evictToMakeRoom(): boolean {
+    return !this.#closed && performance.now() >= this.#refusedUntilMs && this.evictIdle() && this.#hasRoom();
+  }
+
+  /** Applies changed options, which may raise or lower the limits. */
+  onOptions(): void {
+    for (let surplus = this.#size - this.#options.poolSize; surplus > 0 && this.#idle.length > 0; surplus--)
+      this.#idle.shift()?.end();
+    this.serve();
+  }
+
+  /** Once new logins get a different pool, this one keeps at most one idle connection per remaining client. */
+  #mayKeepIdle(count: number): boolean {
+    const { isCurrent, clients } = this.key.user;
+    return isCurrent || count <= clients;
+  }
+
+  /** Closes idle connections that no client can use. */
+  trim(): void {
+    while (this.#idle.length > 0 && !this.#mayKeepIdle(this.#idle.length)) this.#idle.shift()?.end();
+  }
+
+  /**
+   * Connections of an outdated login never expire, because a new connection would not match what its clients logged in
+   * to.
+   */
+  #isExpired({ openedAtMs }: BackendConnection): boolean {
+    return this.key.user.isCurrent && performance.now() - openedAtMs > this.#options.serverLifetimeMs;
+  }
+
+  /** Closes connections that have been idle since before `beforeMs`, and those that exceed their lifetime. */
+  closeIdle(beforeMs: number): void {
+    for (const connection of this.#idle.filter(idle => this.#isExpired(idle))) connection.end();
+    this.trim();
+    while (this.#idle.length > 0 && (this.#idle[0] as BackendConnection).idleSinceMs < beforeMs)
+      this.#idle.shift()?.end();
+  }
+
+  /** Closes the oldest idle connection to make room on the server. Returns false if there is none. */
+  evictIdle(): boolean {
+    const oldest = this.#idle.shift();
+    oldest?.end();
+    return oldest !== undefined;
+  }
+
+  /** Closes the pool and fails all waiters, typically because the server's role has changed. */
+  close(): void {
+    this.#closed = true;
+    for (const abort of this.#opening) abort.abort();
+    for (const connection of this.#idle.splice(0)) connection.end();
+    for (const waiter of this.#waiting.clear()) waiter.fail(new CheckoutSuperseded());
+    this.#budget.pools.delete(this);
+  }
+
+  #hasRoom(): boolean {
+    const { poolSize, maxServerConnections } = this.#options;
+    if (this.#closed || performance.now() < this.#refusedUntilMs) return false;
+    const isAtLimit = this.#size >= poolSize || this.#budget.used >= maxServerConnections;
+    const first = this.#waiting.peek();
+    const reservedSlots =
+      isAtLimit && first !== undefined
+        ? this.#reserved.availableSlots(first.sinceMs, this.key.user.profile.reservedSlots)
+        : 0;
+    if (this.#size >= poolSize + reservedSlots) return false;
+    for (const other of this.#budget.pools) {
+      if (other === this || other.waitingCount > 0) continue;
+      while (this.#budget.used >= maxServerConnections && other.evictIdle());
+    }
+    return this.#budget.used < maxServerConnections + reservedSlots;
+  }
+
+  /**
+   * Per-role and per-database connection limits also count idle connections of other pools, so close one of those.
+   * Returns false if there is none.
+   */
+  #evictFromRelatedPool(): boolean {
+    const { identity, database } = this.key.user;
+    for (const other of this.#budget.pools) {
+      const { user } = other.key;
+      const isRelated = user.identity.user === identity.user || user.database === database;
+      if (other !== this && isRelated && other.evictIdle()) return true;
+    }
+    return false;
+  }
+
+  async #open(waiter: PoolWaiter): Promise<void> {
+    const abort = new AbortController();
+    this.#opening.add(abort);
+    this.#adjustSize(1);
+    try {
+      const mode = waiter.mode === 'socket' ? 'socket' : 'address';
+      const connection = await openPooledConnection(this.key, mode, this.#options, this.#hasReplayed, abort.signal);
+      connection.pool = this;
+      this.connections.add(connection);
+      this.#valid.add(connection);
+      connection.onClosed = () => this.#onConnectionClosed(connection);
+      if (waiter.isDone || this.#closed) this.release(connection);
+      else waiter.fulfill(connection);
+    } catch (error) {
+      this.#adjustSize(-1);
+      this.#onOpenFailed(waiter, error as Error);
+    } finally {
+      this.#opening.delete(abort);
+      this.serve();
+    }
+  }
+
+  /**
+   * Fails the waiter with the login error, unless the server is merely full, in which case the waiter is queued again.
+   */
+  #onOpenFailed(waiter: PoolWaiter, error: Error): void {
+    if (waiter.mode === 'prefer-new' && !this.#closed && this.#size > this.#laneCount) {
+      waiter.mode = 'address';
+      this.#waiting.unshiftAll([waiter]);
+      return this.serve();
+    }
+    const code = error instanceof LoginRefused ? error.fields.code : null;
+    // Clients stay logged in when their password or privileges are revoked. Existing connections keep serving them
+    // until a client logs in after the change.
+    const waitsForExisting =
+      LOGIN_REVOKED_CODES.has(code) &&
+      this.#size > this.#laneCount &&
+      performance.now() - waiter.sinceMs < REVOKED_LOGIN_WAIT_MS;
+    const isFull = code === TOO_MANY_CONNECTIONS || waitsForExisting;
+    const hasMadeRoom = isFull && !this.#closed && this.#evictFromRelatedPool();
+    if (this.#closed) waiter.fail(new CheckoutSuperseded());
+    else if (isFull && (hasMadeRoom || this.#size > 0)) {
+      const pauseMs = hasMadeRoom ? BACKEND_EXIT_MS : REFUSAL_BACKOFF_MS;
+      this.#refusedUntilMs = performance.now() + pauseMs;
+      // A timer can fire up to a millisecond early, which would leave the waiters unserved.
+      setTimeout(() => this.serve(), pauseMs + 1).unref();
+      this.#waiting.unshiftAll([waiter]);
+    } else waiter.fail(error);
+    this.serve();
+  }
+
+  /**
+   * Ensures that no currently open connection is handed out again. When a server dies, its backends exit one by one, so
+   * a request sent to a surviving backend would be lost too. Only a new connection proves that the server is alive.
+   */
+  invalidateConnections(): void {
+    this.#valid = new WeakSet();
+    this.closeIdle(Number.POSITIVE_INFINITY);
+  }
+
+  #onConnectionClosed(connection: BackendConnection): void {
+    this.connections.delete(connection);
+    const at = this.#idle.indexOf(connection);
+    if (at >= 0) this.#idle.splice(at, 1);
+    else if (connection.closedUnexpectedly) for (const pool of this.#budget.pools) pool.invalidateConnections();
+    this.#adjustSize(-1);
+    // Waiters in any pool of this server may have been blocked by its connection limit.
+    for (const pool of this.#budget.pools) pool.serve();
+  }
+
+  #adjustSize(change: 1 | -1): void {
+    this.#size += change;
+    this.#budget.used += change;
+  }
+
+  // ---- Events of idle connections, which have no session to receive them
+
+  onResponse(from: BackendConnection): void {
+    from.destroy(new Error('an answer that nobody waits for'));
+  }
+  onAsyncMessage(): void {}
+  onChunkEnd(): void {}
+  onDrain(): void {}
+  onLost(): void {}
+}

@@ -1,0 +1,43 @@
+// Lets privileged roles exceed the pool limits, like PostgreSQL's superuser_reserved_connections.
+
+import { performance } from 'node:perf_hooks';
+
+/** Reserved slots become available once a privileged client has waited this long. */
+const UNLOCK_AFTER_MS = 2_000;
+const UNLOCKED_FOR_MS = 10_000;
+
+/**
+ * Decides when a pool may use its role's reserved connection slots. They stay unused as long as ordinary connections
+ * are released quickly.
+ */
+export class ReservedSlots {
+  /** Called when the pool should check again. */
+  readonly #onUnlock: () => void;
+  #timer: NodeJS.Timeout | null = null;
+  /** The slots were needed recently, so they are available without a wait until this time. */
+  #unlockedUntilMs = 0;
+
+  constructor(onUnlock: () => void) {
+    this.#onUnlock = onUnlock;
+  }
+
+  /**
+   * Returns how many of the `count` reserved slots may be used now, given that the first waiter has waited since
+   * `sinceMs`.
+   */
+  availableSlots(sinceMs: number, count: number): number {
+    if (count === 0) return 0;
+    const now = performance.now();
+    const leftMs = sinceMs + UNLOCK_AFTER_MS - now;
+    if (leftMs <= 0) this.#unlockedUntilMs = now + UNLOCKED_FOR_MS;
+    if (now < this.#unlockedUntilMs) return count;
+    if (this.#timer === null) {
+      const onTimer = (): void => {
+        this.#timer = null;
+        this.#onUnlock();
+      };
+      this.#timer = setTimeout(onTimer, leftMs + 1).unref();
+    }
+    return 0;
+  }
+}

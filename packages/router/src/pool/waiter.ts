@@ -1,0 +1,63 @@
+// An entry in a pool's queue of pending checkouts.
+
+import { performance } from 'node:perf_hooks';
+import type { BackendConnection } from '../backend/connection.ts';
+import { poolQueueTimeoutError } from '../errors.ts';
+
+/**
+ * The kind of connection that a checkout asks for.
+ *
+ * - `address`: a TCP connection.
+ * - `socket`: a Unix socket connection if possible. It is cheaper for both ends, but inet_server_port() and similar
+ *   functions return null on it, so only lanes use it.
+ * - `new`: a TCP connection that has never been used.
+ * - `prefer-new`: like `new`, unless the server has no room for another connection.
+ */
+export type CheckoutMode = 'address' | 'socket' | 'new' | 'prefer-new';
+
+/** A pending request for a pooled connection, with a timeout. */
+export class PoolWaiter {
+  /** The pool may relax the mode if it cannot be satisfied. */
+  mode: CheckoutMode;
+  readonly sinceMs: number = performance.now();
+  /** Rejects with RouterFailure on timeout, or with the error passed to {@link fail}. */
+  readonly connection: Promise<BackendConnection>;
+  readonly #timer: NodeJS.Timeout;
+  #settle: {
+    readonly resolve: (connection: BackendConnection) => void;
+    readonly reject: (error: Error) => void;
+  } | null = null;
+
+  /** @param poolSize Returns the pool's size, for the timeout error message. */
+  constructor(mode: CheckoutMode, timeoutMs: number, poolSize: () => number) {
+    this.mode = mode;
+    this.connection = new Promise((resolve, reject) => {
+      this.#settle = { resolve, reject };
+    });
+    this.#timer = setTimeout(() => this.fail(poolQueueTimeoutError(timeoutMs, poolSize())), timeoutMs);
+  }
+
+  /** True once the waiter has been fulfilled or has failed. */
+  get isDone(): boolean {
+    return this.#settle === null;
+  }
+
+  fulfill(connection: BackendConnection): void {
+    connection.owner = null;
+    this.#finish()?.resolve(connection);
+  }
+
+  fail(error: Error): void {
+    this.#finish()?.reject(error);
+  }
+
+  #finish(): {
+    readonly resolve: (connection: BackendConnection) => void;
+    readonly reject: (error: Error) => void;
+  } | null {
+    const settle = this.#settle;
+    this.#settle = null;
+    clearTimeout(this.#timer);
+    return settle;
+  }
+}

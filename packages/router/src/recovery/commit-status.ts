@@ -1,0 +1,127 @@
+// Resolves in-doubt commits: the connection to the primary was lost after a commit was sent and before it was
+// confirmed.
+//
+// The router obtains the transaction ID before every commit (see `trackCommit`). After a loss it waits for a primary
+// and calls pg_xact_status() there. That call alone is not safe: if the transaction's WAL never reached the new
+// primary, or was not flushed before a restart, the same ID may since have been assigned to another transaction. Each
+// promotion and restart therefore records a transaction ID boundary. An ID at or above the boundary was rolled back,
+// and an ID below it can be looked up. Without a usable boundary the status is unknown.
+//
+// If the same server is still running and only the connection was lost, the commit may be visible but not yet
+// replicated. The router then commits a WAL record of its own synchronously before it reports success.
+
+import { performance } from 'node:perf_hooks';
+import {
+  type InDoubtCommit,
+  planCommitStatusCheck,
+  planCommitStatusCheckOnSamePrimary,
+  type Topology,
+} from '@understudy/core/routing';
+import type { BackendConnection } from '../backend/connection.ts';
+import { requestPeerInfo } from '../backend/transaction-id.ts';
+import { restoreListenChannels } from '../frontend/listen.ts';
+import type { SessionParts } from '../frontend/session-parts.ts';
+import type { LostCommit } from '../requests/pending-commit.ts';
+
+export type CommitStatus =
+  | { readonly kind: 'committed' | 'rolled-back' }
+  /** `why` is a human-readable explanation. */
+  | { readonly kind: 'unknown'; readonly why: string };
+
+const COMMITTED: CommitStatus = { kind: 'committed' };
+export const ROLLED_BACK: CommitStatus = { kind: 'rolled-back' };
+const unknown = (why: string): CommitStatus => ({ kind: 'unknown', why });
+
+/**
+ * Determines whether a lost commit took effect, by querying the next primary, or the same one once it is back. Retries
+ * until `deadlineAtMs` (monotonic clock), and then returns `unknown`.
+ */
+export async function resolveCommitStatus(
+  commit: LostCommit,
+  { context, backends, state }: SessionParts,
+  deadlineAtMs: number,
+): Promise<CommitStatus> {
+  const { id } = commit;
+  // A transaction without an ID wrote nothing, so nothing can be missing.
+  if (id === null)
+    return commit.mayWriteAtCommit ? unknown('a cursor WITH HOLD may have written at the commit') : COMMITTED;
+  for (;;) {
+    if (backends.hasEnded) return unknown('its client is gone');
+    const { topology } = context.watch;
+    const written = { ...commit, id };
+    const lookup = planCommitStatusCheck(written, topology, context.watch.xidBoundaries);
+    if (lookup.kind === 'rolled-back' || lookup.kind === 'unknown') return lookup;
+    if (lookup.kind !== 'wait') {
+      const status = await queryPrimary(written, lookup.kind, topology, { backends, state }).catch(() => null);
+      if (status !== null) return status;
+    }
+    const remainingMs = deadlineAtMs - performance.now();
+    if (remainingMs <= 0) return unknown('no primary could be asked in time');
+    await context.watch.nextTopology(Math.min(remainingMs, RETRY_INTERVAL_MS)).over;
+  }
+}
+
+/** Interval between attempts while the primary refuses connections or has no definite status yet. */
+const RETRY_INTERVAL_MS = 100;
+
+async function queryPrimary(
+  commit: InDoubtCommit,
+  mode: 'ask' | 'ask-again',
+  topology: Topology,
+  { backends, state }: Pick<SessionParts, 'backends' | 'state'>,
+): Promise<CommitStatus | null> {
+  const { term, primary } = topology;
+  if (primary.kind !== 'open') return null;
+  const current = backends.primary;
+  const connection =
+    current !== null && !current.lost && current.term === term
+      ? current
+      : await backends.acquire(primary.server, 'primary', term);
+  if (connection !== current) await restoreListenChannels(connection, state.pins.channels);
+  return mode === 'ask'
+    ? await queryXactStatus(commit.id, connection)
+    : await queryOnSamePrimary(commit, connection, topology);
+}
+
+/**
+ * Commits a WAL record and waits for the synchronous standbys. It sets synchronous_commit, because the connection may
+ * have another client's setting.
+ */
+const WAIT_FOR_REPLICAS = `SELECT pg_catalog.set_config('synchronous_commit', 'on', true), pg_catalog.pg_logical_emit_message(true, 'understudy', '')`;
+
+/**
+ * Queries the status when the primary has not changed: the server restarted, or only the connection was lost. Returns
+ * null if the status is not known yet.
+ */
+async function queryOnSamePrimary(
+  commit: InDoubtCommit,
+  connection: BackendConnection,
+  { restart }: Topology,
+): Promise<CommitStatus | null> {
+  requestPeerInfo(connection);
+  await connection.query('SELECT 1');
+  const lookup = planCommitStatusCheckOnSamePrimary(commit, connection.incarnation, restart);
+  if (lookup.kind === 'rolled-back' || lookup.kind === 'unknown') return lookup;
+  if (lookup.kind === 'wait') return null;
+  const status = await queryXactStatus(commit.id, connection);
+  // The commit may still be waiting for the standbys. A later commit is acknowledged only after they have received this
+  // one too.
+  if (status?.kind === 'committed' && connection.incarnation?.startedAtMs === commit.incarnation?.startedAtMs)
+    await connection.query(WAIT_FOR_REPLICAS);
+  return status;
+}
+
+/** Returns null while the transaction is still in progress. */
+async function queryXactStatus(id: string, connection: BackendConnection): Promise<CommitStatus | null> {
+  const [row] = await connection.query(`SELECT pg_catalog.pg_xact_status('${id}')`);
+  switch (row?.[0]) {
+    case 'committed':
+      return COMMITTED;
+    case 'aborted':
+      return ROLLED_BACK;
+    case 'in progress':
+      return null;
+    default:
+      return unknown('the new primary does not know it any more');
+  }
+}

@@ -1,0 +1,107 @@
+// Decides what a client receives for requests that were in flight on a lost server, when neither replay nor commit
+// status resolution applies. A request is retried, reported as rolled back (57P01), or reported as having an unknown
+// outcome (08007).
+
+import { isEndOfTransaction } from '@understudy/core/sql';
+import type { TransactionStatus } from '@understudy/wire';
+import { outcomeUnknownError, type RouterFailure, readInterruptedError, rolledBackError } from '../errors.ts';
+import {
+  type ClientRequest,
+  mayCommit,
+  mayHaveExternalEffects,
+  opensTransaction,
+  predictTransactionStatus,
+} from '../requests/client-request.ts';
+
+/** A request that was sent to a server that has since been lost. */
+export interface LostRequest {
+  readonly request: ClientRequest;
+  /** Part of the response has reached the client, so a transparent retry is impossible. */
+  readonly responseStarted: boolean;
+  /** The backend reported that it aborted the statement. */
+  readonly abortedByFatal: boolean;
+}
+
+/** How to handle one lost request. */
+export type LossOutcome =
+  /** Retry: the request had no lasting effect, and the client has seen none of its response. */
+  | { readonly kind: 'again' }
+  /** Fail. `status` goes into the ReadyForQuery, and is 'E' while the client believes that a transaction is open. */
+  | { readonly kind: 'failed'; readonly failure: RouterFailure; readonly status: TransactionStatus };
+
+/**
+ * Returns one outcome for each request that was in flight on a lost server, in order. The requests are classified
+ * together: a COMMIT that was sent makes everything before it unknown too, because the server may have run all of it
+ * before it died.
+ *
+ * @param status transaction status before the first request
+ * @param wrote whether the open transaction may have written before these requests
+ * @param role the server's role; a replica commits nothing, so no outcome there is unknown
+ * @param reason human-readable explanation of why the requests could be neither replayed nor resolved
+ */
+export function classifyLostRequests(
+  lost: readonly LostRequest[],
+  status: TransactionStatus,
+  wrote: boolean,
+  role: 'primary' | 'replica' = 'primary',
+  reason: string = 'a statement was under way',
+): LossOutcome[] {
+  if (status === 'I' && lost.every(l => isSafeToRetry(l.request, role))) {
+    return lost.map(l =>
+      l.responseStarted ? { kind: 'failed', failure: readInterruptedError(), status: 'I' } : { kind: 'again' },
+    );
+  }
+  // A read-only transaction that has returned nothing yet restarts on another server.
+  if (role === 'replica' && status === 'I' && lost.every(l => !l.responseStarted && l.request.complete))
+    return lost.map(() => ({ kind: 'again' }));
+  let before = status;
+  let isOutcomeUnknown = false;
+  // If the backend aborted the first request, it did not start any of the others.
+  for (const { request } of lost[0]?.abortedByFatal === true || role === 'replica' ? [] : lost) {
+    isOutcomeUnknown ||= mayCommit(request, before, wrote || before !== 'I');
+    before = predictTransactionStatus(request, before);
+  }
+  let currentStatus = status;
+  return lost.map(({ request }) => {
+    const inTransaction = currentStatus !== 'I';
+    currentStatus = predictTransactionStatus(request, currentStatus);
+    const failure = isOutcomeUnknown
+      ? outcomeUnknownError(reason)
+      : inTransaction || currentStatus !== 'I' || !isRead(request)
+        ? rolledBackError(reason)
+        : readInterruptedError();
+    return { kind: 'failed', failure, status: currentStatus === 'I' ? 'I' : 'E' };
+  });
+}
+
+/**
+ * Returns true if the requests start with BEGIN and all belong to that transaction. When a driver sends BEGIN together
+ * with the first statement, there is no recorded transaction to replay yet. The requests are simply resent, if the
+ * catalog allows it (see `SessionRecovery.verifyLostBegin`).
+ */
+export function isSingleNewTransaction(lost: readonly LostRequest[]): boolean {
+  const [first] = lost;
+  return (
+    first !== undefined &&
+    opensTransaction(first.request) &&
+    lost.every(({ request }) => !request.statements.some(isEndOfTransaction))
+  );
+}
+
+/**
+ * Returns true for requests outside a transaction that only read, prepare statements or change settings. These have the
+ * same result wherever they run.
+ */
+function isSafeToRetry(request: ClientRequest, role: 'primary' | 'replica'): boolean {
+  if (role === 'replica' && isRead(request)) return true;
+  return (
+    request.complete &&
+    predictTransactionStatus(request, 'I') === 'I' &&
+    !mayCommit(request, 'I', false) &&
+    !mayHaveExternalEffects(request)
+  );
+}
+
+function isRead(request: ClientRequest): boolean {
+  return request.kind !== 'function' && request.demand === 'replica' && request.complete;
+}

@@ -1,0 +1,198 @@
+// Transaction replay: continues an open transaction on another server, after a failover or when a read-only transaction
+// must leave its replica.
+//
+// `OpenTransaction` records each request with a digest of the response that the client received. Replay begins a new
+// transaction, pipelines the recorded requests and compares the digests. If all match, the client has seen nothing that
+// the new transaction would not have shown, so it can continue and notices only a pause. If one differs, the caller
+// discards the connection and the client gets 40001.
+//
+// Two adjustments avoid needless mismatches. INSERTs reuse their original sequence values. At READ COMMITTED, plain
+// reads before the first write are skipped, because each had its own snapshot. The caller must first check that the
+// transaction had no effects outside the database.
+
+import { onlyReadsCommittedRows, type SqlClassifier, type Statement } from '@understudy/core/sql';
+import { Backend } from '@understudy/wire';
+import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
+import type { ResponseProgress } from '../backend/pending-responses.ts';
+import { type ClientRequest, isReplayable, mayWrite, reclassify, usesPortalLater } from '../requests/client-request.ts';
+import { type SendContext, sendRequest } from '../requests/send-request.ts';
+import type { OpenTransaction, RecordedRequest } from '../state/open-transaction.ts';
+import { digestError, ResponseDigest } from '../state/response-digest.ts';
+import { preserveSequenceValues } from '../state/sequence-values.ts';
+
+const FAILING_QUERY = `SELECT 'this transaction had failed on another server'::pg_catalog.int4`;
+
+/** Puts the connection's open transaction into the failed state, unless it is there already. */
+export async function abortTransaction(connection: BackendConnection): Promise<void> {
+  if (connection.status !== 'E') await connection.query(FAILING_QUERY).catch(() => undefined);
+}
+
+/** Returns true if, according to the current catalog, none of the requests has effects that survive a rollback. */
+export function areAllReplayable(
+  recorded: readonly Pick<RecordedRequest, 'request'>[],
+  classifier: SqlClassifier,
+): boolean {
+  return recorded.every(({ request }) => {
+    reclassify(request, classifier);
+    return isReplayable(request);
+  });
+}
+
+/** Result of replaying a transaction on another server. */
+export type ReplayOutcome =
+  /** Every response matched, so the transaction can continue. */
+  | { readonly kind: 'same' }
+  /** A response differed. `at` is its index in {@link OpenTransaction.recorded}. */
+  | { readonly kind: 'differs'; readonly at: number }
+  | { readonly kind: 'lost'; readonly why: Error };
+
+/**
+ * Replays the recorded requests on an idle connection, and compares the responses with those that the client received.
+ * The connection's owner is restored afterwards. Unless the outcome is `same`, a transaction may be left open on it.
+ *
+ * @param sequenceMode whether inserted rows reuse the sequence values that the client has seen
+ * @param purpose `end` for a read-only transaction that is replayed only to be ended, so that nothing depends on its
+ *   reads
+ */
+export async function replayTransaction(
+  transaction: OpenTransaction,
+  connection: BackendConnection,
+  sendContext: SendContext,
+  sequenceMode: 'reuse' | 'regenerate',
+  purpose: 'continue' | 'end' = 'continue',
+): Promise<ReplayOutcome> {
+  let { recorded } = transaction;
+  let rewritten: ReadonlyMap<RecordedRequest, ClientRequest> = new Map();
+  try {
+    if (sequenceMode === 'reuse') rewritten = await preserveSequenceValues(recorded, connection);
+    transaction.hasReusedSequenceValues = rewritten.size > 0;
+    if (transaction.modes !== null) {
+      queueBegin(transaction, connection);
+      const mayChangeModes = recorded.some(({ request }) => request.statements.some(setsModes));
+      // A query takes a snapshot and thereby fixes the transaction's modes. Do the same here, even if the original
+      // query is skipped.
+      const hasRunQuery = !mayChangeModes && recorded.some(({ request }) => request.demand === 'replica');
+      const [isolation] = await connection.query(
+        hasRunQuery ? `SELECT pg_catalog.current_setting('transaction_isolation')` : 'SHOW transaction_isolation',
+      );
+      if (purpose === 'end' || (isolation?.[0] === 'read committed' && !mayChangeModes))
+        recorded = dropLeadingReads(recorded);
+    }
+  } catch (error) {
+    return { kind: 'lost', why: error as Error };
+  }
+  if (recorded.length === 0) return { kind: 'same' };
+  const requests = recorded.map(each => rewritten.get(each) ?? each.request);
+  // If the first request contains the BEGIN, send it alone. It could fail before the transaction starts, and the others
+  // would then autocommit.
+  const lastUnbatchedIndex = transaction.modes === null ? 1 : 0;
+  const batchStarts = recorded.flatMap(({ followsFailure }, i) =>
+    i <= lastUnbatchedIndex || followsFailure ? [i] : [],
+  );
+  for (const [i, from] of batchStarts.entries()) {
+    const to = batchStarts[i + 1];
+    if (recorded[from]?.followsFailure && !connection.lost) await abortTransaction(connection);
+    if (connection.lost) break;
+    const outcome = await replayBatch(requests.slice(from, to), recorded.slice(from, to), connection, sendContext);
+    if (outcome.kind === 'differs')
+      return { kind: 'differs', at: transaction.recorded.indexOf(recorded[from + outcome.at] as RecordedRequest) };
+    if (outcome.kind === 'lost') return outcome;
+  }
+  return connection.lost ? { kind: 'lost', why: new Error('the connection was lost') } : { kind: 'same' };
+}
+
+/** Returns true if the statement may change the transaction's modes. A nested BEGIN can do that too. */
+function setsModes(statement: Statement): boolean {
+  if (statement.kind === 'transaction') return statement.control.kind === 'begin';
+  return (
+    statement.kind === 'session' &&
+    (statement.effect.kind === 'set-transaction' || statement.effect.kind === 'set-config')
+  );
+}
+
+/**
+ * Drops the plain reads before the first write. Their results were correct when they were returned, and no later
+ * statement shares their snapshot.
+ */
+function dropLeadingReads(recorded: readonly RecordedRequest[]): readonly RecordedRequest[] {
+  const firstWrite = recorded.findIndex(({ request }) => mayWrite(request));
+  return recorded.filter(
+    ({ request }, i) =>
+      (firstWrite >= 0 && i >= firstWrite) ||
+      !request.texts.every(text => onlyReadsCommittedRows(text.parsed)) ||
+      usesPortalLater(request),
+  );
+}
+
+function replayBatch(
+  requests: readonly ClientRequest[],
+  recorded: readonly RecordedRequest[],
+  connection: BackendConnection,
+  sendContext: SendContext,
+): Promise<ReplayOutcome> {
+  return new Promise(resolve => {
+    const { owner } = connection;
+    connection.owner = new ReplayVerifier(recorded, outcome => {
+      connection.owner = owner;
+      // The previous owner must learn that the connection is lost.
+      if (outcome.kind === 'lost') owner?.onLost(connection, outcome.why);
+      resolve(outcome);
+    });
+    // Pipeline all requests. If any response differs, the whole transaction is rolled back anyway.
+    for (const request of requests) {
+      request.sent = 0;
+      sendRequest(request, connection, sendContext);
+    }
+    connection.out.flush();
+  });
+}
+
+/** Owns the connection during a replay, and compares each response's digest with the recorded one. */
+class ReplayVerifier implements BackendConnectionOwner {
+  readonly #recorded: readonly RecordedRequest[];
+  readonly #settle: (outcome: ReplayOutcome) => void;
+  #index = 0;
+  #digest = new ResponseDigest();
+
+  constructor(recorded: readonly RecordedRequest[], settle: (outcome: ReplayOutcome) => void) {
+    this.#recorded = recorded;
+    this.#settle = settle;
+  }
+
+  onResponse(
+    _from: BackendConnection,
+    answer: ResponseProgress,
+    type: number,
+    chunk: Buffer,
+    start: number,
+    end: number,
+  ): void {
+    if (answer === 'fails') digestError(this.#digest, chunk, start, end);
+    else if (type !== Backend.readyForQuery) this.#digest.add(chunk, start, end);
+    else this.#finishRequest();
+  }
+
+  #finishRequest(): void {
+    if (this.#digest.value !== this.#recorded[this.#index]?.digest)
+      return this.#settle({ kind: 'differs', at: this.#index });
+    this.#digest = new ResponseDigest();
+    this.#index += 1;
+    if (this.#index === this.#recorded.length) this.#settle({ kind: 'same' });
+  }
+
+  onAsyncMessage(): void {}
+  onChunkEnd(): void {}
+  onDrain(): void {}
+
+  onLost(_from: BackendConnection, why: Error): void {
+    this.#settle({ kind: 'lost', why });
+  }
+}
+
+/**
+ * Queues the transaction's BEGIN under the same Sync as the next request, so that the request cannot run if BEGIN
+ * fails.
+ */
+export function queueBegin({ beginStatements }: OpenTransaction, connection: BackendConnection): void {
+  for (const statement of beginStatements) connection.prependStatement(statement);
+}

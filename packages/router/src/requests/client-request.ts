@@ -1,0 +1,490 @@
+// Defines `ClientRequest`, the unit in which the router queues, routes and retries a client's work, and the predicates
+// that describe what a request may do.
+
+import type { ReadBarrier } from '@understudy/core/routing';
+import {
+  type CachedStatement,
+  getTransactionEndCommand,
+  groupMayCommit,
+  groupMayWrite,
+  type RouteDemand,
+  isQueryReplayable as repeats,
+  type SessionEffect,
+  type SessionSideEffect,
+  type SqlClassifier,
+  type Statement,
+  transactionStateAfter,
+} from '@understudy/core/sql';
+import { Frontend, frontend, type TransactionStatus } from '@understudy/wire';
+import type { PreparedStatement } from '../backend/prepared-statements.ts';
+import type { ServerAddress } from '../backend/socket.ts';
+import type { LostCommit } from './pending-commit.ts';
+import type { NameChange } from './statement-names.ts';
+
+/** One client message, as a range of the chunk in which it arrived. */
+export interface ClientMessage {
+  readonly type: number;
+  readonly chunk: Buffer;
+  readonly start: number;
+  readonly end: number;
+  /**
+   * The statement that a Parse, Bind, Describe, Close or Execute refers to. Null if the client prepared no such
+   * statement.
+   */
+  readonly statement: PreparedStatement | null;
+  /** The Describe or Close names a portal, not a statement. */
+  readonly targetsPortal: boolean;
+  /** The statement names that the message defines or removes. Null if it changes none. */
+  readonly change: NameChange | null;
+}
+
+/**
+ * The messages that PostgreSQL treats as one implicit transaction: a simple Query, a function call, or
+ * extended-protocol messages up to a Sync. A request runs on one server.
+ *
+ * A request is incomplete until its Sync arrives, but a client may ask for responses earlier with Flush. If it has only
+ * prepared statements by then, or is in a replica transaction, the part up to the Flush becomes a request of its own.
+ */
+export interface ClientRequest {
+  readonly kind: 'query' | 'extended' | 'function';
+  readonly messages: ClientMessage[];
+  bytes: number;
+  /** The Sync has arrived, or this kind of request needs none. */
+  complete: boolean;
+  /** The request was split off at a Flush. The client gets no ReadyForQuery, and will send more before its Sync. */
+  endsInFlush: boolean;
+  /** The preceding part, split off at a Flush, while its outcome is still pending. */
+  previousPart: ClientRequest | null;
+  /** Number of messages already sent to a backend. */
+  sent: number;
+  /** The texts that the request parses or executes, in order. */
+  readonly texts: CachedStatement[];
+  /** The texts that the request executes. */
+  readonly executedTexts: CachedStatement[];
+  /** The classifier generation with which the first text was classified. */
+  generation: number;
+  /** The statements that the request executes. */
+  readonly statements: Statement[];
+  readonly effects: SessionEffect[];
+  demand: RouteDemand;
+  /** The request executes a portal or function call whose text the router does not know. */
+  runsUnknown: boolean;
+  /** Why the request must go to the primary from now on. Null if a replica is still allowed. */
+  primaryReason: string | null;
+  /** Arrival time on the monotonic clock, for the hold timeout. */
+  readonly arrivedAtMs: number;
+  /** The request has failed, and its remaining messages are skipped up to the Sync. */
+  skipped: boolean;
+  /**
+   * The read barrier, which defines the commits that a read must see. Null until the request is first routed as a read.
+   */
+  barrier: ReadBarrier | null;
+  /** For a request sent in parts: the number of messages that it had when `barrier` was last taken. */
+  barrierMessageCount: number;
+  /** When the request began to wait for a fresh replica, on the monotonic clock. 0 before that. */
+  beganAtMs: number;
+  /** When the request began to wait for a primary. 0 if it is not waiting. */
+  heldAtMs: number;
+  /** Bytes of this request that count toward the size of the session's queue. */
+  waitingBytes: number;
+  /** How often the request was sent to a server. Repeated losses from the same server failure count once. */
+  attempts: number;
+  /** Number of failed attempts to get a connection for the request. */
+  connectFailures: number;
+  /** The server with which the request was last lost, and when that failure began (monotonic clock). */
+  lastLoss: { readonly member: string; readonly atMs: number } | null;
+  /** The request must not be multiplexed again. */
+  needsOwnConnection: boolean;
+  /**
+   * Set if the connection closed without an error while the request was running, so that the request may have crashed
+   * the server. `primaryTerm` is null for a replica.
+   */
+  crashSuspicion: { readonly server: ServerAddress; readonly atMs: number; readonly primaryTerm: number | null } | null;
+  /** The request's commit was lost with its server. Its status must be resolved before anything else. */
+  lostCommit: LostCommit | null;
+  /** The request looks like a read, but was lost with a primary before the catalog confirmed that. */
+  isUnverifiedRead: boolean;
+  /** The request begins a transaction and was lost with a primary. It must be checked for replayability first. */
+  isLostBegin: boolean;
+  /** Returns the internal commands to run right after one of the request's statements. Null if there are none. */
+  injectedCommands: ((statement: Statement) => readonly string[]) | null;
+  /** The request was sent inside a transaction, where a failed statement cannot be retried. */
+  inTransaction: boolean;
+  /**
+   * The meaning of the texts may have just changed. The backend must parse them even if it already has them prepared.
+   */
+  mustReparse: boolean;
+  /**
+   * On the backend that received the request, one of its statements has other result columns than were described to the
+   * client.
+   */
+  resultTypeChanged: boolean;
+  /**
+   * The first prepared statement that can no longer run as described to the client, with its error. Determined just
+   * before the request is sent.
+   */
+  invalidStatement: {
+    readonly statement: PreparedStatement;
+    readonly error: Buffer;
+    readonly connection: object;
+  } | null;
+  /** The request ran while the catalog cache was stale, so it may have done anything. */
+  usedStaleCatalog: boolean;
+  /** The request has already waited once for the catalog, and does not wait again. */
+  hasWaitedForCatalog: boolean;
+  /** COPY data or part of a long batch was sent and not retained, so the request cannot be replayed. */
+  isTruncated: boolean;
+  /** The request is DDL, and has already waited for replica reads to take their locks on the primary. */
+  hasWaitedForReads: boolean;
+}
+
+export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number): ClientRequest {
+  return {
+    kind,
+    messages: [],
+    bytes: 0,
+    complete: kind !== 'extended',
+    endsInFlush: false,
+    previousPart: null,
+    sent: 0,
+    texts: [],
+    executedTexts: [],
+    generation: -1,
+    statements: [],
+    effects: [],
+    demand: 'session',
+    runsUnknown: false,
+    primaryReason: null,
+    arrivedAtMs,
+    skipped: false,
+    barrier: null,
+    barrierMessageCount: 0,
+    beganAtMs: 0,
+    heldAtMs: 0,
+    waitingBytes: 0,
+    attempts: 0,
+    connectFailures: 0,
+    lastLoss: null,
+    needsOwnConnection: false,
+    crashSuspicion: null,
+    lostCommit: null,
+    isUnverifiedRead: false,
+    isLostBegin: false,
+    injectedCommands: null,
+    inTransaction: false,
+    mustReparse: false,
+    resultTypeChanged: false,
+    invalidStatement: null,
+    usedStaleCatalog: false,
+    hasWaitedForCatalog: false,
+    isTruncated: false,
+    hasWaitedForReads: false,
+  };
+}
+
+/**
+ * Returns true if the request has only prepared and described statements so far. These can be prepared again anywhere,
+ * so another backend may execute them.
+ */
+export function onlyPrepares({ messages, sent }: ClientRequest): boolean {
+  return (
+    sent === 0 &&
+    messages.every(
+      ({ type, targetsPortal }) => type === Frontend.parse || (type === Frontend.describe && !targetsPortal),
+    )
+  );
+}
+
+/**
+ * A server failure shows on each of its connections separately, in any order. Losses within this time count as one
+ * failure.
+ */
+const SAME_FAILURE_WINDOW_MS = 1000;
+
+/**
+ * Records that the request's connection was lost. Attempts are limited, because a request that loses one server after
+ * another may be the cause. A repeated loss from the same failure is not counted.
+ */
+export function recordConnectionLoss(request: ClientRequest, member: string, nowMs: number): void {
+  const { lastLoss } = request;
+  if (lastLoss?.member === member && nowMs - lastLoss.atMs < SAME_FAILURE_WINDOW_MS) request.attempts -= 1;
+  else request.lastLoss = { member, atMs: nowMs };
+}
+
+/** Marks the unsent messages of a failed request as skipped, and reverts their changes to statement names. */
+export function skipUnsentMessages({ messages, sent }: ClientRequest): void {
+  for (const { type, statement, change } of messages.slice(sent)) {
+    if (type === Frontend.parse && statement?.state === 'pending') statement.state = 'refused';
+    change?.settle(false, 0);
+  }
+}
+
+const DEMAND_RANK: Readonly<Record<RouteDemand, number>> = { session: 0, replica: 1, router: 2, primary: 3 };
+
+/** Returns the more restrictive of two demands on the kind of server. */
+export function strongerDemand(a: RouteDemand, b: RouteDemand): RouteDemand {
+  return DEMAND_RANK[a] >= DEMAND_RANK[b] ? a : b;
+}
+
+/** Adds a text to the request. `isExecuted` is false if the text is only prepared. */
+export function addStatementText(request: ClientRequest, text: CachedStatement, isExecuted: boolean): void {
+  const sql = text.parsed;
+  if (request.executedTexts.length >= BATCH_THRESHOLD && isRepetition(request, text)) return;
+  if (!request.runsUnknown)
+    request.demand = request.texts.length === 0 ? sql.demand : mergeDemand(request.demand, sql.demand);
+  if (request.texts.length === 0) request.generation = text.factsGeneration;
+  request.texts.push(text);
+  if (!isExecuted) return;
+  request.executedTexts.push(text);
+  for (const statement of sql.statements) request.statements.push(statement);
+  for (const effect of sql.effects) request.effects.push(effect);
+}
+
+/** A request with this many executions counts as a batch, which may have millions of rows. */
+const BATCH_THRESHOLD = 64;
+
+/**
+ * Returns true if the text was executed recently, and nothing since then affected the session or the transaction.
+ * Recording it again would add no information.
+ */
+function isRepetition({ executedTexts }: ClientRequest, text: CachedStatement): boolean {
+  for (let at = executedTexts.length - 1; at >= executedTexts.length - BATCH_THRESHOLD; at--) {
+    const { effects, statements } = (executedTexts[at] as CachedStatement).parsed;
+    if (effects.length > 0 || statements.some(({ kind }) => kind !== 'read' && kind !== 'write')) return false;
+    if (executedTexts[at] === text) return true;
+  }
+  return false;
+}
+
+/**
+ * Frees the sent messages, except the first, of a batch that is too long to replay. Only for a request whose client has
+ * already seen responses.
+ */
+export function dropSentMessages(request: ClientRequest): void {
+  if (request.bytes <= MAX_RETAINED_BYTES) return;
+  request.messages.splice(1, request.sent - 1);
+  request.sent = 1;
+  request.isTruncated = true;
+}
+
+/** Classifies the request again if the catalog has changed since it arrived or since its statements were prepared. */
+export function reclassify(request: ClientRequest, classifier: SqlClassifier): void {
+  if (request.generation === classifier.generation || request.texts.length === 0) return;
+  const [texts, runs] = [request.texts.splice(0), request.executedTexts.splice(0)];
+  request.statements.length = 0;
+  request.effects.length = 0;
+  for (const text of texts) {
+    classifier.reclassifyIfStale(text);
+    const isRun = runs[0] === text;
+    if (isRun) runs.shift();
+    addStatementText(request, text, isRun);
+  }
+}
+
+function mergeDemand(a: RouteDemand, b: RouteDemand): RouteDemand {
+  if (a === b) return a;
+  // A read together with a session change: only the primary can serve both.
+  if (a === 'session' || b === 'session') return a === 'replica' || b === 'replica' ? 'primary' : strongerDemand(a, b);
+  return strongerDemand(a, b);
+}
+
+/** Returns true if the text drops all prepared statements of the session (DEALLOCATE ALL, DISCARD ALL). */
+export function textDeallocatesAll(text: CachedStatement): boolean {
+  return text.parsed.effects.some(effectDeallocatesAll);
+}
+
+export const effectDeallocatesAll = (effect: SessionEffect): boolean =>
+  (effect.kind === 'deallocate' && effect.name === null) || (effect.kind === 'discard' && effect.target === 'all');
+
+/**
+ * Returns true if the request may write although it is not classified as a write: it ran with a stale catalog, uses
+ * cursors, or counts as a read only because of a hint. Later reads must wait for such a request.
+ */
+export function mayHaveHiddenWrite(request: ClientRequest): boolean {
+  if (request.usedStaleCatalog) return true;
+  return request.texts.some(
+    text =>
+      text.parsed.reason.code === 'hint-replica' ||
+      text.parsed.effects.some(e => e.kind === 'fetch-cursor' || e.kind === 'declare-cursor'),
+  );
+}
+
+/** Returns true if the request's texts contain only reads, regardless of the functions and views that they use. */
+export function looksLikeRead({ complete, texts }: ClientRequest): boolean {
+  const isRead = ({ kind, reason }: Statement): boolean =>
+    kind === 'read' || (kind === 'copy' && reason.code !== 'copy-in');
+  return (
+    complete &&
+    texts.length > 0 &&
+    texts.every(text => text.parsed.statements.length > 0 && text.parsed.statements.every(isRead))
+  );
+}
+
+/** Returns the functions and relations that the request names and the catalog cache has not resolved yet. */
+export function unresolvedNames(request: ClientRequest): readonly string[] {
+  if (request.texts.every(({ parsed: sql }) => sql.unknownRelations.length === 0 && sql.unknownFunctions.length === 0))
+    return NONE;
+  return request.texts.flatMap(({ parsed: sql }) => [
+    ...sql.unknownRelations,
+    ...sql.unknownFunctions.map(({ schema, name }) => `${schema ?? ''}.${name}()`),
+  ]);
+}
+
+const NONE: readonly string[] = [];
+
+/**
+ * Returns true if, according to the catalog, the statement runs user code in the database. Apart from triggers, only
+ * such statements can have arbitrary effects.
+ */
+export function runsUserCode({ reason }: Statement): boolean {
+  return reason.code === 'do-block' || reason.code === 'call' || reason.code.endsWith('-leads');
+}
+
+/** Returns the session side effects that the request may have through code that its texts do not show. */
+export function hiddenSideEffects(request: ClientRequest): SessionSideEffect {
+  if (request.texts.some(text => text.parsed.sideEffects === 'unknown')) return 'unknown';
+  const isUnknown = request.kind === 'function' || request.runsUnknown || request.usedStaleCatalog;
+  return isUnknown || request.texts.some(text => text.parsed.sideEffects === 'state') ? 'state' : 'nothing';
+}
+
+/** Returns true if the request may change data: anything but proven reads, session commands and transaction control. */
+export function mayWrite(request: ClientRequest): boolean {
+  return request.kind === 'function' || request.runsUnknown || groupMayWrite(request);
+}
+
+const PLAIN_SETTINGS: ReadonlySet<SessionEffect['kind']> = new Set(['set', 'reset', 'reset-all']);
+
+/** Returns true if the request consists only of SET, RESET, SHOW and empty texts. */
+export function onlyTouchesSettings({ complete, texts }: ClientRequest): boolean {
+  const isPlain = (each: Statement): boolean =>
+    each.kind === 'session'
+      ? PLAIN_SETTINGS.has(each.effect.kind)
+      : each.kind === 'utility' && each.reason.code === 'show';
+  return complete && texts.length > 0 && texts.every(text => text.parsed.statements.every(isPlain));
+}
+
+/**
+ * Returns true if the request may commit something once a backend has it, so that losing it leaves the outcome in
+ * doubt.
+ */
+export function mayCommit(request: ClientRequest, statusBefore: TransactionStatus, wroteBefore: boolean): boolean {
+  // A replica hint does not prevent a write on the primary.
+  const isHinted = request.texts.some(text => text.parsed.reason.code === 'hint-replica');
+  if (
+    groupMayCommit(
+      isHinted ? { statements: request.statements, demand: 'primary' } : request,
+      statusBefore,
+      wroteBefore,
+    )
+  )
+    return true;
+  return (
+    (request.kind === 'function' || request.runsUnknown) && predictTransactionStatus(request, statusBefore) === 'I'
+  );
+}
+
+/**
+ * Returns true if the request may commit part of its work and fail later. Outside a transaction, DO blocks, procedures
+ * and CONCURRENTLY commands can do that.
+ */
+export function mayCommitMidway({ statements }: ClientRequest): boolean {
+  return statements.some(
+    ({ kind, reason: { code, detail } }) =>
+      code === 'do-block' || code === 'call' || kind === 'unknown' || (code === 'ddl' && detail === 'concurrently'),
+  );
+}
+
+/** Returns the transaction status after the request, if nothing in it fails. */
+export function predictTransactionStatus(request: ClientRequest, before: TransactionStatus): TransactionStatus {
+  return transactionStateAfter(request.statements, before);
+}
+
+/** Returns true if the request only continues existing portals, which took their snapshot when they were bound. */
+export function onlyFetches({ kind, messages }: ClientRequest): boolean {
+  return (
+    kind === 'extended' && messages.every(({ type, targetsPortal }) => targetsPortal || NEEDS_NO_STATEMENT.has(type))
+  );
+}
+
+const NEEDS_NO_STATEMENT: ReadonlySet<number> = new Set([Frontend.execute, Frontend.sync, Frontend.flush]);
+
+/**
+ * Returns the statements that the request parses, describes or executes, in order. A statement may appear several
+ * times.
+ */
+export function referencedStatements({ texts }: ClientRequest): readonly Statement[] {
+  return texts.flatMap(text => text.parsed.statements);
+}
+
+/**
+ * Returns true if the client may fetch from one of the request's portals later, because it is named or was not read to
+ * the end.
+ */
+export function usesPortalLater({ messages }: ClientRequest): boolean {
+  let isOnlyBound = false;
+  return messages.some(({ type, chunk, start, end, targetsPortal }) => {
+    if (type === Frontend.flush) return isOnlyBound;
+    if (type === Frontend.close) return targetsPortal;
+    if (type === Frontend.bind || type === Frontend.execute) isOnlyBound = type === Frontend.bind;
+    if (type === Frontend.bind) return frontend.readBindTarget(chunk, start, end).portal !== '';
+    if (type !== Frontend.execute) return false;
+    const { portal, maxRows } = frontend.readExecute(chunk, start, end);
+    return portal !== '' || maxRows > 0;
+  });
+}
+
+/** Returns true if the request can be run again after its effects were rolled back. */
+export function isReplayable(request: ClientRequest): boolean {
+  return (
+    request.kind !== 'function' &&
+    !request.runsUnknown &&
+    !request.isTruncated &&
+    request.texts.every(text => repeats(text.parsed))
+  );
+}
+
+/** Returns true if the request may have effects that a rollback does not undo. */
+export function mayHaveExternalEffects(request: ClientRequest): boolean {
+  return mayWrite(request) && !isReplayable(request);
+}
+
+/**
+ * Returns true if PostgreSQL rejects the request once its transaction has a snapshot. Even a DISCARD or a Parse takes
+ * one.
+ */
+export const mustPrecedeSnapshot = ({ effects, statements: [first] }: ClientRequest): boolean =>
+  (first?.kind === 'transaction' && first.control.kind === 'begin') ||
+  effects.some(({ kind }) => kind === 'import-snapshot' || kind === 'set-transaction');
+
+/** Returns true if the request starts with BEGIN and leaves a transaction open. */
+export function opensTransaction(request: ClientRequest): boolean {
+  const [first] = request.statements;
+  return (
+    first?.kind === 'transaction' && first.control.kind === 'begin' && predictTransactionStatus(request, 'I') !== 'I'
+  );
+}
+
+/** Returns true for COMMIT, with or without AND CHAIN. */
+export function isCommit(statement: Statement): boolean {
+  return statement.kind === 'transaction' && statement.control.kind === 'commit';
+}
+
+/** Retains the data of a running COPY for replay, up to the size limit of a recorded transaction. */
+export function recordCopyData(request: ClientRequest, message: ClientMessage): void {
+  request.bytes += message.end - message.start;
+  request.isTruncated ||=
+    request.kind !== 'query' || request.statements.length !== 1 || request.bytes > MAX_RETAINED_BYTES;
+  if (!request.isTruncated) request.messages.push(message);
+  else if (request.kind === 'query') request.messages.length = 1;
+  request.sent = request.messages.length;
+}
+
+const MAX_RETAINED_BYTES = 1024 * 1024;
+
+/**
+ * Returns whether the request is a lone COMMIT or ROLLBACK, or null if it is neither. Only these end a transaction that
+ * was lost.
+ */
+export function transactionEndKind(request: ClientRequest): 'commit' | 'rollback' | null {
+  return getTransactionEndCommand(request.statements);
+}

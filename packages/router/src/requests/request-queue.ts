@@ -1,0 +1,59 @@
+// The queue of a session's requests that have not been sent yet. Its size in bytes drives backpressure on the client.
+
+import { Deque } from '../backend/deque.ts';
+import type { ClientRequest } from './client-request.ts';
+
+/**
+ * Unsent requests in order, with the bytes that they occupy in the router. Messages already sent to a backend are not
+ * counted.
+ */
+export class RequestQueue {
+  readonly #requests = new Deque<ClientRequest>();
+  #bytes = 0;
+
+  get size(): number {
+    return this.#requests.size;
+  }
+
+  get bytes(): number {
+    return this.#bytes;
+  }
+
+  get head(): ClientRequest | undefined {
+    return this.#requests.peek();
+  }
+
+  get last(): ClientRequest | undefined {
+    return this.#requests.last();
+  }
+
+  [Symbol.iterator](): Iterator<ClientRequest> {
+    return this.#requests[Symbol.iterator]();
+  }
+
+  /** Adds a new request, or accounts for further messages of the last one. */
+  enqueue(request: ClientRequest): void {
+    if (this.#requests.last() !== request) this.#requests.push(request);
+    this.#setWaitingBytes(request, request.bytes);
+  }
+
+  /** Records that everything received of the request was sent or responded to. A complete request leaves the queue. */
+  markServed(request: ClientRequest): void {
+    this.#setWaitingBytes(request, 0);
+    if (request.complete && this.#requests.peek() === request) this.#requests.shift();
+  }
+
+  /** Puts requests back at the front of the queue for a retry. */
+  requeue(requests: readonly ClientRequest[]): void {
+    for (const request of requests) {
+      request.sent = 0;
+      this.#setWaitingBytes(request, request.bytes);
+    }
+    this.#requests.unshiftAll(requests);
+  }
+
+  #setWaitingBytes(request: ClientRequest, bytes: number): void {
+    this.#bytes += bytes - request.waitingBytes;
+    request.waitingBytes = bytes;
+  }
+}

@@ -1,0 +1,123 @@
+// Maps a client's prepared statement names to statements. Pipelined messages are read before earlier ones have
+// completed, so each change is applied optimistically, and ignored again if its message fails or is skipped.
+
+import type { PreparedStatement } from '../backend/prepared-statements.ts';
+
+/** A request. Only its identity matters here. */
+type RequestIdentity = object;
+
+/** A message's change to statement names. */
+export interface NameChange {
+  /** Reports whether the message succeeded, and how many statements of its text completed. */
+  settle(ok: boolean, done: number): void;
+}
+
+/** The statement that a name refers to after a message. */
+class NameBinding implements NameChange {
+  /** Null if the name was removed. */
+  readonly statement: PreparedStatement | null;
+  /** The binding that applies if the message does not take effect. */
+  previous: NameBinding | null;
+  /** Number of earlier bindings in the chain. */
+  depth: number;
+  isApplied = true;
+
+  constructor(statement: PreparedStatement | null, previous: NameBinding | null) {
+    this.statement = statement;
+    this.previous = previous !== null && previous.depth < MAX_DEPTH ? previous : null;
+    this.depth = this.previous === null ? 0 : this.previous.depth + 1;
+  }
+
+  settle(ok: boolean): void {
+    this.isApplied = ok;
+  }
+}
+
+/** A client that never waits for responses can rebind a name indefinitely, so the chain is cut at this length. */
+const MAX_DEPTH = 100;
+
+/**
+ * The prepared statement names of one client. A name whose binding depends on the outcome of an earlier request {@link
+ * isPending}, and cannot be resolved until that request has completed.
+ */
+export class StatementNames {
+  readonly #bindings = new Map<string, NameBinding>();
+  /** Names changed by requests that may not have completed, each with the last such request. */
+  readonly #pending = new Map<string, RequestIdentity>();
+  /** The same for the unnamed statement. It changes with every statement, which would keep rehashing a map. */
+  #unnamedChangedBy: RequestIdentity | undefined;
+
+  get size(): number {
+    return this.#bindings.size;
+  }
+
+  get pendingCount(): number {
+    return this.#pending.size + (this.#unnamedChangedBy === undefined ? 0 : 1);
+  }
+
+  get(name: string): PreparedStatement | null {
+    return findEffectiveBinding(this.#bindings.get(name))?.statement ?? null;
+  }
+
+  /** Returns true if an earlier request, which may not have completed, changed the name. */
+  isPending(name: string, request: RequestIdentity | null): boolean {
+    const changedBy = name === '' ? this.#unnamedChangedBy : this.#pending.get(name);
+    return changedBy !== undefined && changedBy !== request;
+  }
+
+  /** Binds the name to the statement. */
+  define(name: string, statement: PreparedStatement, changedBy: RequestIdentity): NameChange {
+    return this.#change(name, statement, changedBy);
+  }
+
+  remove(names: readonly string[], changedBy: RequestIdentity): NameChange {
+    const changes = names.map(name => this.#change(name, null, changedBy));
+    return {
+      settle: ok => {
+        for (const change of changes) change.settle(ok);
+      },
+    };
+  }
+
+  /** Removes all names except the empty one. */
+  removeAll(changedBy: RequestIdentity): NameChange {
+    return this.remove([...this.#bindings.keys()].filter(Boolean), changedBy);
+  }
+
+  /** Makes pending changes final. Call this when all requests other than `except` have completed. */
+  confirmPending(except: RequestIdentity | null): void {
+    if (this.#unnamedChangedBy !== undefined && this.#unnamedChangedBy !== except) {
+      this.#unnamedChangedBy = undefined;
+      this.#dropHistory('');
+    }
+    if (this.#pending.size === 0) return;
+    for (const [name, changedBy] of this.#pending) {
+      if (changedBy === except) continue;
+      this.#pending.delete(name);
+      this.#dropHistory(name);
+    }
+  }
+
+  #dropHistory(name: string): void {
+    const last = this.#bindings.get(name);
+    const binding = findEffectiveBinding(last);
+    if (binding === null || binding.statement === null) return void this.#bindings.delete(name);
+    binding.previous = null;
+    binding.depth = 0;
+    if (binding !== last) this.#bindings.set(name, binding);
+  }
+
+  #change(name: string, statement: PreparedStatement | null, changedBy: RequestIdentity): NameBinding {
+    const change = new NameBinding(statement, this.#bindings.get(name) ?? null);
+    this.#bindings.set(name, change);
+    if (name === '') this.#unnamedChangedBy = changedBy;
+    else this.#pending.set(name, changedBy);
+    return change;
+  }
+}
+
+function findEffectiveBinding(binding: NameBinding | undefined): NameBinding | null {
+  let found = binding ?? null;
+  while (found !== null && !found.isApplied) found = found.previous;
+  return found;
+}

@@ -1,0 +1,115 @@
+// Obtains a transaction's ID before it commits, so that `resolveCommitStatus` can determine the outcome if the primary
+// is lost.
+//
+// In an explicit transaction, the ID query accompanies the statement after the first write, or at the latest precedes
+// the COMMIT. For an autocommit write, it goes between the statement and the Sync, for which a simple Query is
+// converted to the extended protocol. Either way, the backend sends the ID before it starts to commit.
+
+import { type CatalogSnapshot, getSoleTransactionControl, type Statement } from '@understudy/core/sql';
+import type { TransactionStatus } from '@understudy/wire';
+import type { BackendConnection } from '../backend/connection.ts';
+import { requestTransactionId } from '../backend/transaction-id.ts';
+import type { SessionParts } from '../frontend/session-parts.ts';
+import { type ClientRequest, hiddenSideEffects, mayWrite } from '../requests/client-request.ts';
+import type { PendingCommit } from '../requests/pending-commit.ts';
+
+const isQueryOrDml = ({ kind, reason }: Statement): boolean =>
+  (kind === 'write' && DML_REASONS.has(reason.code)) || kind === 'read';
+const DML_REASONS: ReadonlySet<string> = new Set(['insert', 'update', 'delete', 'merge', 'writing-cte']);
+
+/**
+ * Returns the record that tracks the request's commit, including when to query its transaction ID. Returns null if the
+ * request commits nothing, or if its commit cannot be tracked.
+ */
+export function trackCommit(
+  { context, state, inFlight, catalog }: SessionParts,
+  request: ClientRequest,
+  connection: BackendConnection,
+  before: TransactionStatus,
+): PendingCommit | null {
+  const { term, primary } = context.watch.topology;
+  if (
+    connection.role !== 'primary' ||
+    primary.kind === 'absent' ||
+    state.routerSettings.continuity === 'off' ||
+    !request.complete
+  )
+    return null;
+  const { timeline } = primary.server;
+  const control = getSoleTransactionControl(request);
+  if (
+    before === 'T' &&
+    connection.status === 'T' &&
+    inFlight.size === 0 &&
+    control?.kind === 'commit' &&
+    !control.chain
+  ) {
+    const mayWriteAtCommit = state.pins.has('cursors with hold');
+    return state.wrote
+      ? { id: state.transaction?.id ?? undefined, idQueryTiming: 'before-commit', term, timeline, mayWriteAtCommit }
+      : null;
+  }
+  // After a request that certainly ends its transaction, none is open, even if the backend has not reported that yet.
+  const isIdle = connection.status === 'I' || (inFlight.last !== undefined && inFlight.last.commit !== null);
+  const isWrite = before === 'I' && isIdle && request.statements.every(isQueryOrDml) && mayWrite(request);
+  // Rules can expand one statement into several, and the extended protocol returns only one result for them.
+  const canConvertToExtended =
+    isSingleWriteWithoutParameters(request) &&
+    !connection.appliedSettings.receivesLogMessages &&
+    !catalog.mayHaveRules &&
+    !readsStatementTimestamp(request, catalog.facts.snapshot);
+  return isWrite && (request.kind === 'extended' || canConvertToExtended)
+    ? { id: undefined, idQueryTiming: 'after-statement', term, timeline }
+    : null;
+}
+
+/**
+ * Queries the ID of the open transaction as soon as it has written, so that the ID is known long before the commit. The
+ * query accompanies the next request and costs no round trip. If the commit comes first, the backend sends the ID
+ * before it commits.
+ */
+export function trackTransactionId(
+  { state, inFlight }: SessionParts,
+  request: ClientRequest,
+  connection: BackendConnection,
+  commit: PendingCommit | null,
+): void {
+  const { transaction, routerSettings } = state;
+  if (commit !== null) {
+    if (commit.id === undefined) requestTransactionId(connection, 'at-once', id => (commit.id = id));
+    return;
+  }
+  if (transaction === null || transaction.isIdRequested || !state.wrote || routerSettings.continuity === 'off') return;
+  if (connection.status !== 'T' || inFlight.size > 0) return;
+  // The query would take the transaction's snapshot, which may not exist yet after a LOCK. Send it only before a
+  // statement that takes one anyway.
+  const [first] = request.statements;
+  if (first === undefined || !isQueryOrDml(first)) return;
+  transaction.isIdRequested = true;
+  requestTransactionId(connection, 'with-the-next', id => {
+    if (transaction.connection === connection) transaction.id = id;
+  });
+}
+
+/** A fingerprint has its constants folded, so any remaining dollar sign is a parameter or part of a name. */
+function isSingleWriteWithoutParameters(request: ClientRequest): boolean {
+  const { kind, statements, texts } = request;
+  const [text] = texts;
+  const isWrite = kind === 'query' && statements.length === 1 && statements[0]?.kind === 'write';
+  return (
+    isWrite && hiddenSideEffects(request) === 'nothing' && text !== undefined && !text.fingerprint.includes(DOLLAR)
+  );
+}
+
+const DOLLAR = 0x24;
+
+/**
+ * In the extended protocol, statement_timestamp() is later than the start of the transaction, so the conversion would
+ * be visible.
+ */
+function readsStatementTimestamp({ texts }: ClientRequest, catalog: CatalogSnapshot | null): boolean {
+  return (
+    catalog?.readsStatementTime !== false ||
+    texts.some(({ parsed }) => parsed.functions.some(({ name }) => name === 'statement_timestamp'))
+  );
+}

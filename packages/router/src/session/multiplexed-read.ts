@@ -1,0 +1,219 @@
+// The session's side of multiplexed reads. A quick autocommit read is sent on a lane, a connection shared with other
+// clients, and its response arrives fully buffered. A session has at most one such read in flight.
+//
+// A read may be speculative. A `strong` read must see every commit acknowledged before it began, and finding that WAL
+// position takes a probe of the primary. To avoid two round trips in sequence, the read goes to a replica while the
+// probe is still in flight. The response is withheld until the probe shows that the replica was fresh enough. Otherwise
+// it is discarded and the read is routed again.
+
+import { performance } from 'node:perf_hooks';
+import type { RoutableServer } from '@understudy/core/routing';
+import type { ErrorFields } from '@understudy/wire';
+import type { BackendConnection } from '../backend/connection.ts';
+import type { SpeculativeRead } from '../freshness/freshness-tracker.ts';
+import type { RequestWaiter } from '../frontend/request-waiter.ts';
+import type { SessionLoop, SessionParts } from '../frontend/session-parts.ts';
+import type { LaneEvictionReason, LaneRead, LaneReadListener } from '../lanes/lane.ts';
+import { canMultiplex, type LaneOpenOutcome, recordExecution } from '../lanes/lane-manager.ts';
+import type { ServerRole } from '../pool/open-connection.ts';
+import { type ClientRequest, recordConnectionLoss } from '../requests/client-request.ts';
+import { mayLeavePrivatePlans } from '../requests/send-request.ts';
+import { hasUnsetCustomNames, mayReadCustomSettings } from '../state/custom-setting-names.ts';
+import { toStatementSample } from '../state/in-flight-request.ts';
+import { recordReplicaRefusal } from './replica-refusal.ts';
+
+/**
+ * A client counts as pipelining for this many requests after the last one that it sent without waiting for a response.
+ */
+const PIPELINING_WINDOW = 64;
+/** Size recorded for a response that was too large for a lane. The real size is unknown. */
+const TOO_LARGE_BYTES = 1024 * 1024;
+
+/** Sends a session's quick reads on lanes, one at a time. */
+export class MultiplexedRead implements LaneReadListener {
+  readonly #parts: SessionParts;
+  readonly #wait: RequestWaiter;
+  readonly #loop: SessionLoop;
+  #read: LaneRead | null = null;
+  #speculation: SpeculativeRead | null = null;
+  /** Above zero while the client pipelines. A dedicated connection serves a pipeline better than a lane. */
+  #pipeliningCountdown = 0;
+
+  constructor(parts: SessionParts, wait: RequestWaiter, loop: SessionLoop) {
+    this.#parts = parts;
+    this.#wait = wait;
+    this.#loop = loop;
+  }
+
+  /** True while a lane is running a read for this client. */
+  get isInFlight(): boolean {
+    return this.#read !== null;
+  }
+
+  /** Records a new request. `isPipelined` means that it arrived before the previous one completed. */
+  recordArrival(isPipelined: boolean): void {
+    if (isPipelined) this.#pipeliningCountdown = PIPELINING_WINDOW;
+    else if (this.#pipeliningCountdown > 0) this.#pipeliningCountdown -= 1;
+  }
+
+  /**
+   * Returns true if the request may use a lane. A read in a transaction may not, even if the transaction has not
+   * started on a backend yet.
+   */
+  canSend(request: ClientRequest): boolean {
+    const { state, catalog } = this.#parts;
+    const { status, settings } = state;
+    if (status !== 'I' || this.#pipeliningCountdown !== 0 || !canMultiplex(request, settings.current)) return false;
+    const { hasSessionDependentPlans = false, hasAmbiguousDeclarations = false } = catalog.facts.snapshot ?? {};
+    if (hasSessionDependentPlans || hasAmbiguousDeclarations || mayLeavePrivatePlans(request, catalog.facts))
+      return false;
+    // A lane's connection defines only the custom setting names that are currently set.
+    return (
+      !hasUnsetCustomNames(state) ||
+      !mayReadCustomSettings(request, false, catalog.facts.snapshot?.readsSettings ?? false)
+    );
+  }
+
+  /**
+   * Sends the read on a lane. Returns a promise if a lane is being opened; the request must be dispatched again when it
+   * resolves. With `speculation`, the response is withheld until it is known to be fresh enough.
+   */
+  send(
+    request: ClientRequest,
+    server: RoutableServer,
+    role: ServerRole,
+    reason: string,
+    speculation: SpeculativeRead | null = null,
+  ): 'sent' | 'no-capacity' | Promise<void> {
+    const { context, state, backends, sendContext, recordRoute } = this.#parts;
+    const { term } = context.watch.topology;
+    const settings = state.settings.current;
+    const result = context.lanes.send({
+      request,
+      listener: this,
+      server,
+      role,
+      term,
+      user: backends.user,
+      settings,
+      sendContext,
+    });
+    if (result === null) return 'no-capacity';
+    if (result instanceof Promise) return this.#awaitLane(request, server, result);
+    this.#read = result;
+    this.#speculation = speculation;
+    if (speculation !== null) context.freshness.startValidation(speculation);
+    context.freshness.onReadStarted(server.id);
+    request.attempts += 1;
+    recordRoute(request, { member: server.id, reason });
+    return 'sent';
+  }
+
+  /** Waits for a lane that is being opened. If it does not open, the read uses a dedicated connection. */
+  async #awaitLane(request: ClientRequest, server: RoutableServer, opening: Promise<LaneOpenOutcome>): Promise<void> {
+    let withdraw = (): void => undefined;
+    const withdrawn = new Promise<LaneOpenOutcome>(resolve => {
+      withdraw = () => resolve('withdrawn');
+    });
+    const outcome = await this.#wait.cancellable(request, Promise.race([opening, withdrawn]), withdraw);
+    if (outcome === 'open') return;
+    request.needsOwnConnection = true;
+    if (outcome !== 'failed') return;
+    this.#parts.context.freshness.onReadFailed(server.id, 'not-started');
+    request.connectFailures += 1;
+  }
+
+  /**
+   * Detaches from the read in flight, so that its response is discarded. Returns its request, or null if there is none.
+   */
+  abandon(): ClientRequest | null {
+    const read = this.#read;
+    if (read === null) return null;
+    this.#read = null;
+    read.listener = null;
+    this.#parts.context.freshness.onReadAbandoned(this.#parts.state.lastRoute?.member ?? '');
+    return read.request;
+  }
+
+  onLaneResponse(read: LaneRead, from: BackendConnection, serviceMs: number): void {
+    const speculation = this.#speculation;
+    const { freshness } = this.#parts.context;
+    const outcome = speculation === null ? 'right' : freshness.validateSpeculativeRead(speculation);
+    if (outcome === 'right') return this.#deliver(read, from, serviceMs);
+    if (outcome === 'wrong' || speculation === null) return this.#retryStaleRead(read, from);
+    void freshness.waitForBarrier(speculation.barrier).then(() => {
+      // The client may have cancelled or disconnected meanwhile.
+      if (this.#read !== read) return;
+      if (freshness.validateSpeculativeRead(speculation) === 'right') this.#deliver(read, from, serviceMs);
+      else this.#retryStaleRead(read, from);
+    });
+  }
+
+  /** The response was not fresh enough. Requeues the read, whose floor is known by now. */
+  #retryStaleRead(read: LaneRead, from: BackendConnection): void {
+    this.#parts.context.freshness.onReadAbandoned(from.member);
+    read.request.attempts -= 1;
+    this.#requeue(read);
+  }
+
+  #deliver(read: LaneRead, connection: BackendConnection, serviceMs: number): void {
+    const { context, client, state } = this.#parts;
+    const { stats, statements, freshness } = context;
+    this.#read = null;
+    const now = performance.now();
+    if (statements.active) {
+      const { request, sentAtMs } = read;
+      statements.record(
+        toStatementSample(
+          { request, connection, statusBefore: 'I', reason: state.lastRoute?.reason ?? '', sentAtMs },
+          now,
+        ),
+      );
+    }
+    stats.countRead(connection.member);
+    stats.laneReads += 1;
+    const tookMs = now - read.sentAtMs;
+    freshness.onReadFinished(connection.member, tookMs);
+    stats.recordResponseTime(connection.member, tookMs);
+    if (connection.role === 'replica') freshness.noteReplicaRead(connection.member, state.causality);
+    else freshness.notePrimaryRead(state.causality);
+    const [text] = read.request.texts;
+    if (text !== undefined) recordExecution(text, serviceMs, read.bytes);
+    for (const part of read.parts) client.add(part);
+    this.#loop.pump();
+    this.#loop.flushClient();
+  }
+
+  onLaneRefusal(read: LaneRead, from: BackendConnection, cause: ErrorFields): void {
+    this.#parts.context.freshness.onReadAbandoned(from.member);
+    recordReplicaRefusal(this.#parts, read.request, from, cause);
+    this.#retryOnOwnConnection(read);
+  }
+
+  onLaneEviction(read: LaneRead, from: BackendConnection, reason: LaneEvictionReason): void {
+    const { stats, freshness } = this.#parts.context;
+    stats.countRetry(`lane-${reason}`);
+    if (reason === 'lost') {
+      freshness.onReadFailed(from.member, 'started');
+      recordConnectionLoss(read.request, from.member, performance.now());
+    } else {
+      freshness.onReadAbandoned(from.member);
+      read.request.attempts -= 1;
+    }
+    const [text] = read.request.texts;
+    if (reason === 'too-large' && text !== undefined) recordExecution(text, 0, TOO_LARGE_BYTES);
+    this.#retryOnOwnConnection(read);
+  }
+
+  #retryOnOwnConnection(read: LaneRead): void {
+    read.request.needsOwnConnection = true;
+    this.#requeue(read);
+  }
+
+  #requeue(read: LaneRead): void {
+    this.#read = null;
+    this.#parts.queue.requeue([read.request]);
+    this.#loop.pump();
+    this.#loop.flushClient();
+  }
+}

@@ -1,0 +1,592 @@
+// Handles the outcome of a session's in-flight requests. When a request completes, it updates the session state, the
+// floors of later reads and the statistics, and audits the backend after a transaction that may have changed session
+// state.
+//
+// When a connection is lost, it chooses one of three paths. If nothing can have committed and the transaction is
+// replayable, the requests are requeued. If each in-doubt commit can be resolved, they are requeued with a marker for
+// `SessionRecovery`. Otherwise `classifyLostRequests` decides which requests are retried and which fail.
+
+import { performance } from 'node:perf_hooks';
+import type { SessionSideEffect, Statement, TransactionControl } from '@understudy/core/sql';
+import type { ErrorFields, TransactionStatus } from '@understudy/wire';
+import type { BackendConnection } from '../backend/connection.ts';
+import { SessionEnded, StatementRefused } from '../backend/errors.ts';
+import { SettingsSet } from '../backend/settings-set.ts';
+import { noServerError } from '../errors.ts';
+import { type InFlightObserver, MAX_ATTEMPTS } from '../frontend/in-flight-queue.ts';
+import type { RequestWaiter } from '../frontend/request-waiter.ts';
+import { auditSession, auditSettings, readBackSettings } from '../frontend/session-backends.ts';
+import type { SessionLoop, SessionParts } from '../frontend/session-parts.ts';
+import { estimateUnloadedMs, recordExecution } from '../lanes/lane-manager.ts';
+import { classifyLostRequests, isSingleNewTransaction } from '../recovery/lost-requests.ts';
+import { mayHaveChangedSession } from '../recovery/lost-session-state.ts';
+import {
+  type ClientRequest,
+  hiddenSideEffects,
+  isCommit,
+  isReplayable,
+  looksLikeRead,
+  mayCommit,
+  mayCommitMidway,
+  mayHaveExternalEffects,
+  mayWrite,
+  onlyTouchesSettings,
+  recordConnectionLoss,
+  runsUserCode,
+  unresolvedNames,
+} from '../requests/client-request.ts';
+import type { LostCommit } from '../requests/pending-commit.ts';
+import { reachedEffects, selfCommittedEffects } from '../state/applied-effects.ts';
+import { customNamesDefinedBy } from '../state/custom-setting-names.ts';
+import { type InFlightRequest, toStatementSample } from '../state/in-flight-request.ts';
+import { findLapsedSettings, findResets, findSurvivingResets, type ResetSettings } from '../state/resets.ts';
+import { recordReplicaRefusal } from './replica-refusal.ts';
+
+/** Maximum number of requests kept for reclassification after a loss. */
+const MAX_UNAUDITED_REQUESTS = 100;
+
+/** Applies the results of in-flight requests to the session, the read floors and the state that all sessions share. */
+export class OutcomeHandler implements InFlightObserver {
+  readonly #parts: SessionParts;
+  readonly #wait: RequestWaiter;
+  readonly #loop: SessionLoop;
+  /** True while the primary is being queried for the session state that a finished transaction left. */
+  isAuditingPrimary = false;
+  /** Code that ran on a replica may have changed session settings there. */
+  #replicaNeedsAudit = false;
+  /** Requests that may have changed session state since the last audit. */
+  #unauditedRequests: ClientRequest[] = [];
+  /**
+   * Number of leading entries in `#unauditedRequests` that belong to finished transactions whose connection has not
+   * been audited yet.
+   */
+  #finishedUnauditedCount = 0;
+  /** A finished transaction may have changed settings, and its backend has been too busy since to be queried. */
+  #hasUnreadSettings = false;
+  /** The requests being retried need a connection that no client has used. */
+  #needsNewConnection = false;
+  /** Number of connections lost so far. The session loop compares it to detect a loss during a dispatch. */
+  lostConnectionCount = 0;
+  /** The open transaction has run DDL. Other sessions see the change when it commits. */
+  #hasChangedCatalog = false;
+
+  constructor(parts: SessionParts, wait: RequestWaiter, loop: SessionLoop) {
+    this.#parts = parts;
+    this.#wait = wait;
+    this.#loop = loop;
+  }
+
+  onCommitSeen(): void {
+    this.#parts.context.freshness.noteCommit(this.#parts.state.causality);
+  }
+
+  onNotification(): 'notify' | 'notifyLater' {
+    const { context, state } = this.#parts;
+    context.freshness.notePrimaryRead(state.causality);
+    return state.status === 'I' ? 'notify' : 'notifyLater';
+  }
+
+  onFinished(entry: InFlightRequest, status: TransactionStatus): void {
+    const { context, state } = this.#parts;
+    const { stats, statements, freshness } = context;
+    const { request, connection } = entry;
+    const now = performance.now();
+    if (statements.active) statements.record(toStatementSample(entry, now));
+    if (request.demand === 'replica' && (entry.statusBefore === 'I' || connection.role === 'replica'))
+      stats.countRead(connection.member);
+    const tookMs = now - entry.sentAtMs;
+    freshness.onReadFinished(connection.member, tookMs);
+    stats.recordResponseTime(connection.member, tookMs);
+    for (const name of customNamesDefinedBy(reachedEffects(entry))) {
+      connection.customSettingNames.add(name);
+      state.settingNames.add(name);
+    }
+    const sideEffects = hiddenSideEffects(request);
+    connection.dirty ||= sideEffects !== 'nothing';
+    if (sideEffects !== 'nothing' || request.effects.length > 0)
+      state.settings.markPossiblyLapsed(
+        findLapsedSettings(entry, this.#parts.catalog.facts.snapshot?.resets, state.settings.base),
+      );
+    if (connection.role === 'replica') this.#finishedOnReplica(entry, status, tookMs, sideEffects);
+    else this.#finishedOnPrimary(entry, status, tookMs, sideEffects);
+  }
+
+  #finishedOnReplica(
+    entry: InFlightRequest,
+    status: TransactionStatus,
+    tookMs: number,
+    sideEffects: SessionSideEffect,
+  ): void {
+    const { context, state } = this.#parts;
+    const { request, connection } = entry;
+    recordRequestExecution(entry, tookMs);
+    context.freshness.noteReplicaRead(connection.member, state.causality);
+    const inTransaction =
+      entry.statusBefore !== 'I' || status !== 'I' || (request.effects.length > 0 && onlyTouchesSettings(request));
+    if (inTransaction && state.finishedOnReplica(entry, status) === 'spoiled') connection.dirty = true;
+    this.#replicaNeedsAudit ||= sideEffects !== 'nothing';
+    if (sideEffects !== 'nothing') this.#addUnaudited(request);
+  }
+
+  #finishedOnPrimary(
+    entry: InFlightRequest,
+    status: TransactionStatus,
+    tookMs: number,
+    sideEffects: SessionSideEffect,
+  ): void {
+    const { context, database, state, sendContext } = this.#parts;
+    const { stats, freshness, databases, peers } = context;
+    const { request } = entry;
+    if (mayWrite(request)) stats.writes += 1;
+    else recordRequestExecution(entry, tookMs);
+    const changesCatalog = request.statements.some(changesDefinitions);
+    this.#hasChangedCatalog ||= changesCatalog;
+    for (const statement of request.statements)
+      if (statement.kind === 'transaction') this.#trackTwoPhaseCommit(statement.control, entry);
+    if (sideEffects !== 'nothing') this.#addUnaudited(request);
+    if (sideEffects !== 'nothing' || request.statements.some(runsUserCode)) {
+      state.recordPossibleDdl(performance.now());
+      sendContext.texts.invalidateParseResults();
+    }
+    if (this.#hasChangedCatalog && (status === 'I' || request.statements.some(isCommit))) {
+      // Statements after the COMMIT may have run DDL in the next transaction.
+      this.#hasChangedCatalog = status !== 'I' && changesCatalog;
+      databases.onSchemaChange(database);
+      peers.broadcast({ kind: 'definition-changed', database });
+    }
+    if (state.finishedOnPrimary(entry, status, sideEffects)) freshness.noteCommit(state.causality);
+    else if (status === 'I' && !onlyTouchesSettings(request)) freshness.notePrimaryRead(state.causality);
+  }
+
+  /**
+   * COMMIT PREPARED counts as a catalog change only if the prepared transaction ran DDL. Counting every one would
+   * invalidate the cache too often.
+   */
+  #trackTwoPhaseCommit(control: TransactionControl, { failed }: InFlightRequest): void {
+    const { databases, peers } = this.#parts.context;
+    if (control.kind === 'commit-prepared')
+      this.#hasChangedCatalog ||= databases.preparedTransactionHasDdl(control.name);
+    // Names can be reused. If PREPARE TRANSACTION failed, the name still belongs to the earlier transaction.
+    if (control.kind !== 'prepare-transaction' || (failed && !this.#hasChangedCatalog)) return;
+    if (databases.recordPreparedTransaction(control.name, this.#hasChangedCatalog))
+      peers.broadcast({ kind: 'prepared', name: control.name, hasChangedCatalog: this.#hasChangedCatalog });
+  }
+
+  #addUnaudited(request: ClientRequest): void {
+    if (this.#unauditedRequests.length < MAX_UNAUDITED_REQUESTS) this.#unauditedRequests.push(request);
+  }
+
+  onSettled({ connection, request }: InFlightRequest, status: TransactionStatus): void {
+    const { inFlight, state } = this.#parts;
+    if (status === 'I' && inFlight.size === 0) this.#afterTransaction(connection);
+    else if (status === 'I' || request.statements.some(isCommit)) {
+      this.#hasUnreadSettings ||= state.settings.hasTouched || this.#unauditedRequests.some(hasReliableClassification);
+      this.#finishedUnauditedCount = this.#unauditedRequests.length;
+    }
+    this.#loop.pump();
+  }
+
+  #afterTransaction(connection: BackendConnection): void {
+    this.#hasUnreadSettings = false;
+    if (connection.role === 'primary') this.#afterPrimaryTransaction(connection);
+    else this.#afterReplicaTransaction(connection);
+    this.#unauditedRequests.length = 0;
+    this.#finishedUnauditedCount = 0;
+  }
+
+  /** After a transaction, blocks the queue until its effect on the session state is known. */
+  #afterPrimaryTransaction(primary: BackendConnection): void {
+    const { state } = this.#parts;
+    primary.prepared.onTransactionEnd();
+    if (state.pins.needsAudit || state.settings.hasTouched) this.#wait.blockOn(this.#auditPrimary(primary));
+  }
+
+  async #auditPrimary(primary: BackendConnection): Promise<void> {
+    const { state, backends, catalog } = this.#parts;
+    this.isAuditingPrimary = true;
+    try {
+      await this.#runAudit(() =>
+        state.pins.needsAudit
+          ? auditSession(primary, state, backends.user, catalog.settings)
+          : readBackSettings(primary, state),
+      );
+    } finally {
+      this.isAuditingPrimary = false;
+    }
+  }
+
+  /**
+   * Runs a query for the session state that a transaction left. If the connection is lost meanwhile, the settings count
+   * as lost, unless the transaction certainly changed nothing.
+   */
+  async #runAudit(query: () => Promise<unknown>): Promise<void> {
+    const { state } = this.#parts;
+    const unaudited = this.#unauditedRequests;
+    this.#unauditedRequests = [];
+    this.#finishedUnauditedCount = 0;
+    this.#hasUnreadSettings = false;
+    const hasSet = state.settings.hasTouched || unaudited.length === MAX_UNAUDITED_REQUESTS;
+    try {
+      await query();
+    } catch (error) {
+      if (error instanceof StatementRefused) state.pins.add('settings that cannot be known');
+      else if (hasSet || (await mayHaveChangedSession(unaudited, this.#parts))) state.settingsLost();
+    }
+  }
+
+  /** Rolls back the transaction on a connection that the session's transaction has left. */
+  rollBack(connection: BackendConnection): void {
+    connection.prepared.onTransactionEnd();
+    const work = connection
+      .query('ROLLBACK')
+      .then(() => (connection.role === 'primary' ? this.#auditPrimary(connection) : undefined));
+    this.#wait.blockOn(work.catch((error: unknown) => connection.destroy(error as Error)));
+  }
+
+  /** After a read-only transaction on a replica, queries that replica for any session settings that it changed. */
+  #afterReplicaTransaction(replica: BackendConnection): void {
+    const { state, backends, catalog } = this.#parts;
+    const { settings } = state;
+    replica.prepared.onTransactionEnd();
+    const discardIfDirty = (): void => {
+      if (replica.dirty) replica.destroy(new Error('a read-only transaction left state on its connection'));
+    };
+    const needsAudit = this.#replicaNeedsAudit;
+    this.#replicaNeedsAudit = false;
+    if (!needsAudit && !settings.hasTouched) return discardIfDirty();
+    const audit = this.#runAudit(() =>
+      needsAudit ? auditSettings(replica, state, backends.user, catalog.settings) : readBackSettings(replica, state),
+    );
+    this.#wait.blockOn(audit.then(discardIfDirty));
+  }
+
+  onRefused({ request, connection }: InFlightRequest, cause: ErrorFields): void {
+    recordReplicaRefusal(this.#parts, request, connection, cause);
+  }
+
+  /**
+   * Another client loaded a library on the connection. From now on this session keeps a connection of its own, which
+   * accepts its settings.
+   */
+  onDirtyConnection(): void {
+    this.#parts.state.pins.add('loaded libraries');
+    this.#needsNewConnection = true;
+  }
+
+  onRetry(requests: readonly ClientRequest[], from: BackendConnection): void {
+    const { context, state, queue, backends } = this.#parts;
+    for (let i = 0; i < requests.length; i++) context.freshness.onReadAbandoned(from.member);
+    if (state.transaction?.connection === from) state.transaction.connection = null;
+    // Only the first request failed. The others get their attempt back, and are reclassified with what that failure
+    // revealed.
+    for (const follower of requests.slice(1)) {
+      follower.attempts -= 1;
+      follower.generation = -1;
+    }
+    queue.requeue(requests);
+    if (this.#needsNewConnection) backends.replaceWithNew(from);
+    else if (this.#hasUnreadSettings && from.status === 'I') this.#afterTransaction(from);
+    this.#needsNewConnection = false;
+    this.#loop.pump();
+  }
+
+  onConnectionLost(
+    from: BackendConnection,
+    lost: readonly InFlightRequest[],
+    retrying: readonly ClientRequest[],
+    cause: Error,
+  ): void {
+    const { context, state, backends } = this.#parts;
+    backends.detach(from);
+    this.lostConnectionCount += 1;
+    if (this.#loop.ended) return;
+    // The client is waiting for the rest of a row, and would read any further message as part of it.
+    if (from.isMidRow && lost[0]?.responseStarted) {
+      for (const entry of lost) context.freshness.onReadAbandoned(entry.connection.member);
+      return this.#loop.end();
+    }
+    const [first] = lost;
+    if (from.closeReason.closedSilently && first !== undefined)
+      first.request.crashSuspicion = {
+        server: from.address,
+        atMs: performance.now(),
+        primaryTerm: from.role === 'primary' ? from.term : null,
+      };
+    const isRolledBack = first !== undefined && hasNotCommitted(first);
+    const wasBusy = first !== undefined || state.transaction?.connection === from;
+    const hadSettings = this.#hasUnreadSettings && wasBusy;
+    if (wasBusy && !hadSettings)
+      state.unauditedRequests.push(...this.#unauditedRequests.splice(0, this.#finishedUnauditedCount));
+    if (wasBusy) this.#finishedUnauditedCount = 0;
+    if (hadSettings) {
+      this.#hasUnreadSettings = false;
+      state.settingsLost();
+    }
+    const obstacle =
+      this.#findReplayObstacle(from, lost, isRolledBack) ??
+      (hadSettings ? 'settings of the session were lost with the server' : null);
+    const skipsCommitLookup =
+      obstacle === null || from.role === 'replica' || lost.every(entry => wasAbortedByServer(entry, cause));
+    const toResolve = skipsCommitLookup ? null : planResolution(lost);
+    if (toResolve === null && state.transaction?.connection === from) {
+      if (!isRolledBack && lost.some(({ request }) => request.statements.some(isCommit)))
+        state.pins.transactionEnded('unknown');
+      state.pins.revertUncommittedChannels();
+    }
+    if (obstacle === null) this.#requeueForReplay(lost, retrying);
+    else if (toResolve !== null) this.#requeueForResolution(from, toResolve, retrying);
+    else {
+      if (state.transaction?.connection === from) context.stats.countRetry('given-up');
+      state.connectionLost(from, lost.length > 0, obstacle);
+      if (lost.length > 0) this.#retryOrFail(lost, [...retrying], cause, obstacle);
+    }
+    this.#loop.pump();
+    this.#loop.flushClient();
+  }
+
+  /**
+   * Returns a human-readable reason why the open transaction and the lost requests cannot be replayed elsewhere, or
+   * null if they can. `isRolledBack` means that their commit certainly did not happen.
+   */
+  #findReplayObstacle(from: BackendConnection, lost: readonly InFlightRequest[], isRolledBack: boolean): string | null {
+    const { transaction, pins, routerSettings, wrote } = this.#parts.state;
+    const commit = lost.find(
+      ({ request, statusBefore }) =>
+        from.role === 'primary' && mayCommit(request, statusBefore, wrote || statusBefore !== 'I'),
+    );
+    if (commit !== undefined && !isRolledBack) return explainUnknownCommit(commit, lost.length);
+    if (transaction === null ? !isSingleNewTransaction(lost) : transaction.connection !== from)
+      return explainNoRetry(lost, routerSettings.continuity);
+    if (transaction !== null && transaction.replayObstacle !== null) return transaction.replayObstacle;
+    if (lost.some(({ request, responseStarted, isSplit }) => !request.complete || responseStarted || isSplit))
+      return 'a part of an answer had been sent';
+    if (lost.some(({ request }) => request.attempts >= MAX_ATTEMPTS))
+      return 'its statement was lost with several servers';
+    if (from.role === 'replica') return null;
+    // Requests sent after the end of the transaction are retried without the checks of a replay.
+    const end = lost.findIndex(({ statusAfter }) => statusAfter === 'I');
+    if (!isRolledBack && end >= 0 && lost.slice(end + 1).some(({ request }) => mayHaveExternalEffects(request)))
+      return 'what was sent behind it may have done what reaches beyond the database';
+    if (routerSettings.continuity !== 'on') return `understudy.continuity is ${routerSettings.continuity}`;
+    return pins.hasBackendState ? `the session held ${pins.description} there` : null;
+  }
+
+  /**
+   * Requeues the requests, so that their commits are resolved in order as soon as there is a primary. Any other session
+   * state is lost, which is reported to the client afterwards.
+   */
+  #requeueForResolution(
+    from: BackendConnection,
+    toResolve: readonly RequestToResolve[],
+    retrying: readonly ClientRequest[],
+  ): void {
+    const { context, state, queue } = this.#parts;
+    state.connectionLost(from, true);
+    if (state.transaction !== null) state.transaction.unauditedRequests = [...this.#unauditedRequests];
+    if (state.transaction !== null) state.transaction.connection = null;
+    for (const { request, lostCommit } of toResolve) {
+      context.freshness.onReadFailed(from.member, 'started');
+      recordConnectionLoss(request, from.member, performance.now());
+      request.lostCommit = lostCommit;
+      request.isUnverifiedRead = lostCommit === null && mayAutocommit(request);
+    }
+    queue.requeue([...retrying, ...toResolve.map(({ request }) => request)]);
+  }
+
+  #requeueForReplay(lost: readonly InFlightRequest[], retrying: readonly ClientRequest[]): void {
+    const { context, state, queue } = this.#parts;
+    if (state.transaction !== null) state.transaction.connection = null;
+    else if (lost[0]?.connection.role === 'primary') lost[0].request.isLostBegin = true;
+    for (const { request, connection } of lost) {
+      context.freshness.onReadFailed(connection.member, 'started');
+      recordConnectionLoss(request, connection.member, performance.now());
+    }
+    context.stats.countRetry('lost');
+    queue.requeue([...retrying, ...lost.map(({ request }) => request)]);
+  }
+
+  #retryOrFail(lost: readonly InFlightRequest[], retrying: ClientRequest[], cause: Error, obstacle: string): void {
+    const { context, state, queue, responder } = this.#parts;
+    const outcomes = classifyLostRequests(
+      lost,
+      lost[0]?.statusBefore ?? 'I',
+      state.wrote,
+      lost[0]?.connection.role ?? 'primary',
+      obstacle,
+    );
+    lost.forEach((entry, i) => {
+      const { request, connection } = entry;
+      const outcome = outcomes[i];
+      if (outcome === undefined) return;
+      context.freshness.onReadFailed(connection.member, 'started');
+      recordConnectionLoss(request, connection.member, performance.now());
+      // Keep responses in order: a retried request responds later than an error that is sent now.
+      const isAborted = lost.slice(i).every(each => wasAbortedByServer(each, cause));
+      if (!entry.willRetry && !isAborted && outcome.kind === 'failed')
+        responder.sendError(request, entry.replacementError ?? outcome.failure, outcome.status);
+      else if (request.attempts >= MAX_ATTEMPTS) responder.sendError(request, noServerError(cause.message), 'I');
+      else retrying.push(request);
+    });
+    state.markLossReported(state.status);
+    if (retrying.length === 0) return;
+    context.stats.countRetry('lost');
+    queue.requeue(retrying);
+  }
+
+  onSessionEnded(): void {
+    this.#loop.end();
+  }
+
+  onBackendDrained(): void {
+    this.#loop.pump();
+  }
+
+  hasStateOn(connection: BackendConnection): boolean {
+    const { state, backends } = this.#parts;
+    return (
+      state.status !== 'I' ||
+      state.transaction?.connection === connection ||
+      state.pins.isPinned ||
+      backends.user.logins === 'own'
+    );
+  }
+
+  hasCustomSetting(name: string): boolean {
+    return this.#parts.state.settings.customNames.includes(name);
+  }
+
+  getResets(entry: InFlightRequest): ResetSettings {
+    const { backends, state } = this.#parts;
+    const base = backends.areLoggedInWith(state.settings.base) ? SettingsSet.EMPTY : state.settings.base;
+    if (entry.failed) return findResets(selfCommittedEffects(entry), base);
+    // The settings were restored right after the RESET, and code may have changed them since, so the backend's report
+    // is correct.
+    const trustsBackendReport =
+      entry.request.injectedCommands !== null &&
+      entry.request.executedTexts.some(text => text.parsed.sideEffects !== 'nothing');
+    return findSurvivingResets(entry.request, trustsBackendReport ? SettingsSet.EMPTY : base);
+  }
+
+  flushClient(): void {
+    this.#loop.flushClient();
+  }
+}
+
+/** Explains why a request that was a whole transaction is not retried. Meaningful only if it is not. */
+function explainNoRetry(lost: readonly InFlightRequest[], continuity: string): string {
+  if (continuity !== 'on') return `understudy.continuity is ${continuity}`;
+  if (lost.length > 1) return 'several statements had been sent at once';
+  if (lost[0]?.request.complete === false) return 'its statement had been sent in pieces';
+  return 'it may have done what reaches beyond the database';
+}
+
+/** Explains why the status of an in-flight commit cannot be resolved. Meaningful only if it cannot. */
+function explainUnknownCommit({ commit, responseStarted }: InFlightRequest, count: number): string {
+  if (count > 1) return 'several statements had been sent at once';
+  if (commit === null) return 'it was not known in time which transaction it was';
+  return responseStarted
+    ? 'a part of its answer had been sent'
+    : 'the server had not told yet which transaction it was';
+}
+
+/**
+ * A lost request, with the commit to resolve before it is completed or retried. `lostCommit` is null if there is none.
+ */
+interface RequestToResolve {
+  readonly request: ClientRequest;
+  readonly lostCommit: LostCommit | null;
+}
+
+/**
+ * Plans how to resolve requests that were lost together. They can be resolved one by one if each was a transaction of
+ * its own; the first may also be the end of a longer one. Returns null if any of them cannot be resolved, or if none
+ * needs it.
+ */
+function planResolution(lost: readonly InFlightRequest[]): readonly RequestToResolve[] | null {
+  const toResolve: RequestToResolve[] = [];
+  // Once a request is known not to have committed, the backend has not reached the later ones either.
+  let isRolledBack = false;
+  for (const entry of lost) {
+    const { request, statusBefore, statusAfter, responseStarted, commit, isSplit } = entry;
+    isRolledBack ||= hasNotCommitted(entry);
+    const isAutocommit = statusBefore === 'I' && statusAfter === 'I';
+    if (responseStarted || isSplit || !request.complete || (!isAutocommit && (toResolve.length > 0 || commit === null)))
+      return null;
+    if (
+      isAutocommit &&
+      !mayCommit(request, 'I', false) &&
+      !mayHaveExternalEffects(request) &&
+      request.attempts < MAX_ATTEMPTS
+    )
+      toResolve.push({ request, lostCommit: null });
+    else if (isRolledBack || (commit?.id !== undefined && !entry.failed))
+      toResolve.push({ request, lostCommit: createLostCommit(entry, isRolledBack) });
+    else if (isAutocommit && isReadWithUnknownNames(request)) toResolve.push({ request, lostCommit: null });
+    else return null;
+  }
+  return toResolve.some(({ request, lostCommit }) => lostCommit !== null || mayAutocommit(request)) ? toResolve : null;
+}
+
+/** Also true for a read that ran with a stale catalog, because recent DDL may have turned it into a write. */
+const mayAutocommit = (request: ClientRequest): boolean =>
+  mayCommit(request, 'I', false) || (request.usedStaleCatalog && looksLikeRead(request));
+
+/** Returns true for a request that counts as a write only because its names are not in the catalog cache yet. */
+const isReadWithUnknownNames = (request: ClientRequest): boolean =>
+  looksLikeRead(request) && unresolvedNames(request).length > 0 && request.attempts < MAX_ATTEMPTS;
+
+function createLostCommit(
+  { connection, commit, withheld, withheldTag }: InFlightRequest,
+  isRolledBack: boolean,
+): LostCommit {
+  const { id = null, ...pending } = commit ?? { idQueryTiming: 'before-commit', term: connection.term, timeline: 0 };
+  const response =
+    pending.idQueryTiming === 'after-statement'
+      ? [...(withheld ?? []), ...(withheldTag === null ? [] : [withheldTag])]
+      : null;
+  return { ...pending, id, response, incarnation: connection.incarnation, isRolledBack };
+}
+
+/**
+ * Returns true if the backend committed nothing of the request and did not start any later one. Either it reported that
+ * it aborted the statement, or it exited without sending the transaction ID, which it sends before it commits.
+ */
+function hasNotCommitted({ abortedByFatal, responseStarted, commit, connection }: InFlightRequest): boolean {
+  return (
+    !responseStarted &&
+    (abortedByFatal || (commit !== null && commit.id === undefined && connection.closeReason.receivedAllOutput))
+  );
+}
+
+/**
+ * Returns true if the server ended the session before it completed the first statement of a transaction. This happens
+ * at shutdown, or when an operator terminates a connection that this client has only just received. A backend that has
+ * committed reports that first, or sends nothing (ProcessInterrupts in postgres.c, SyncRepWaitForLSN in syncrep.c).
+ */
+function wasAbortedByServer(entry: InFlightRequest, cause: Error): boolean {
+  const { request, abortedByFatal, responseStarted, statusBefore, hasCompletedStatement } = entry;
+  if (hasCompletedStatement || mayCommitMidway(request)) return false;
+  return (
+    (abortedByFatal || cause instanceof SessionEnded) &&
+    !responseStarted &&
+    statusBefore === 'I' &&
+    request.complete &&
+    request.statements.every(({ kind }) => kind === 'read' || kind === 'write' || kind === 'transaction') &&
+    isReplayable(request)
+  );
+}
+
+const hasReliableClassification = (request: ClientRequest): boolean =>
+  !request.usedStaleCatalog && unresolvedNames(request).length === 0;
+
+/** DO blocks count too, because they are often migrations. */
+function changesDefinitions({ reason }: Statement): boolean {
+  return reason.code === 'ddl' || reason.code === 'do-block';
+}
+
+/** Records the duration and response size of a single-statement request, which decide whether it may use a lane. */
+function recordRequestExecution({ request, connection, bytes }: InFlightRequest, tookMs: number): void {
+  const [text] = request.texts;
+  if (text !== undefined && request.statements.length === 1)
+    recordExecution(text, estimateUnloadedMs(tookMs, connection.pool?.busyCount ?? 1), bytes);
+}

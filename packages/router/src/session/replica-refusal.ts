@@ -1,0 +1,28 @@
+// Handles a replica's rejection of a request, on a dedicated connection or on a lane.
+
+import type { ErrorFields } from '@understudy/wire';
+import type { BackendConnection } from '../backend/connection.ts';
+import type { SessionParts } from '../frontend/session-parts.ts';
+import type { ClientRequest } from '../requests/client-request.ts';
+
+/**
+ * Redirects the request to the primary, and remembers what the error reveals: that the statement writes, or that
+ * replicas reject the session's settings.
+ */
+export function recordReplicaRefusal(
+  { context, classifier, state }: SessionParts,
+  request: ClientRequest,
+  from: BackendConnection,
+  cause: ErrorFields,
+): void {
+  context.stats.countRetry(cause.code);
+  request.primaryReason = `${from.member} refused it: ${cause.message}`;
+  if (cause.code === '25006') {
+    for (const text of request.texts) classifier.recordReadOnlyRefusal(text);
+    request.demand = 'primary';
+    // Force reclassification before the retry, so that the request counts as a possible write.
+    request.generation = -1;
+  }
+  if (cause.code === '0A000' && cause.message.includes('hot standby'))
+    state.settingsRejectedByReplicas = state.settings.current;
+}

@@ -1,0 +1,229 @@
+// The last step of dispatch: writes a request to the connection chosen for it. It first replays or begins the
+// transaction and validates prepared statements where necessary, and adds the query for the transaction ID to a commit.
+
+import { performance } from 'node:perf_hooks';
+import { recordDuration } from '@understudy/core/routing';
+import { frontend, type TransactionStatus } from '@understudy/wire';
+import type { BackendConnection } from '../backend/connection.ts';
+import { StatementRefused } from '../backend/errors.ts';
+import type { PreparedStatement } from '../backend/prepared-statements.ts';
+import { searchPathKey } from '../backend/settings-set.ts';
+import { requestPeerInfo, requestTransactionId } from '../backend/transaction-id.ts';
+import { RouterFailure, readInterruptedError } from '../errors.ts';
+import type { RequestWaiter } from '../frontend/request-waiter.ts';
+import type { SessionLoop, SessionParts } from '../frontend/session-parts.ts';
+import { queueBegin } from '../recovery/replay.ts';
+import type { SessionRecovery } from '../recovery/session-recovery.ts';
+import {
+  type ClientRequest,
+  dropSentMessages,
+  mayHaveHiddenWrite,
+  mayWrite,
+  mustPrecedeSnapshot,
+  predictTransactionStatus,
+} from '../requests/client-request.ts';
+import type { PendingCommit } from '../requests/pending-commit.ts';
+import { findStatementsToValidate, validateStatements } from '../requests/prepare.ts';
+import { sendRequest } from '../requests/send-request.ts';
+import { createInFlightRequest, type InFlightRequest } from '../state/in-flight-request.ts';
+import type { OpenTransaction } from '../state/open-transaction.ts';
+import { createRestoreCommands } from '../state/resets.ts';
+import { trackCommit, trackTransactionId } from './commit-tracking.ts';
+import { describeDemand } from './route.ts';
+import { modesToSetBeforeSnapshot } from './transaction-modes.ts';
+
+/** Whether the head of the queue was sent or responded to (`served`), or must wait (`blocked`). */
+export type DispatchResult = 'served' | 'blocked';
+
+/** Sends requests on their chosen connections, together with any internal commands that must precede them. */
+export class RequestSender {
+  readonly #parts: SessionParts;
+  readonly #wait: RequestWaiter;
+  readonly #loop: SessionLoop;
+  readonly #recovery: SessionRecovery;
+
+  constructor(parts: SessionParts, wait: RequestWaiter, loop: SessionLoop, recovery: SessionRecovery) {
+    this.#parts = parts;
+    this.#wait = wait;
+    this.#loop = loop;
+    this.#recovery = recovery;
+  }
+
+  /** The transaction status after all in-flight requests, if they succeed. */
+  get predictedStatus(): TransactionStatus {
+    return this.#parts.inFlight.last?.statusAfter ?? this.#parts.state.status;
+  }
+
+  /** Returns true if the open transaction has run on a server that it has since left. */
+  needsReplay(request: ClientRequest): boolean {
+    const { transaction } = this.#parts.state;
+    return transaction?.connection === null && (transaction.recorded.length > 0 || request.attempts > 0);
+  }
+
+  /**
+   * Sends the request, or its messages that have arrived since the last call. Returns `blocked` if a replay or a
+   * validation must finish first.
+   */
+  send(request: ClientRequest, connection: BackendConnection, reason: string): DispatchResult {
+    const { context, sendContext, recordRoute, state, backends, inFlight } = this.#parts;
+    let commit: PendingCommit | null = null;
+    if (request.sent === 0) {
+      const { transaction } = state;
+      const isUnbound = transaction?.connection === null;
+      if (isUnbound && this.needsReplay(request))
+        return this.#wait.blockOn(this.#recovery.replayOn(request, transaction, connection));
+      const before = this.predictedStatus;
+      if (
+        connection.status !== 'E' &&
+        !connection.pendingResponses.isMidCopy &&
+        (before !== 'I' || !isDiscardableRead(request))
+      ) {
+        const toValidate = findStatementsToValidate(request, connection);
+        if (toValidate.length > 0 && inFlight.size > 0) return 'blocked';
+        if (toValidate.length > 0) {
+          // A rejected statement must fail the transaction, so the transaction has to be open first. The exception is a
+          // request that sets the transaction's modes.
+          if (isUnbound && !mustPrecedeSnapshot(request)) bindTransaction(transaction, connection);
+          return this.#wait.blockOn(this.#validateThenResume(request, toValidate, connection));
+        }
+      }
+      if (isUnbound) bindTransaction(transaction, connection);
+      request.inTransaction = before !== 'I';
+      this.recordHoldTime(request);
+      const isRetryable =
+        before === 'I'
+          ? connection.role === 'replica' || request.kind === 'extended'
+          : transaction !== null && transaction.replayObstacle === null;
+      const retry =
+        isRetryable && request.complete && request.bytes <= context.options.maxRetryBytes ? 'may-retry' : 'final';
+      commit = trackCommit(this.#parts, request, connection, before);
+      if (commit !== null) requestPeerInfo(connection);
+      if (before === 'T' && connection.role === 'primary') trackTransactionId(this.#parts, request, connection, commit);
+      inFlight.push(createInFlightRequest(request, connection, before, retry, performance.now(), reason, commit));
+      context.freshness.onReadStarted(connection.member);
+      request.attempts += 1;
+      recordRoute(request, { member: connection.member, reason });
+      if (request.statements.some(s => s.reason.code === 'whole-database')) {
+        context.pools.closeIdle();
+        context.databases.closeIdle();
+        context.peers.broadcast({ kind: 'close-idle' });
+      }
+    }
+    connection.lastSession = backends;
+    connection.onlySession =
+      connection.functionSearchPath === null || connection.onlySession === backends ? backends : null;
+    connection.functionSearchPath ??= searchPathKey(state.settings.current);
+    if (
+      this.#parts.catalog.facts.snapshot?.hasAmbiguousDeclarations &&
+      connection.functionSearchPath !== searchPathKey(state.settings.current)
+    )
+      connection.functionSearchPath = 'several';
+    if (
+      connection.role === 'primary' &&
+      (mayWrite(request) || mayHaveHiddenWrite(request)) &&
+      state.transaction?.hasReusedSequenceValues !== true
+    )
+      connection.sequenceOwner = backends;
+    backends.countRequest();
+    if (!backends.areLoggedInWith(state.settings.base))
+      request.injectedCommands = createRestoreCommands(request, this.predictedStatus, state.settings.base);
+    const autocommit = commit?.idQueryTiming === 'after-statement' ? commit : null;
+    sendRequest(
+      request,
+      connection,
+      sendContext,
+      autocommit && (() => requestTransactionId(connection, 'at-once', id => (autocommit.id = id))),
+    );
+    connection.out.flush();
+    return 'served';
+  }
+
+  /**
+   * For a request that does more than read, checks before it runs that its prepared statements still have the result
+   * types described to the client.
+   */
+  async #validateThenResume(
+    request: ClientRequest,
+    statements: readonly PreparedStatement[],
+    connection: BackendConnection,
+  ): Promise<void> {
+    const { context, responder, queue, sendContext, state } = this.#parts;
+    try {
+      const modeStatements = modesToSetBeforeSnapshot(request, state);
+      if (modeStatements !== null && modeStatements !== '') await connection.query(modeStatements);
+      request.invalidStatement = await this.#wait.interruptible(
+        validateStatements(statements, connection, sendContext.texts),
+        () => void connection.cancel(context.options.connectTimeoutMs),
+      );
+      if (request.invalidStatement !== null)
+        state.transaction?.disableReplay('a statement of it could not be prepared');
+    } catch (error) {
+      if (connection.lost) return;
+      if (!(error instanceof StatementRefused) || connection.status !== 'E') throw error;
+      // The transaction has failed on its backend, where the client can still roll back to a savepoint.
+      state.transaction?.disableReplay('a statement of it could not be prepared');
+      responder.sendError(request, new RouterFailure(error.fields), 'E', connection.parameters);
+      queue.markServed(request);
+    }
+  }
+
+  /** Records how long the request waited for a primary, if it did. */
+  recordHoldTime(request: ClientRequest): void {
+    if (request.heldAtMs === 0) return;
+    recordDuration(this.#parts.context.stats.holds, performance.now() - request.heldAtMs);
+    request.heldAtMs = 0;
+  }
+
+  /** Sends further messages of a request that has already started on a backend. */
+  sendContinuation(request: ClientRequest): DispatchResult {
+    const entry = this.#parts.inFlight.last;
+    if (entry === undefined || entry.request !== request) return 'blocked';
+    if (
+      entry.connection.role !== 'primary' &&
+      request.demand !== 'replica' &&
+      entry.statusBefore === 'I' &&
+      !entry.failed
+    )
+      return this.split(request, entry, describeDemand(request));
+    if (entry.responseStarted && entry.connection.role === 'primary') dropSentMessages(request);
+    entry.statusAfter = predictTransactionStatus(request, entry.statusBefore);
+    return this.send(request, entry.connection, '');
+  }
+
+  /**
+   * Splits a request that began with reads on a replica and continues with work for the primary. The replica's part is
+   * ended with a hidden Sync. Only the order of the responses connects the two parts.
+   */
+  split(request: ClientRequest, entry: InFlightRequest, reason: string): DispatchResult {
+    entry.isSplit = true;
+    for (const message of request.messages.splice(0, request.sent)) request.bytes -= message.end - message.start;
+    request.sent = 0;
+    request.primaryReason = reason;
+    const settle = (ok: boolean): void => {
+      if (this.#loop.ended) return;
+      this.#parts.inFlight.dropHead();
+      this.#parts.context.freshness.onReadAbandoned(entry.connection.member);
+      if (entry.connection.isMidRow) return this.#loop.end();
+      request.skipped = entry.failed && !entry.connection.closeReason.fatalError;
+      if (!ok && !request.skipped) this.#wait.fail(request, readInterruptedError());
+      this.#loop.pump();
+      this.#loop.flushClient();
+    };
+    entry.connection.expect({ kind: 'sync', hidden: true, settle, rows: null });
+    entry.connection.out.add(frontend.SYNC);
+    entry.connection.out.flush();
+    return 'blocked';
+  }
+}
+
+/**
+ * Returns true if the request only reads, and neither prepares nor closes a statement. Its response can then be
+ * discarded in favour of an error.
+ */
+const isDiscardableRead = ({ demand, messages }: ClientRequest): boolean =>
+  demand === 'replica' && messages.every(({ change }) => change === null);
+
+function bindTransaction(transaction: OpenTransaction, connection: BackendConnection): void {
+  queueBegin(transaction, connection);
+  transaction.connection = connection;
+}

@@ -1,0 +1,207 @@
+// A shadow query represents on the primary a long read that runs on a replica. It is the same statement, modified to
+// sleep before it reads any row. `LongReadMonitor` starts and ends these queries.
+
+import { type SessionEffect, toOffsettableQuery } from '@understudy/core/sql';
+import { type ErrorFields, Frontend, frontend, HEADER_BYTES, readErrorFields } from '@understudy/wire';
+import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
+import { SessionEnded } from '../backend/errors.ts';
+import type { ResponseProgress } from '../backend/pending-responses.ts';
+import { affectsNameResolution, type SettingsSet } from '../backend/settings-set.ts';
+import type { ClientMessage, ClientRequest } from '../requests/client-request.ts';
+import type { RecordedRequest } from '../state/open-transaction.ts';
+import type { SessionSettings } from '../state/session-settings.ts';
+
+/**
+ * OFFSET is evaluated before the first row is fetched, so the statement sleeps where it would start to read. A day is
+ * longer than any client waits for a statement.
+ */
+const SLEEP_CLAUSE = Buffer.from('\nOFFSET (SELECT 0 FROM pg_catalog.pg_sleep(86400))');
+const NO_TYPES = Buffer.alloc(3);
+const QUERY_CANCELED = '57014';
+
+/** Reports an operator's action on the shadow query, which must be applied to the real read. */
+export interface ShadowQueryObserver {
+  onCancel(): void;
+  onTerminate(cause: ErrorFields): void;
+}
+
+/**
+ * The sleeping copy of a replica read, on a primary connection of the same user. An operator who connects through the
+ * router finds it in pg_stat_activity, and can cancel or terminate it by process ID. It holds the locks and snapshot
+ * that the read would hold on the primary, so neither DDL nor vacuum forces the replica to cancel the read.
+ */
+export class ShadowQuery implements BackendConnectionOwner {
+  readonly isSession = true;
+  readonly #connection: BackendConnection;
+  readonly #observer: ShadowQueryObserver;
+  #isFinished = false;
+  /** Resolves when the query holds its locks and snapshot, or has failed. */
+  readonly started: Promise<void>;
+
+  /** `connection` must be an idle connection to the primary with the client's settings. */
+  constructor(connection: BackendConnection, messages: readonly Buffer[], observer: ShadowQueryObserver) {
+    this.#connection = connection;
+    this.#observer = observer;
+    connection.owner = this;
+    connection.prepared.dropUnnamed();
+    connection.prepared.endGroup();
+    for (const message of messages) connection.out.add(message);
+    this.started = new Promise(resolve => {
+      connection.expect({ kind: 'parse', hidden: true, settle: null, rows: null });
+      connection.expect({ kind: 'bind', hidden: true, settle: () => resolve(), rows: null });
+      connection.expect({ kind: 'execute', hidden: true, settle: null, rows: null });
+    });
+    connection.expect({
+      kind: 'sync',
+      hidden: true,
+      settle: ok => (ok ? this.#releaseConnection() : undefined),
+      rows: null,
+    });
+    connection.out.flush();
+  }
+
+  /** Cancels the shadow query after the real read has completed. */
+  end(timeoutMs: number): void {
+    if (this.#isFinished) return;
+    this.#isFinished = true;
+    void this.#connection.cancel(timeoutMs);
+  }
+
+  /** Closes the connection without waiting for the server. Used at shutdown. */
+  abandon(): void {
+    if (this.#isFinished) return;
+    this.#isFinished = true;
+    this.#connection.destroy(new Error('the router stops'));
+  }
+
+  /** Returns the connection to its pool. The query has left no state on it. */
+  #releaseConnection(): void {
+    this.#isFinished = true;
+    const connection = this.#connection;
+    // The connection is still processing its ReadyForQuery.
+    queueMicrotask(() => {
+      if (!connection.lost) connection.pool?.release(connection);
+    });
+  }
+
+  onResponse(
+    _from: BackendConnection,
+    answer: ResponseProgress,
+    _type: number,
+    chunk: Buffer,
+    start: number,
+    end: number,
+  ): void {
+    if (answer !== 'fails' || this.#isFinished) return;
+    const { severity, code } = readErrorFields(chunk, start, end);
+    // `onLost` handles a server that ends the session.
+    if (severity !== 'ERROR') return;
+    this.#isFinished = true;
+    if (code === QUERY_CANCELED) this.#observer.onCancel();
+  }
+
+  onLost(_from: BackendConnection, cause: Error): void {
+    const wasFinished = this.#isFinished;
+    this.#isFinished = true;
+    if (!wasFinished && cause instanceof SessionEnded) this.#observer.onTerminate(readErrorFields(cause.fatalError));
+  }
+
+  onAsyncMessage(): void {}
+  onChunkEnd(): void {}
+  onDrain(): void {}
+}
+
+/** The first PostgreSQL major version with transaction_timeout. */
+const TRANSACTION_TIMEOUT_VERSION = 17;
+
+/**
+ * Returns the client's settings without timeouts. The real read has its own, which its transaction may have lifted, and
+ * a timeout of the shadow query would cancel the read.
+ */
+export function shadowQuerySettings({ parameters }: BackendConnection, client: SettingsSet): SettingsSet {
+  const version = Number.parseInt(parameters.get('server_version') ?? '0', 10);
+  return client.with([
+    ['statement_timeout', '0'],
+    ['transaction_timeout', version >= TRANSACTION_TIMEOUT_VERSION ? '0' : null],
+    // Without this, a sleeping backend would not notice that the router is gone, and would keep its locks.
+    ['client_connection_check_interval', '500'],
+  ]);
+}
+
+/**
+ * Returns the session's settings plus the search path and role set by its open transaction, which determine the tables
+ * that a query refers to.
+ */
+export function settingsInTransaction(
+  recorded: readonly RecordedRequest[],
+  { base, current }: SessionSettings,
+): SettingsSet {
+  let settings = current;
+  const savepoints: { readonly name: string; readonly settings: SettingsSet }[] = [];
+  for (const statement of recorded.flatMap(({ request }) => request.statements)) {
+    if (statement.kind === 'session') settings = settings.with(nameResolutionChanges(statement.effect, base));
+    if (statement.kind !== 'transaction') continue;
+    const { control } = statement;
+    if (control.kind === 'savepoint') savepoints.push({ name: control.name, settings });
+    if (control.kind !== 'release' && control.kind !== 'rollback-to') continue;
+    const at = savepoints.findLastIndex(({ name }) => name === control.name);
+    if (at === -1) continue;
+    if (control.kind === 'rollback-to') settings = savepoints[at]!.settings;
+    savepoints.length = control.kind === 'release' ? at : at + 1;
+  }
+  return settings;
+}
+
+function nameResolutionChanges(
+  effect: SessionEffect,
+  base: SettingsSet,
+): readonly (readonly [name: string, value: string | null])[] {
+  if (effect.kind === 'reset-all') return nameResolutionChanges({ kind: 'reset', name: 'search_path' }, base);
+  if ((effect.kind !== 'set' && effect.kind !== 'reset') || !affectsNameResolution(effect.name)) return [];
+  const { name } = effect;
+  const words =
+    effect.kind === 'set'
+      ? effect.value?.match(/'(?:[^']|'')*'/g)?.map(word => word.slice(1, -1).replaceAll("''", "'"))
+      : null;
+  const value = words?.map(word => (name === 'search_path' ? `"${word.replaceAll('"', '""')}"` : word)).join(', ');
+  const set = [name, value ?? base.values.get(name) ?? null] as const;
+  // Setting the session user also resets the role.
+  return name === 'session_authorization' ? [set, ['role', null]] : [set];
+}
+
+/** Builds the protocol messages of the shadow query. Returns null if the request is not a single read or COPY TO. */
+export function buildShadowMessages(request: ClientRequest): readonly Buffer[] | null {
+  const [statement] = request.statements;
+  if (request.statements.length !== 1 || (statement?.kind !== 'read' && statement?.reason.code !== 'copy-out'))
+    return null;
+  if (request.kind === 'query') {
+    const [{ chunk, start, end }] = request.messages as [ClientMessage];
+    return [
+      buildSleepingParse(chunk.subarray(start + HEADER_BYTES, end - 1), NO_TYPES.subarray(1)),
+      frontend.bind('', ''),
+      frontend.FLUSH,
+      frontend.execute(),
+      frontend.SYNC,
+    ];
+  }
+  const bind = request.messages.find(message => message.type === Frontend.bind);
+  if (bind?.statement == null) return null;
+  const { tail } = bind.statement.text;
+  const textEnd = tail.indexOf(0);
+  const { portal } = frontend.readBindTarget(bind.chunk, bind.start, bind.end);
+  return [
+    buildSleepingParse(tail.subarray(0, textEnd), tail.subarray(textEnd + 1)),
+    frontend.renamedBindHead(bind.chunk, bind.start, bind.end, ''),
+    bind.chunk.subarray(frontend.bindTailStart(bind.chunk, bind.start, bind.end), bind.end),
+    frontend.FLUSH,
+    frontend.execute(portal),
+    frontend.SYNC,
+  ];
+}
+
+function buildSleepingParse(text: Buffer, types: Buffer): Buffer {
+  return frontend.parseWithTail(
+    '',
+    Buffer.concat([...toOffsettableQuery(text), SLEEP_CLAUSE, NO_TYPES.subarray(0, 1), types]),
+  );
+}

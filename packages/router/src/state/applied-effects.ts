@@ -1,0 +1,78 @@
+// Works out which session effects of a request actually took place when one of its statements failed.
+
+import type { SessionEffect, Statement } from '@understudy/core/sql';
+import { mayCommitMidway } from '../requests/client-request.ts';
+import type { InFlightRequest } from './in-flight-request.ts';
+
+/** Effects that an error does not roll back, whether they come from an earlier statement or from the failing one. */
+const NON_TRANSACTIONAL_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<SessionEffect['kind']>([
+  'advisory-lock',
+  'advisory-unlock',
+  'prepare',
+  'deallocate',
+  'load',
+  'random-seed',
+  'bind',
+  // A client that has read sequence state is likely to do so again, so it stays on the backend that has this state.
+  'read-sequence-state',
+]);
+
+/**
+ * Returns the effects that the request had on its session, leaving out those that an error prevented or rolled back.
+ */
+export function appliedEffects(entry: InFlightRequest): readonly SessionEffect[] {
+  const { statements, effects } = entry.request;
+  if (!entry.failed || effects.length === 0) return effects;
+  // Effects committed before the error persist. Keep them all; the backend is queried for the actual state.
+  if (statements.some(({ kind }) => kind === 'transaction') || mayCommitMidway(entry.request)) {
+    // Leave out a DISCARD that did not run, because not everything it would have dropped can be queried.
+    const notExecuted = new Set(
+      statements.slice(entry.completedCount).flatMap(each => (each.kind === 'session' ? [each.effect] : [])),
+    );
+    return effects.filter(effect => effect.kind !== 'discard' || !notExecuted.has(effect));
+  }
+  if (statements.length === 1 && statements[0]?.kind === 'session') return selfCommittedEffects(entry);
+  return [...selfCommittedEffects(entry), ...effects.filter(({ kind }) => NON_TRANSACTIONAL_EFFECTS.has(kind))];
+}
+
+/**
+ * Returns the effect of a completed DISCARD ALL at the start of the request. It commits by itself, so a later error
+ * does not undo it (PreventInTransactionBlock in xact.c).
+ */
+export function selfCommittedEffects({ request, hasCompletedStatement }: InFlightRequest): readonly SessionEffect[] {
+  const [first] = request.statements;
+  return hasCompletedStatement &&
+    first?.kind === 'session' &&
+    first.effect.kind === 'discard' &&
+    first.effect.target === 'all'
+    ? [first.effect]
+    : [];
+}
+
+/** Returns true for ROLLBACK and ROLLBACK TO SAVEPOINT. */
+export function isRollback(statement: Statement): boolean {
+  return (
+    statement.kind === 'transaction' &&
+    (statement.control.kind === 'rollback' || statement.control.kind === 'rollback-to')
+  );
+}
+
+/** Returns the request's effects, except those of statements that the backend certainly did not reach. */
+export function reachedEffects({
+  request,
+  failed,
+  statusBefore,
+  bindCount,
+  completedCount,
+}: InFlightRequest): readonly SessionEffect[] {
+  if (!failed || request.effects.length === 0) return request.effects;
+  if (statusBefore === 'E' && completedCount === 0) return [];
+  if (request.kind === 'extended')
+    return request.executedTexts.slice(0, Math.max(bindCount, completedCount)).flatMap(text => text.parsed.effects);
+  // A query, including a cursor's, may have called set_config() before it failed. A failed SET has no effect.
+  const failing = request.statements[completedCount];
+  const notExecuted = failing?.kind === 'session' ? failing.effect : null;
+  return request.executedTexts
+    .flatMap(text => text.parsed.effectsByStatement.slice(0, completedCount + 1).flat())
+    .filter(effect => effect !== notExecuted);
+}

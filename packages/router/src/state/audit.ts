@@ -1,0 +1,75 @@
+// The session audit: one query that asks a backend which session state it holds. SQL text can only suggest that a
+// session has created temporary tables, locks or settings. The audit, run after the transaction, gives the definite
+// answer.
+
+import { decodeHexText, hexEncodeSql, quoteAsciiLiteral } from '../backend/settings-set.ts';
+import type { AuditResult, PinReason } from './pins.ts';
+
+/**
+ * Builds the query for the session state that another client must not see. It returns one row: temporary objects,
+ * advisory locks, WITH HOLD cursors, statements prepared with SQL, LISTEN channels, session settings, role, session
+ * user, the values of `customNames` (which pg_settings does not list), and whether any statement is prepared at
+ * protocol level. Extension settings are null unless the session has set them.
+ *
+ * All names are schema-qualified, because the client's search path and role are in effect. The query runs after every
+ * transaction that may have had side effects, so it scans no catalog and calls the functions behind PostgreSQL's views
+ * directly, once each.
+ */
+export const buildAuditQuery = (user: string, customNames: readonly string[]): string => `SELECT
+  EXISTS (SELECT FROM pg_catalog.pg_depend WHERE refclassid OPERATOR(pg_catalog.=) ${PG_NAMESPACE} AND refobjid OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema()),
+  EXISTS (SELECT FROM pg_catalog.pg_lock_status() WHERE locktype OPERATOR(pg_catalog.=) 'advisory' AND pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid()),
+  EXISTS (SELECT FROM pg_catalog.pg_cursor() WHERE is_holdable),
+  pg_catalog.bool_or(from_sql),
+  ${hexEncodeSql('pg_catalog.to_json(ARRAY(SELECT pg_catalog.pg_listening_channels()))')},
+  ${hexEncodeSql(`SELECT pg_catalog.json_object_agg(pg_catalog.lower(name), CASE WHEN source OPERATOR(pg_catalog.=) 'session' THEN pg_catalog.current_setting(name) END)
+    FROM pg_catalog.pg_show_all_settings() WHERE source OPERATOR(pg_catalog.=) 'session' OR name OPERATOR(pg_catalog.~~) '%.%'`)},
+  ${hexEncodeSql("pg_catalog.current_setting('role')")},
+  ${hexEncodeSql(`NULLIF(pg_catalog.current_setting('session_authorization'), ${quoteAsciiLiteral(user)})`)},
+  ${hexEncodeSql(`SELECT pg_catalog.json_object_agg(asked, pg_catalog.current_setting(asked, true))
+    FROM pg_catalog.unnest(ARRAY[${customNames.map(quoteAsciiLiteral).join(', ')}]::pg_catalog.text[]) AS asked`)},
+  pg_catalog.bool_or(NOT from_sql)
+  FROM pg_catalog.pg_prepared_statement()`;
+
+/** Settings that belong to the transaction. transaction_timeout is a session setting despite its name. */
+const TRANSACTION_SETTINGS: ReadonlySet<string> = new Set([
+  'transaction_isolation',
+  'transaction_read_only',
+  'transaction_deferrable',
+]);
+
+/** NamespaceRelationId in pg_namespace.h */
+const PG_NAMESPACE = "'2615'";
+
+/** Parses the row returned by the audit query. Returns null if the row is missing or malformed. */
+export function parseAuditRow(row: readonly (string | null)[] | undefined): AuditResult | null {
+  if (row === undefined || row.length !== 10) return null;
+  const [temporary, locks, cursors, prepared] = row;
+  const [channels, settings, role, user, custom] = row.slice(4, -1).map(decodeHexText);
+  const pins: PinReason[] = [];
+  if (temporary === 't') pins.push('temporary objects');
+  if (locks === 't') pins.push('advisory locks');
+  if (cursors === 't') pins.push('cursors with hold');
+  if (prepared === 't') pins.push('statements prepared with SQL');
+  const listed = parseValues(settings);
+  const sessionSettings = toMap(listed, name => !TRANSACTION_SETTINGS.has(name));
+  if (role !== null && role !== undefined && role !== 'none') sessionSettings.set('role', role);
+  if (user !== null && user !== undefined) sessionSettings.set('session_authorization', user);
+  return {
+    pins,
+    channels: JSON.parse(channels ?? '[]') as string[],
+    settings: sessionSettings,
+    custom: toMap(parseValues(custom), name => !(name in listed)),
+    hasStatements: row.at(-1) === 't',
+  };
+}
+
+type SettingValues = Readonly<Record<string, string | null>>;
+
+const parseValues = (json: string | null | undefined): SettingValues => JSON.parse(json ?? '{}') as SettingValues;
+
+const toMap = (values: SettingValues, include: (name: string) => boolean): Map<string, string> =>
+  new Map(
+    Object.entries(values).flatMap(([name, value]) =>
+      value !== null && include(name) ? [[name, value] as const] : [],
+    ),
+  );

@@ -1,0 +1,84 @@
+// Keeps custom setting names (such as `app.tenant`) from leaking between clients that share a connection.
+//
+// Once a custom setting has been set, even for one transaction, the backend keeps its name until it exits. Reading it
+// then returns '' where it used to return NULL or an error (add_placeholder_variable in src/backend/utils/misc/guc.c).
+// The router therefore tracks the names that each session and each connection has defined.
+
+import type { SessionEffect } from '@understudy/core/sql';
+import type { BackendConnection } from '../backend/connection.ts';
+import { quoteAsciiLiteral } from '../backend/settings-set.ts';
+import type { ClientRequest } from '../requests/client-request.ts';
+import { isPinningEffect } from './pins.ts';
+import type { SessionState } from './session-state.ts';
+
+const isCustom = (name: string | null): name is string => name !== null && name.includes('.');
+
+/** Returns the custom setting names that these effects define. */
+export function customNamesDefinedBy(effects: readonly SessionEffect[]): readonly string[] {
+  if (effects.length === 0) return NONE;
+  return effects.flatMap(effect => {
+    const namesSetting = effect.kind === 'set' || effect.kind === 'reset' || effect.kind === 'set-config';
+    return namesSetting && isCustom(effect.name) ? [effect.name] : NONE;
+  });
+}
+
+const NONE: readonly string[] = [];
+
+/**
+ * Returns true if the request, or a later statement tied to the same connection, may reveal which custom names are
+ * defined. `codeReadsSettings` means that code stored in the database reads settings.
+ */
+export function mayReadCustomSettings(
+  { texts, statements, effects }: ClientRequest,
+  inTransaction: boolean,
+  codeReadsSettings: boolean,
+): boolean {
+  if (effects.some(isPinningEffect)) return true;
+  if (
+    inTransaction ||
+    statements.some(({ kind }) => kind === 'transaction' || (codeReadsSettings && kind !== 'session'))
+  )
+    return true;
+  return texts.some(
+    ({ parsed }) =>
+      parsed.functions.some(({ name }) => name === 'current_setting') ||
+      parsed.statements.some(
+        ({ reason }) => reason.code === 'do-block' || (reason.code === 'show' && isCustom(reason.detail)),
+      ),
+  );
+}
+
+/** Returns true if the client has used custom settings that are no longer set. */
+export function hasUnsetCustomNames({ settings, settingNames }: SessionState): boolean {
+  for (const name of settingNames) if (!settings.current.values.has(name)) return true;
+  return false;
+}
+
+/** Returns true if the connection defines a custom name that the client has never used and the request does not set. */
+export function hasForeignSettingNames(
+  { customSettingNames }: BackendConnection,
+  { settings, settingNames: sessionNames }: SessionState,
+  request: ClientRequest | null,
+): boolean {
+  if (customSettingNames.size === 0) return false;
+  const definedByRequest = request === null ? NONE : customNamesDefinedBy(request.effects);
+  for (const name of customSettingNames)
+    if (!sessionNames.has(name) && !settings.current.values.has(name) && !definedByRequest.includes(name)) return true;
+  return false;
+}
+
+/** Defines on this connection the custom names that the client has used on others. Returns null if none is missing. */
+export function defineMissingSettingNames(
+  connection: BackendConnection,
+  { settingNames }: SessionState,
+): Promise<void> | null {
+  const missing = [...settingNames].filter(name => !connection.customSettingNames.has(name));
+  if (missing.length === 0) return null;
+  for (const name of missing) connection.customSettingNames.add(name);
+  const sql = `SELECT ${missing.map(name => `pg_catalog.set_config(${quoteAsciiLiteral(name)}, '', false)`).join(', ')}`;
+  // Ignore errors: a library may have reserved the prefix meanwhile, which gives the name another meaning.
+  return connection.query(sql).then(
+    () => undefined,
+    () => undefined,
+  );
+}

@@ -1,0 +1,157 @@
+// The record of a request that was sent to a backend and is not complete yet. It tracks how much of the response the
+// client has seen, which decides whether the request can still be retried.
+
+import { Backend, type TransactionStatus } from '@understudy/wire';
+import type { BackendConnection } from '../backend/connection.ts';
+import type { RouterFailure } from '../errors.ts';
+import { type ClientRequest, isCommit, mayWrite, predictTransactionStatus } from '../requests/client-request.ts';
+import type { PendingCommit } from '../requests/pending-commit.ts';
+import type { CompletedStatement } from '../stats/statement-sampler.ts';
+import { ResponseDigest } from './response-digest.ts';
+import { mayReturnSequenceValues } from './sequence-values.ts';
+
+/** A request that a backend is working on. */
+export interface InFlightRequest {
+  readonly request: ClientRequest;
+  readonly connection: BackendConnection;
+  readonly sentAtMs: number;
+  /** Human-readable reason for the choice of server. */
+  readonly reason: string;
+  /** Transaction status before the request, and the expected status after it if nothing fails. */
+  readonly statusBefore: TransactionStatus;
+  statusAfter: TransactionStatus;
+  /**
+   * Response messages withheld from the client while the request could still be retried. Null once they are released.
+   */
+  withheld: Buffer[] | null;
+  /** An error that the client receives instead of the rest of the response. */
+  replacementError: RouterFailure | null;
+  /** The response is discarded, because the request will be retried. */
+  willRetry: boolean;
+  /** Part of the response has been sent to the client. */
+  responseStarted: boolean;
+  failed: boolean;
+  /** Size of the response so far. */
+  bytes: number;
+  /** Checksum of the response, kept where a transaction replay may need it. */
+  digest: ResponseDigest | null;
+  /**
+   * Rows returned by an INSERT in a transaction, which contain the generated sequence values. Null if they are not
+   * needed or too large.
+   */
+  rows: Buffer[] | null;
+  /** At least one statement has completed, and may have committed by itself. */
+  hasCompletedStatement: boolean;
+  /** Number of BindComplete messages received. */
+  bindCount: number;
+  /** Number of CommandComplete messages received. */
+  completedCount: number;
+  /**
+   * The CommandComplete of a simple Query that was converted to the extended protocol. It is withheld until the commit,
+   * because the client takes it to mean that the change is committed.
+   */
+  withheldTag: Buffer | null;
+  /** The backend sent a FATAL error instead of a result, so the statement certainly did not take effect. */
+  abortedByFatal: boolean;
+  /** The rest of the client's request goes to another server. The router ends this part with a Sync of its own. */
+  isSplit: boolean;
+  /**
+   * Set if the request ends in a commit whose status can be resolved after a loss. A short response is then withheld
+   * until it is complete.
+   */
+  readonly commit: PendingCommit | null;
+}
+
+export function createInFlightRequest(
+  request: ClientRequest,
+  connection: BackendConnection,
+  statusBefore: TransactionStatus,
+  retry: 'may-retry' | 'final',
+  sentAtMs: number,
+  reason: string,
+  commit: PendingCommit | null = null,
+): InFlightRequest {
+  const statusAfter = predictTransactionStatus(request, statusBefore);
+  const isAutocommit = statusBefore === 'I' && statusAfter === 'I';
+  return {
+    request,
+    connection,
+    sentAtMs,
+    reason,
+    statusBefore,
+    statusAfter,
+    withheld: retry === 'may-retry' || commit !== null ? [] : null,
+    replacementError: null,
+    willRetry: false,
+    responseStarted: false,
+    failed: false,
+    bytes: 0,
+    digest: isAutocommit ? null : new ResponseDigest(),
+    rows: !isAutocommit && mayReturnSequenceValues(request) ? [] : null,
+    hasCompletedStatement: false,
+    bindCount: 0,
+    completedCount: 0,
+    withheldTag: null,
+    abortedByFatal: false,
+    isSplit: false,
+    commit,
+  };
+}
+
+/** Returns true for a simple Query that was sent as extended-protocol messages; see `sendRequest`. */
+export function isConvertedToExtended({ request, commit }: InFlightRequest): boolean {
+  return commit?.idQueryTiming === 'after-statement' && request.kind === 'query';
+}
+
+/**
+ * Returns true for messages that reveal no data. A request can be retried elsewhere as long as only these have arrived.
+ */
+export function isPreliminaryMessage(type: number): boolean {
+  switch (type) {
+    case Backend.parseComplete:
+    case Backend.bindComplete:
+    case Backend.closeComplete:
+    case Backend.parameterDescription:
+    case Backend.rowDescription:
+    case Backend.noData:
+      return true;
+    default:
+      return false;
+  }
+}
+
+/**
+ * Returns true if a transaction that wrote may commit during the request or at its end. Another transaction may be open
+ * afterwards.
+ */
+export function mayHaveCommitted(
+  { connection, statusAfter, statusBefore, request }: InFlightRequest,
+  wroteBefore: boolean,
+): boolean {
+  if (connection.role !== 'primary' || (statusAfter !== 'I' && !request.statements.some(isCommit))) return false;
+  return mayWrite(request) || (statusBefore !== 'I' && wroteBefore);
+}
+
+/** Describes a completed request for the statement statistics. */
+export function toStatementSample(
+  {
+    request,
+    connection,
+    statusBefore,
+    reason,
+    sentAtMs,
+  }: Pick<InFlightRequest, 'request' | 'connection' | 'statusBefore' | 'reason' | 'sentAtMs'>,
+  nowMs: number,
+): CompletedStatement {
+  return {
+    fingerprint: request.texts[0]?.fingerprint ?? NO_TEXT,
+    kind: request.demand === 'replica' && statusBefore === 'I' ? 'read' : mayWrite(request) ? 'write' : 'other',
+    member: connection.member,
+    reason: reason,
+    waitMs: Math.max(0, sentAtMs - request.arrivedAtMs),
+    runMs: nowMs - sentAtMs,
+    endedAtMs: performance.timeOrigin + nowMs,
+  };
+}
+
+const NO_TEXT: Uint8Array = new Uint8Array();

@@ -1,0 +1,201 @@
+// Makes RESET work on shared connections. RESET must return to the client's startup settings, such as a tenant's search
+// path, but a shared connection logged in without them and would return to the server's defaults.
+//
+// The router therefore sets them again right after a RESET. If server-side code may hide a RESET, the client gets
+// connections that log in with its startup settings.
+
+import type { SessionEffect, Statement } from '@understudy/core/sql';
+import type { TransactionStatus } from '@understudy/wire';
+import { quoteAsciiLiteral, quoteSettingName, type SettingsSet } from '../backend/settings-set.ts';
+import {
+  type ClientRequest,
+  hiddenSideEffects,
+  isCommit,
+  predictTransactionStatus,
+} from '../requests/client-request.ts';
+import { appliedEffects, isRollback } from './applied-effects.ts';
+import type { InFlightRequest } from './in-flight-request.ts';
+import type { SessionSettings } from './session-settings.ts';
+
+/** The startup settings that were reset, by name, each with the scope of the reset. */
+export type ResetSettings = ReadonlyMap<string, 'session' | 'transaction'>;
+
+const NONE: ResetSettings = new Map();
+
+/** RESET ALL does not affect these (GUC_NO_RESET_ALL in guc_tables.c). */
+const IDENTITY_SETTINGS: ReadonlySet<string> = new Set(['session_authorization', 'role']);
+
+function namesResetBy(effect: SessionEffect, base: SettingsSet): readonly string[] {
+  const { values } = base;
+  // These come last, because the role determines what may be set.
+  const identity = (): string[] => [...IDENTITY_SETTINGS].filter(name => values.has(name));
+  if (effect.kind === 'discard' && effect.target === 'all')
+    return [...namesResetBy({ kind: 'reset-all' }, base), ...identity()];
+  if (effect.kind === 'reset-all') return [...values.keys()].filter(name => !IDENTITY_SETTINGS.has(name));
+  const isReset = effect.kind === 'reset' || (effect.kind === 'set' && effect.value === null);
+  if (isReset && effect.name === 'session_authorization') return identity();
+  return isReset && values.has(effect.name) ? [effect.name] : [];
+}
+
+/** Returns the settings of `base` that are reset after all these effects. */
+export function findResets(effects: readonly SessionEffect[], base: SettingsSet): ResetSettings {
+  if (effects.length === 0 || base.values.size === 0) return NONE;
+  const resets = new Map<string, 'session' | 'transaction'>();
+  for (const effect of effects) {
+    if (effect.kind === 'set' || effect.kind === 'set-config') resets.delete(effect.name ?? '');
+    const scope = effect.kind === 'set' && effect.scope === 'transaction' ? 'transaction' : 'session';
+    for (const name of namesResetBy(effect, base)) resets.set(name, scope);
+  }
+  return resets;
+}
+
+/**
+ * Returns the resets of a successful request, except those undone by a later rollback or end of transaction in the same
+ * request.
+ */
+export function findSurvivingResets({ effects, statements }: ClientRequest, base: SettingsSet): ResetSettings {
+  const all = findResets(effects, base);
+  if (all.size === 0) return NONE;
+  const since = (end: (statement: Statement) => boolean): ResetSettings =>
+    findResets(
+      statements
+        .slice(statements.findLastIndex(end) + 1)
+        .flatMap(each => (each.kind === 'session' ? [each.effect] : [])),
+      base,
+    );
+  return new Map(
+    [...all].filter(([name, scope]) =>
+      since(each => isRollback(each) || (scope === 'transaction' && isCommit(each))).has(name),
+    ),
+  );
+}
+
+/** Returns true if anything in the request runs, or may still arrive, after a RESET of a startup setting. */
+function continuesAfterReset(
+  { statements, texts, executedTexts, complete }: ClientRequest,
+  base: SettingsSet,
+): boolean {
+  const at = statements.findIndex(each => each.kind === 'session' && namesResetBy(each.effect, base).length > 0);
+  if (at === -1) return false;
+  // Texts may be parsed after the RESET, and deferred triggers run last.
+  return (
+    !complete ||
+    texts.at(-1) !== executedTexts.at(-1) ||
+    statements.some((each, i) => each.kind === 'write' || (i > at && usesSettings(each)))
+  );
+}
+
+function usesSettings(statement: Statement): boolean {
+  return (
+    statement.kind !== 'session' ||
+    ['prepare', 'execute', 'declare-cursor', 'fetch-cursor', 'temporary-object'].includes(statement.effect.kind)
+  );
+}
+
+/**
+ * Returns true if code may reset a setting of `base` during the request or its transaction. `resetByCode` holds the
+ * names that the database's functions reset.
+ */
+export function codeMayReset(
+  request: ClientRequest,
+  status: TransactionStatus,
+  resetByCode: ReadonlySet<string> | undefined,
+  { values }: SettingsSet,
+): boolean {
+  const resetsAny =
+    resetByCode?.has('all') === true ||
+    (request.statements.some(isDoBlock) && hiddenSideEffects(request) === 'unknown');
+  if (!resetsAny && !resetByCode?.size) return false;
+  if (
+    status === 'I' &&
+    predictTransactionStatus(request, status) === 'I' &&
+    request.texts.every(text => text.parsed.sideEffects === 'nothing')
+  )
+    return false;
+  for (const name of values.keys())
+    if (!PER_CLIENT_SETTINGS.has(name) && (resetsAny || resetByCode?.has(name))) return true;
+  return false;
+}
+
+/**
+ * Returns the settings of `base` that a completed request may have left at the server's default. `resetByCode` is as in
+ * {@link codeMayReset}.
+ */
+export function findLapsedSettings(
+  entry: InFlightRequest,
+  resetByCode: ReadonlySet<string> | undefined,
+  base: SettingsSet,
+): readonly string[] {
+  const { request } = entry;
+  const sideEffects = hiddenSideEffects(request);
+  const applied = appliedEffects(entry);
+  const resets = request.injectedCommands === null ? findResets(applied, base) : NONE;
+  const resetsAny = sideEffects === 'unknown' || resetByCode?.has('all') === true;
+  // The effects of a DO block list only custom settings.
+  const mayBeResetByText = (name: string): boolean =>
+    (IDENTITY_SETTINGS.has(name) && sideEffects !== 'nothing' && request.statements.some(isDoBlock)) ||
+    applied.some(effect => effect.kind === 'set-config' && effect.name === name && effect.resets === true);
+  const mayBeResetByCode = (name: string): boolean =>
+    sideEffects !== 'nothing' && (resetsAny || resetByCode?.has(name) === true);
+  return [...base.values.keys()].filter(
+    name => resets.get(name) === 'session' || mayBeResetByText(name) || mayBeResetByCode(name),
+  );
+}
+
+/** Returns true if the request resets a setting that the session's current role may not be allowed to set again. */
+export function mayLackRestorePrivilege({ effects }: ClientRequest, { base, current }: SessionSettings): boolean {
+  if (effects.length === 0 || ![...IDENTITY_SETTINGS].some(name => current.values.has(name))) return false;
+  return [...findResets(effects, base).keys()].some(name => !UNPRIVILEGED_SETTINGS.has(name));
+}
+
+const UNPRIVILEGED_SETTINGS: ReadonlySet<string> = new Set([
+  'application_name',
+  'client_encoding',
+  'datestyle',
+  'extra_float_digits',
+  'role',
+  'search_path',
+  'timezone',
+]);
+
+const isDoBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
+
+/** These do not justify separate pools: there would be one for each application process. */
+const PER_CLIENT_SETTINGS: ReadonlySet<string> = new Set(['application_name']);
+
+/**
+ * Returns the function for {@link ClientRequest.injectedCommands} that restores startup settings after a RESET. `after`
+ * is the transaction status after the request. Returns null if the RESET is the last thing in its transaction, because
+ * the settings are then read back before the backend runs anything else.
+ */
+export function createRestoreCommands(
+  request: ClientRequest,
+  after: TransactionStatus,
+  base: SettingsSet,
+): ClientRequest['injectedCommands'] {
+  if (request.effects.length === 0 || (after === 'I' && !continuesAfterReset(request, base))) return null;
+  return statement => {
+    if (statement.kind !== 'session') return [];
+    const sets = [...findResets([statement.effect], base)].map(([name, scope]) =>
+      buildSetStatement(name, base.values.get(name)!, scope),
+    );
+    // DISCARD ALL commits by itself, so a later rollback must not undo these either.
+    return statement.effect.kind === 'discard' && sets.length > 0 ? ['BEGIN', ...sets, 'COMMIT'] : sets;
+  };
+}
+
+/** SET takes the elements of these settings as separate values (GUC_LIST_QUOTE). */
+const LIST_SETTINGS: ReadonlySet<string> = new Set(['search_path', 'temp_tablespaces']);
+
+/** Uses SET and not set_config(), because a query would take the transaction's snapshot too early. */
+function buildSetStatement(name: string, value: string, scope: 'session' | 'transaction'): string {
+  const elements = LIST_SETTINGS.has(name) ? value.match(/"(?:[^"]|"")*"|[^\s,]+/g)?.map(unquoteIdentifier) : null;
+  return `SET ${scope === 'transaction' ? 'LOCAL ' : ''}${quoteSettingName(name)} TO ${(elements ?? [value]).map(quoteAsciiLiteral).join(', ')}`;
+}
+
+/** Follows SplitIdentifierString in varlena.c. */
+function unquoteIdentifier(word: string): string {
+  return word.startsWith('"')
+    ? word.slice(1, -1).replaceAll('""', '"')
+    : word.replaceAll(/[A-Z]/g, letter => letter.toLowerCase());
+}

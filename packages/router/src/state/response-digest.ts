@@ -1,0 +1,50 @@
+// Checksums of responses. Transaction replay compares them to verify that the new server returns what the client has
+// already received.
+
+import { crc32 } from 'node:zlib';
+import { readErrorFields } from '@understudy/wire';
+
+/** A checksum of a response that does not depend on how its bytes were split into chunks. */
+export class ResponseDigest {
+  #sum = 0;
+  #bytes = 0;
+  #chunk: Buffer | null = null;
+  #start = 0;
+  #end = 0;
+
+  /** Number of bytes added so far. */
+  get bytes(): number {
+    return this.#bytes;
+  }
+
+  add(chunk: Buffer, start: number = 0, end: number = chunk.length): void {
+    this.#bytes += end - start;
+    // Adjacent ranges are checksummed in one call.
+    if (this.#chunk !== chunk || this.#end !== start) {
+      this.#flushRange();
+      this.#chunk = chunk;
+      this.#start = start;
+    }
+    this.#end = end;
+  }
+
+  /** Length and CRC-32. Equal responses give equal values, and different ones almost never do. */
+  get value(): string {
+    this.#flushRange();
+    return `${this.#bytes}:${this.#sum}`;
+  }
+
+  #flushRange(): void {
+    if (this.#chunk !== null) this.#sum = crc32(this.#chunk.subarray(this.#start, this.#end), this.#sum);
+    this.#chunk = null;
+  }
+}
+
+/**
+ * Adds an error's SQLSTATE and message to the digest. Other fields, such as the source location, may differ between
+ * servers.
+ */
+export function digestError(digest: ResponseDigest, chunk: Buffer, start: number, end: number): void {
+  const { code, message } = readErrorFields(chunk, start, end);
+  digest.add(Buffer.from(`${code} ${message}`));
+}

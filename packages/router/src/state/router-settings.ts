@@ -1,0 +1,158 @@
+// The per-session router settings (`understudy.route`, `understudy.consistency` and others): their initial values at
+// login, and how SET and SHOW apply to them.
+
+import type { ConsistencyLevel } from '@understudy/core/routing';
+import {
+  type ConsistencyLevelName,
+  type ContinuityMode,
+  parseRouterSet,
+  ROUTER_SETTING_PREFIX,
+  type RoutePreference,
+  type RouterSetting,
+  type RouterVariable,
+} from '@understudy/core/sql';
+import type { LocalResult } from '../requests/local-response.ts';
+
+/** A session's values of the `understudy.…` settings. */
+export interface RouterSettings {
+  readonly route: RoutePreference;
+  readonly consistency: ConsistencyLevelName;
+  readonly continuity: ContinuityMode;
+  readonly maxLagMs: number;
+}
+
+/** Where the last statement was sent, and why. */
+export interface LastRoute {
+  readonly member: string;
+  readonly reason: string;
+}
+
+/** Returns the settings after a SET or RESET of anything but the token. */
+export function applyRouterSetting(
+  routerSettings: RouterSettings,
+  setting: Exclude<RouterSetting, { name: 'token' }>,
+  defaults: RouterSettings,
+): RouterSettings {
+  switch (setting.name) {
+    case 'route':
+      return { ...routerSettings, route: setting.value ?? defaults.route };
+    case 'consistency':
+      return { ...routerSettings, consistency: setting.value ?? defaults.consistency };
+    case 'continuity':
+      return { ...routerSettings, continuity: setting.value ?? defaults.continuity };
+    case 'max_lag_ms':
+      return { ...routerSettings, maxLagMs: setting.value ?? defaults.maxLagMs };
+  }
+}
+
+export function toConsistencyLevel(consistency: ConsistencyLevelName, maxLagMs: number): ConsistencyLevel {
+  return consistency === 'bounded' ? { kind: 'bounded', maxLagMs } : { kind: consistency };
+}
+
+/** Returns the result of `SHOW understudy.…`. `token` is the session's floor in text form. */
+export function showRouterVariable(
+  variable: RouterVariable,
+  routerSettings: RouterSettings,
+  token: string,
+  last: LastRoute | null,
+): LocalResult {
+  const column = `understudy.${variable}`;
+  return { columns: [column], rows: [[formatVariable(variable, routerSettings, token, last)]], tag: 'SHOW' };
+}
+
+function formatVariable(
+  variable: RouterVariable,
+  routerSettings: RouterSettings,
+  token: string,
+  last: LastRoute | null,
+): string {
+  switch (variable) {
+    case 'route':
+      return routerSettings.route;
+    case 'consistency':
+      return routerSettings.consistency;
+    case 'continuity':
+      return routerSettings.continuity;
+    case 'max_lag_ms':
+      return String(routerSettings.maxLagMs);
+    case 'token':
+      return token;
+    case 'last_route':
+      return last === null ? 'none' : `${last.member}: ${last.reason}`;
+  }
+}
+
+const ROUTER_OPTION_PATTERN = /(?:^|\s)(?:-c\s*|--)understudy\.([a-z_]+)=(?:'([^']*)'|(\S+))/g;
+
+/** The router settings and token of a new session, or the reason why they are invalid. */
+export type LoginSettingsResult =
+  | { readonly ok: true; readonly routerSettings: RouterSettings; readonly token: string | null }
+  /** `message` is the error that SET would give. */
+  | { readonly ok: false; readonly message: string };
+
+/** Configured defaults for sessions that set nothing themselves. */
+export interface RouterSettingDefaults {
+  readonly continuity: ContinuityMode;
+  readonly consistency: ConsistencyLevelName;
+  readonly maxLagMs: number;
+  readonly levels: {
+    readonly roles: Readonly<Record<string, ConsistencyLevelName>>;
+    readonly databases: Readonly<Record<string, ConsistencyLevelName>>;
+  };
+}
+
+/**
+ * Computes the router settings of a new session. In order of precedence:
+ *
+ * 1. `understudy.…` in the startup message, as parameters or as `-c` in `options`.
+ * 2. Values stored for the role and database (`stored`, see `LoginProfile`). As in PostgreSQL, invalid ones are
+ *    ignored.
+ * 3. The consistency level configured for the role, then for the database, then for the cluster.
+ */
+export function resolveLoginSettings(
+  parameters: ReadonlyMap<string, string>,
+  defaults: RouterSettingDefaults,
+  stored: readonly string[] = [],
+): LoginSettingsResult {
+  const user = parameters.get('user') ?? '';
+  const { roles, databases } = defaults.levels;
+  const consistency =
+    getOwnProperty(roles, user) ??
+    getOwnProperty(databases, parameters.get('database') ?? user) ??
+    defaults.consistency;
+  let routerSettings: RouterSettings = {
+    route: 'auto',
+    consistency,
+    continuity: defaults.continuity,
+    maxLagMs: defaults.maxLagMs,
+  };
+  for (const each of stored) {
+    const end = each.indexOf('=');
+    const command = parseRouterSet(each.slice(0, end), [each.slice(end + 1)], 'session');
+    if (command.kind === 'set' && command.setting.name !== 'token')
+      routerSettings = applyRouterSetting(routerSettings, command.setting, routerSettings);
+  }
+  let token: string | null = null;
+  for (const [name, value] of routerParameters(parameters)) {
+    const command = parseRouterSet(name, [value], 'session');
+    if (command.kind === 'invalid') return { ok: false, message: command.message };
+    if (command.kind !== 'set') continue;
+    const { setting } = command;
+    if (setting.name === 'token') token = setting.value;
+    else routerSettings = applyRouterSetting(routerSettings, setting, routerSettings);
+  }
+  return { ok: true, routerSettings, token };
+}
+
+function getOwnProperty<T>(map: Readonly<Record<string, T>>, name: string): T | undefined {
+  return Object.hasOwn(map, name) ? map[name] : undefined;
+}
+
+function routerParameters(parameters: ReadonlyMap<string, string>): ReadonlyMap<string, string> {
+  const found = new Map<string, string>();
+  for (const [, name, quoted, plain] of (parameters.get('options') ?? '').matchAll(ROUTER_OPTION_PATTERN))
+    found.set(name as string, (quoted ?? plain) as string);
+  for (const [name, value] of parameters)
+    if (name.startsWith(ROUTER_SETTING_PREFIX)) found.set(name.slice(ROUTER_SETTING_PREFIX.length), value);
+  return found;
+}

@@ -1,0 +1,226 @@
+// Preserves sequence values across a transaction replay. An INSERT … RETURNING has shown the client the IDs of its new
+// rows, and on another server the sequence would generate different ones. The INSERT is therefore rewritten to use the
+// original values. As for every replayed statement, the response digest decides whether the result is the same.
+
+import { rewriteInsertWithValues } from '@understudy/core/sql';
+import { Backend, backend, Frontend, frontend, HEADER_BYTES, MessageReader } from '@understudy/wire';
+import type { BackendConnection } from '../backend/connection.ts';
+import { StatementRefused } from '../backend/errors.ts';
+import { CLIENT_RESPONSES } from '../backend/pending-responses.ts';
+import type { CachedQueryText } from '../backend/query-text-cache.ts';
+import { quoteAsciiLiteral } from '../backend/settings-set.ts';
+import type { ClientMessage, ClientRequest } from '../requests/client-request.ts';
+import { HIDDEN_PARSE } from '../requests/prepare.ts';
+import { changesNameResolution } from '../requests/send-request.ts';
+import type { RecordedRequest } from './open-transaction.ts';
+
+/**
+ * Returns true if the request is exactly one INSERT, whose returned rows should be kept. A leading BEGIN is allowed,
+ * because drivers send it with the first statement.
+ */
+export function mayReturnSequenceValues({ complete, executedTexts, runsUnknown, statements }: ClientRequest): boolean {
+  const [first] = statements;
+  const count = first?.kind === 'transaction' && first.control.kind === 'begin' ? 2 : 1;
+  const last = statements[count - 1];
+  return (
+    complete &&
+    !runsUnknown &&
+    executedTexts.length === count &&
+    statements.length === count &&
+    last?.kind === 'write' &&
+    last.reason.code === 'insert'
+  );
+}
+
+/**
+ * Returns rewritten INSERT requests that reuse the sequence values the client has seen. The connection must be idle.
+ * Requests that cannot be rewritten are absent from the map and are replayed unchanged. Throws if the connection is
+ * lost.
+ */
+export async function preserveSequenceValues(
+  recorded: readonly RecordedRequest[],
+  connection: BackendConnection,
+): Promise<ReadonlyMap<RecordedRequest, ClientRequest>> {
+  const rewritten = new Map<RecordedRequest, ClientRequest>();
+  // The transaction changed name resolution, so its texts could refer to other tables outside it.
+  if (recorded.some(({ request }) => request.effects.some(changesNameResolution))) return rewritten;
+  for (const each of recorded) {
+    if (each.rows.length === 0) continue;
+    try {
+      const request = await rewriteInsert(each, connection);
+      if (request !== null) rewritten.set(each, request);
+    } catch (error) {
+      if (!(error instanceof StatementRefused)) throw error;
+    }
+  }
+  return rewritten;
+}
+
+async function rewriteInsert(
+  { request, rows }: RecordedRequest,
+  connection: BackendConnection,
+): Promise<ClientRequest | null> {
+  const text = getParseBody(request);
+  if (text === null) return null;
+  const columns = await describeColumns(text, connection);
+  const table = columns.find(column => column.table !== 0)?.table;
+  if (table === undefined) return null;
+  const generated: { name: string; values: string[] }[] = [];
+  for (const [attribute, name, sequence] of await connection.query(buildSequenceColumnsQuery(table))) {
+    const at = columns.findIndex(column => column.table === table && column.attribute === Number(attribute));
+    if (at < 0 || name == null || sequence == null) continue;
+    const values = rows.map(row => readIntegerColumn(row, at));
+    if (values.includes(null)) return null;
+    if (!(await reserveSequenceValues(values as string[], sequence, connection))) return null;
+    generated.push({ name, values: values as string[] });
+  }
+  const sql =
+    generated.length === 0 ? null : rewriteInsertWithValues(text.tail.subarray(0, text.textBytes - 1), generated);
+  return sql === null
+    ? null
+    : withText(request, Buffer.concat([sql, text.tail.subarray(text.textBytes - 1)]), sql.length + 1);
+}
+
+/**
+ * Returns true if the sequence will not hand out these values to another session. Usually it is already past them. If
+ * the new primary never received the sequence's latest position, this function calls nextval() up to the last value.
+ *
+ * An advisory lock serializes the sessions that do this. A later session then finds the sequence past its values, which
+ * the earlier one consumed but does not use.
+ */
+async function reserveSequenceValues(
+  values: readonly string[],
+  sequence: string,
+  connection: BackendConnection,
+): Promise<boolean> {
+  const wanted = values.map(BigInt);
+  const last = wanted.reduce((most, value) => (value > most ? value : most));
+  const name = `${quoteAsciiLiteral(sequence)}::pg_catalog.regclass`;
+  const rows = await connection.query(
+    `WITH RECURSIVE turn AS MATERIALIZED (SELECT pg_catalog.pg_advisory_xact_lock(${ADVISORY_LOCK_KEY}, ${name}::pg_catalog.oid::pg_catalog.int4)),
+      drawn(value) AS (SELECT pg_catalog.nextval(${name}) FROM turn
+        UNION ALL SELECT pg_catalog.nextval(${name}) FROM drawn WHERE value OPERATOR(pg_catalog.<) ${last})
+      SELECT value FROM drawn LIMIT ${MAX_NEXTVAL_CALLS}`,
+  );
+  const numbers = new Set(rows.map(([value]) => BigInt(value ?? 0)));
+  const [first = 0n] = numbers;
+  return wanted.every(value => value < first || numbers.has(value));
+}
+
+/** Maximum number of values consumed to catch up with those that the client has seen. */
+const MAX_NEXTVAL_CALLS = 1_000;
+/** First key of the advisory lock: `usdy` in ASCII, which applications are unlikely to use. */
+const ADVISORY_LOCK_KEY = 0x75_73_64_79;
+
+/** Builds the query for a table's uniquely indexed columns, each with the sequence that it owns, if any. */
+const buildSequenceColumnsQuery = (table: number): string => `SELECT a.attnum, a.attname,
+    pg_catalog.pg_get_serial_sequence(a.attrelid::pg_catalog.regclass::pg_catalog.text, a.attname::pg_catalog.text)
+  FROM pg_catalog.pg_attribute AS a
+  WHERE a.attrelid OPERATOR(pg_catalog.=) ${table}::pg_catalog.oid AND a.attnum OPERATOR(pg_catalog.>) 0 AND NOT a.attisdropped AND EXISTS (
+    SELECT 1 FROM pg_catalog.pg_index AS i WHERE i.indrelid OPERATOR(pg_catalog.=) a.attrelid AND i.indisunique AND i.indpred IS NULL
+      AND i.indnkeyatts OPERATOR(pg_catalog.=) 1 AND i.indkey[0] OPERATOR(pg_catalog.=) a.attnum)`;
+
+const NO_TYPES: Buffer = Buffer.alloc(2);
+
+/** Returns the statement's text and parameter types, as they follow the name in a Parse message. */
+function getParseBody({ kind, messages }: ClientRequest): Pick<CachedQueryText, 'tail' | 'textBytes'> | null {
+  if (kind === 'extended') return messages.findLast(({ type }) => type === Frontend.execute)?.statement?.text ?? null;
+  const [only] = messages;
+  if (only?.type !== Frontend.query) return null;
+  const text = only.chunk.subarray(only.start + HEADER_BYTES, only.end);
+  return { tail: Buffer.concat([text, NO_TYPES]), textBytes: text.length };
+}
+
+interface Column {
+  readonly table: number;
+  readonly attribute: number;
+}
+
+/** Returns the source table and attribute number of each result column. */
+function describeColumns(
+  { tail }: Pick<CachedQueryText, 'tail'>,
+  connection: BackendConnection,
+): Promise<readonly Column[]> {
+  return new Promise((resolve, reject) => {
+    let columns: readonly Column[] = [];
+    const onError = (): void => undefined;
+    connection.prepared.dropUnnamed();
+    connection.out.add(frontend.parseWithTail('', tail));
+    connection.expect({ ...HIDDEN_PARSE, onError });
+    connection.out.add(frontend.describe({ kind: 'statement', name: '' }));
+    connection.expect({
+      ...CLIENT_RESPONSES.describe,
+      hidden: true,
+      onError,
+      read: (type, chunk, start, end) => {
+        if (type === Backend.rowDescription) columns = readColumns(chunk, start, end);
+      },
+    });
+    const settle = (ok: boolean): void => (ok ? resolve(columns) : reject(new Error('the connection was lost')));
+    connection.expect({ ...CLIENT_RESPONSES.sync, hidden: true, settle });
+    connection.prepared.endGroup();
+    connection.out.add(frontend.SYNC);
+    connection.out.flush();
+  });
+}
+
+function readColumns(chunk: Buffer, start: number, end: number): readonly Column[] {
+  const r = new MessageReader(chunk, start + HEADER_BYTES, end);
+  return Array.from({ length: r.int16() }, () => {
+    r.cstring();
+    const [table, attribute] = [r.int32(), r.int16()];
+    // Skip type, length, modifier and format.
+    r.int32();
+    r.int16();
+    r.int32();
+    r.int16();
+    return { table, attribute };
+  });
+}
+
+/**
+ * Reads a non-negative integer column in text format or as a binary integer of 2, 4 or 8 bytes. Returns null for any
+ * other value. If one format is mistaken for the other, the response digest will differ.
+ */
+function readIntegerColumn(row: Buffer, at: number): string | null {
+  const value = backend.readRawRow(row)[at] ?? null;
+  if (value === null) return null;
+  if (value.every(byte => byte >= 0x30 && byte <= 0x39)) return value.toString('latin1');
+  const number =
+    value.length === 8
+      ? value.readBigInt64BE()
+      : value.length === 4 || value.length === 2
+        ? BigInt(value.readIntBE(0, value.length))
+        : -1n;
+  return number < 0n ? null : String(number);
+}
+
+/** Returns a copy of the request with its statement text replaced. */
+function withText(request: ClientRequest, tail: Buffer, textBytes: number): ClientRequest {
+  if (request.kind !== 'extended') {
+    const chunk = Buffer.concat([Buffer.from([Frontend.query, 0, 0, 0, 0]), tail.subarray(0, textBytes)]);
+    chunk.writeInt32BE(chunk.length - 1, 1);
+    return {
+      ...request,
+      messages: request.messages.map(message => ({ ...message, chunk, start: 0, end: chunk.length })),
+    };
+  }
+  const before = request.messages.findLast(({ type }) => type === Frontend.execute)?.statement;
+  if (before == null) return request;
+  const text: CachedQueryText = { ...before.text, tail, textBytes, uses: 0, statements: [], parseResults: new Map() };
+  const isParsed = request.messages.some(({ type, statement }) => type === Frontend.parse && statement === before);
+  const statement = {
+    ...before,
+    text,
+    backendStatement: null,
+    state: isParsed ? ('pending' as const) : before.state,
+    parsedFromCache: false,
+  };
+  const messages = request.messages.map((message): ClientMessage => {
+    if (message.statement !== before) return message;
+    if (message.type !== Frontend.parse) return { ...message, statement };
+    const chunk = frontend.parseWithTail(before.clientName, tail);
+    return { ...message, statement, chunk, start: 0, end: chunk.length };
+  });
+  return { ...request, messages };
+}

@@ -1,0 +1,262 @@
+// Tracks the PostgreSQL settings of a session, so that they can be applied to whichever backend serves it. Includes the
+// queries that read changed settings back.
+
+import type { SessionEffect } from '@understudy/core/sql';
+import { decodeHexText, hexEncodeSql, quoteAsciiLiteral, SettingsSet } from '../backend/settings-set.ts';
+
+/** Settings that SET SESSION CHARACTERISTICS changes. */
+const CHARACTERISTICS = [
+  'default_transaction_isolation',
+  'default_transaction_read_only',
+  'default_transaction_deferrable',
+];
+
+/** A setting as a backend reports it. `isSetInSession` is false if the session never set it, or has reset it. */
+export interface BackendSetting {
+  readonly name: string;
+  readonly value: string | null;
+  readonly isSetInSession: boolean;
+}
+
+/**
+ * The settings of a client's session. The router does not interpret SET. It records which names a statement touches,
+ * and reads their values from the backend after the transaction. Rollbacks, savepoints and functions are therefore
+ * correct by construction.
+ */
+export class SessionSettings {
+  /** The client's startup settings, to which RESET returns. */
+  #base: SettingsSet;
+  /** Role and database defaults that applied at this client's login, but no longer apply to new connections. */
+  #preservedDefaults: SettingsSet = SettingsSet.EMPTY;
+  readonly #user: string;
+  #current: SettingsSet;
+  #touched: Set<string> | null = null;
+  /** A setting may have been reset, so its value alone does not show whether the session set it. */
+  #mayBeReset = false;
+  /** Startup settings that the backend may have reverted to its own default. */
+  #lapsed: Set<string> | null = null;
+
+  /** `user` is the role that logged in. */
+  constructor(base: SettingsSet, user: string) {
+    this.#user = user;
+    this.#base = base;
+    this.#current = base;
+  }
+
+  get base(): SettingsSet {
+    return this.#base;
+  }
+
+  /** Keeps the defaults that applied at the client's login, after they were changed on the server. */
+  preserveLoginDefaults(defaults: SettingsSet): void {
+    if (defaults === this.#preservedDefaults) return;
+    this.#preservedDefaults = defaults;
+    this.#base = mergeWithDefaults(defaults, this.#base);
+    this.#current = mergeWithDefaults(defaults, this.#current);
+  }
+
+  get current(): SettingsSet {
+    return this.#current;
+  }
+
+  get hasTouched(): boolean {
+    return this.#touched !== null;
+  }
+
+  /** Returns the query that reads back the touched settings, and clears them. Returns null if none was touched. */
+  takeReadBackQuery(): { readonly names: readonly string[]; readonly sql: string } | null {
+    if (this.#touched === null) return null;
+    const names = [...this.#touched];
+    const sql = this.#mayBeReset ? buildSettingsAndSourcesQuery(names, this.#user) : buildSettingsQuery(names);
+    this.clearTouched();
+    return { names, sql };
+  }
+
+  clearTouched(): void {
+    this.#touched = null;
+    this.#mayBeReset = false;
+  }
+
+  /**
+   * Records that a statement that touched settings may have been rolled back, so that their source must be checked too.
+   */
+  markPossiblyUndone(): void {
+    if (this.#touched !== null) this.#mayBeReset = true;
+  }
+
+  /** Records that these startup settings may have been reset without being restored to the client's values. */
+  markPossiblyLapsed(names: Iterable<string>): void {
+    for (const name of names) (this.#lapsed ??= new Set()).add(name);
+  }
+
+  /**
+   * Returns true if the session explicitly cleared the setting, overriding a default. Role `none` and an empty custom
+   * setting are also what RESET leaves, and the backend does not show the difference. `loginDefaults` holds the names
+   * for which the backend has a default.
+   */
+  #isCleared(name: string, value: string | null, loginDefaults: ReadonlySet<string>): boolean {
+    if (name === 'role' ? value !== 'none' : value !== '' || !isCustom(name)) return false;
+    return loginDefaults.has(name) || (this.#base.values.has(name) && this.#lapsed?.has(name) !== true);
+  }
+
+  /**
+   * Records the settings that an effect touches. Returns false if it changes a setting whose name cannot be determined.
+   */
+  applyEffect(effect: SessionEffect): boolean {
+    switch (effect.kind) {
+      case 'set':
+        if (effect.scope === 'transaction') return true;
+        if (effect.value === null) this.#touchAsReset([effect.name]);
+        else this.#touch([effect.name]);
+        // Setting the session user also resets the role.
+        if (effect.name === 'session_authorization') this.#touchAsReset(['role']);
+        return true;
+      case 'reset':
+        this.#touchAsReset([effect.name, ...(effect.name === 'session_authorization' ? ['role'] : [])]);
+        return true;
+      case 'set-config':
+        if (effect.scope === 'transaction') return true;
+        if (effect.name === null) return false;
+        // With a NULL value, set_config() is a reset, which only pg_settings shows.
+        if (this.#base.values.has(effect.name) && (effect.resets || !isCustom(effect.name)))
+          this.#touchAsReset([effect.name]);
+        else this.#touch([effect.name]);
+        return true;
+      case 'set-characteristics':
+        // The command may name only some of these. The others do not count as set in the session.
+        this.#touchAsReset(CHARACTERISTICS);
+        return true;
+      case 'reset-all':
+        this.#touchAsReset(this.#current.values.keys());
+        return true;
+      case 'discard':
+        if (effect.target === 'all') this.#touchAsReset(this.#current.values.keys());
+        return true;
+      default:
+        return true;
+    }
+  }
+
+  #touch(names: Iterable<string>): void {
+    for (const name of names) (this.#touched ??= new Set()).add(name);
+  }
+
+  #touchAsReset(names: Iterable<string>): void {
+    this.#mayBeReset = true;
+    this.#touch(names);
+  }
+
+  /**
+   * Applies the values read back from a backend. Returns the backend's own settings, which differ from the session's
+   * where a RESET went to the server's default instead of the startup value.
+   */
+  applyReadBack(
+    reported: readonly BackendSetting[],
+    applied: SettingsSet,
+    loginDefaults: ReadonlySet<string>,
+  ): SettingsSet {
+    const { base } = this;
+    const changes = reported.map(
+      ({ name, value, isSetInSession }) =>
+        [name, isSetInSession || this.#isCleared(name, value, loginDefaults) ? value : null] as const,
+    );
+    this.#lapsed = null;
+    this.#current = this.#current.with(
+      changes.map(([name, value]) => [name, value ?? base.values.get(name) ?? null] as const),
+    );
+    return applied.with(changes);
+  }
+
+  /**
+   * Custom settings that the session has, or may have because it touched them. The server does not list these anywhere.
+   */
+  get customNames(): readonly string[] {
+    return [...new Set([...this.base.values.keys(), ...this.#current.values.keys(), ...(this.#touched ?? [])])].filter(
+      isCustom,
+    );
+  }
+
+  /**
+   * Replaces all settings with the result of an audit: `sessionValues`, and in `custom` the values of {@link
+   * customNames}. Returns the backend's own settings. A custom setting is empty after a reset, so only the session's
+   * history shows whether an empty value was set on purpose.
+   */
+  applyAudit(
+    sessionValues: ReadonlyMap<string, string>,
+    custom: ReadonlyMap<string, string>,
+    loginDefaults: ReadonlySet<string>,
+  ): SettingsSet {
+    const isKept = (name: string, value: string): boolean =>
+      this.#isCleared(name, value, loginDefaults) ||
+      (!this.#base.values.has(name) && this.#current.values.get(name) === value);
+    const kept = [...custom].filter(([name, value]) => value !== '' || isKept(name, value));
+    const all = new Map([...sessionValues, ...kept]);
+    if (!sessionValues.has('role') && isKept('role', 'none')) all.set('role', 'none');
+    this.#lapsed = null;
+    this.#current = SettingsSet.of(new Map([...this.base.values, ...all]));
+    return SettingsSet.of(all);
+  }
+}
+
+/** The format and order parts of DateStyle, as check_datestyle in variable.c reads them. German implies an order. */
+const DATESTYLE_PARTS = [
+  /\b(?:iso|sql|postgres|german|default)/i,
+  /\b(?:ymd|dmy|mdy|euro|noneuro|us|german|default)/i,
+] as const;
+
+/** Returns `overrides`, with `defaults` for everything that it leaves unspecified. */
+function mergeWithDefaults(defaults: SettingsSet, overrides: SettingsSet): SettingsSet {
+  const values = new Map([...defaults.values, ...overrides.values]);
+  const style = overrides.values.get('datestyle');
+  const defaultParts = defaults.values.get('datestyle')?.split(', ');
+  if (style && defaultParts)
+    values.set(
+      'datestyle',
+      [style, ...defaultParts.filter((_, i) => DATESTYLE_PARTS[i]?.test(style) === false)].join(', '),
+    );
+  return SettingsSet.of(values);
+}
+
+/**
+ * Builds the query for the values of settings that are assumed to be set in the session. An unknown name is not an
+ * error.
+ */
+export function buildSettingsQuery(names: readonly string[]): string {
+  return `SELECT ${names.map(name => `${hexEncodeSql(valueSql(name))}, true`).join(', ')}`;
+}
+
+/** Like {@link buildSettingsQuery}, but also checks whether each setting was set in the session and not reset. */
+function buildSettingsAndSourcesQuery(names: readonly string[], user: string): string {
+  return `SELECT ${names.map(name => `${hexEncodeSql(valueSql(name))}, ${isSetInSessionSql(name, user)}`).join(', ')}`;
+}
+
+const valueSql = (name: string): string => `pg_catalog.current_setting(${quoteAsciiLiteral(name)}, true)`;
+
+/** pg_settings does not list role and session_authorization, but their values show whether they were set. */
+function isSetInSessionSql(name: string, user: string): string {
+  if (name === 'role') return `${valueSql(name)} OPERATOR(pg_catalog.<>) 'none'`;
+  if (name === 'session_authorization') return `${valueSql(name)} OPERATOR(pg_catalog.<>) ${quoteAsciiLiteral(user)}`;
+  if (isCustom(name))
+    return `${hasSessionSourceSql(name)} OR (NOT ${isListedSql(name)} AND ${valueSql(name)} OPERATOR(pg_catalog.<>) '')`;
+  return hasSessionSourceSql(name);
+}
+
+/** A name with a dot belongs to an extension or to the application. pg_settings does not list the latter. */
+const isCustom = (name: string): boolean => name.includes('.');
+
+const pgSettingsRowSql = (name: string): string =>
+  `SELECT 1 FROM pg_catalog.pg_settings s WHERE pg_catalog.lower(s.name) OPERATOR(pg_catalog.=) ${quoteAsciiLiteral(name)}`;
+const isListedSql = (name: string): string => `EXISTS (${pgSettingsRowSql(name)})`;
+const hasSessionSourceSql = (name: string): string =>
+  `EXISTS (${pgSettingsRowSql(name)} AND s.source OPERATOR(pg_catalog.=) 'session')`;
+
+/** Parses the row of a read-back query, which has two columns per name. */
+export function parseSettingsRow(
+  names: readonly string[],
+  row: readonly (string | null)[] | undefined,
+): BackendSetting[] {
+  return names.map((name, i) => {
+    const value = decodeHexText(row?.[2 * i]);
+    return { name, value, isSetInSession: value !== null && row?.[2 * i + 1] === 't' };
+  });
+}

@@ -1,0 +1,477 @@
+// The state of a client's session that is independent of any connection: settings, pins, the open transaction, and
+// losses still to be reported. Because the router keeps it, a session can change backends between transactions and
+// survive a failover.
+
+import {
+  type ConsistencyLevel,
+  newSessionCausality,
+  ROUTE_PRIMARY_DESCRIPTION,
+  type SessionCausality,
+} from '@understudy/core/routing';
+import {
+  canRunTransactionOnReplica,
+  getDefaultTransactionModes,
+  getSoleSetTransactionModes,
+  getSoleTransactionControl,
+  isEndOfTransaction,
+  NO_HINTS,
+  NO_TRANSACTION_MODES,
+  type RoutingHints,
+  type SessionEffect,
+  type SessionSideEffect,
+  type Statement,
+  type TransactionModes,
+} from '@understudy/core/sql';
+import { Frontend, type TransactionStatus } from '@understudy/wire';
+import type { BackendConnection } from '../backend/connection.ts';
+import { PARSE_RESULT_TTL_MS } from '../backend/query-text-cache.ts';
+import type { SettingsSet } from '../backend/settings-set.ts';
+import { inFailedTransactionError, type RouterFailure, rolledBackError, sessionStateLostError } from '../errors.ts';
+import {
+  type ClientMessage,
+  type ClientRequest,
+  isCommit,
+  mayHaveHiddenWrite,
+  mayWrite,
+  opensTransaction,
+  runsUserCode,
+  transactionEndKind,
+} from '../requests/client-request.ts';
+import { appliedEffects, isRollback } from './applied-effects.ts';
+import type { InFlightRequest } from './in-flight-request.ts';
+import { OpenTransaction } from './open-transaction.ts';
+import { SessionPins } from './pins.ts';
+import { type LastRoute, type RouterSettings, toConsistencyLevel } from './router-settings.ts';
+import type { SessionSettings } from './session-settings.ts';
+import { SettingScopes } from './setting-scopes.ts';
+
+/**
+ * The response to a request that follows a loss. A null `failure` means that the client's ROLLBACK succeeds, as nothing
+ * is left to roll back.
+ */
+export interface LossResponse {
+  readonly failure: RouterFailure | null;
+  readonly status: TransactionStatus;
+}
+
+/** Effects, other than settings, that a transaction may leave on its connection. */
+const CONNECTION_BOUND_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<SessionEffect['kind']>([
+  'prepare',
+  'deallocate',
+  'advisory-lock',
+  'advisory-unlock',
+  'declare-cursor',
+  'load',
+  'discard',
+  'random-seed',
+  'bind',
+]);
+
+/** The connection-independent state of one session. */
+export class SessionState {
+  readonly settings: SessionSettings;
+  readonly pins: SessionPins = new SessionPins();
+  /** Custom setting names that the client has used. A dedicated backend would have them defined. */
+  readonly settingNames: Set<string> = new Set();
+  /** Requests that completed on a server that was lost before their session side effects were audited. */
+  readonly unauditedRequests: ClientRequest[] = [];
+  causality: SessionCausality = newSessionCausality();
+  readonly scopes: SettingScopes;
+  lastRoute: LastRoute | null = null;
+  /** Settings that a replica rejected. Reads stay on the primary while they are in effect. */
+  settingsRejectedByReplicas: SettingsSet | null = null;
+  /**
+   * A read-only transaction needed the primary but could not leave its replica. Later transactions start on the
+   * primary, so that the client's retry succeeds.
+   */
+  wasStuckOnReplica = false;
+  /** The transaction status last reported to the client. */
+  status: TransactionStatus = 'I';
+  /** The open transaction. Null if there is none, or if it was lost. */
+  transaction: OpenTransaction | null = null;
+  /** The transaction on the replica leaves state on its connection that no other session may see. */
+  #dirtiesReplica = false;
+  /** When the session last ran user code, which may have included DDL (monotonic clock). */
+  #ranCodeAtMs = Number.NEGATIVE_INFINITY;
+  /** The open transaction may have written. */
+  wrote = false;
+  /** The open transaction may have written although no statement is classified as a write. */
+  #mayHaveHiddenWrite = false;
+  /**
+   * Set if the transaction that the client believes to be open was lost, and shows whether the client has received the
+   * error yet.
+   */
+  #lostTransaction: 'unreported' | 'reported' | null = null;
+  /** The modes for a transaction chained to the lost one. */
+  #lostModes: TransactionModes = NO_TRANSACTION_MODES;
+  /** Human-readable reason why the lost transaction was not replayed. */
+  #lostReason = '';
+  /** Human-readable list of other lost session state that has not been reported yet. */
+  #lostState = '';
+
+  constructor(routerSettings: RouterSettings, settings: SessionSettings) {
+    this.settings = settings;
+    this.scopes = new SettingScopes(routerSettings);
+  }
+
+  get routerSettings(): RouterSettings {
+    return this.scopes.current;
+  }
+
+  recordPossibleDdl(nowMs: number): void {
+    this.#ranCodeAtMs = nowMs;
+  }
+
+  /**
+   * Returns true if the session recently ran code that may have changed the meaning of a text, so that cached parse
+   * results must not be used.
+   */
+  mustReparse(nowMs: number): boolean {
+    return nowMs - this.#ranCodeAtMs < PARSE_RESULT_TTL_MS;
+  }
+
+  /** Returns why a request must go to the primary, or null if a replica may run it. */
+  findPrimaryReason(request: ClientRequest): string | null {
+    if (request.primaryReason !== null) return request.primaryReason;
+    if (this.routerSettings.route === 'primary') return ROUTE_PRIMARY_DESCRIPTION;
+    if (this.settingsRejectedByReplicas === this.settings.current)
+      return 'replicas do not take the settings of the session';
+    if (this.pins.pinsReads) return 'the session has state on the primary that reads can see';
+    if (this.settings.current.values.get('default_transaction_isolation') === 'serializable') {
+      return 'replicas cannot be read at isolation level serializable';
+    }
+    return null;
+  }
+
+  /**
+   * Returns true if the open transaction, which has run nothing yet, may run on a replica. Session state on the primary
+   * rules that out. In a standby cluster there is no such state, and every transaction is read-only unless it declares
+   * otherwise.
+   */
+  mayRunOnReplica({ modes, hints }: OpenTransaction, cluster: 'takes-writes' | 'standby'): boolean {
+    if (modes === null || hints.route === 'primary') return false;
+    const { readOnly, ...defaults } = getDefaultTransactionModes(this.settings.current.values);
+    if (cluster === 'standby') return canRunTransactionOnReplica(modes, { ...defaults, readOnly: readOnly ?? true });
+    return (
+      !this.pins.hasBackendState &&
+      !this.wasStuckOnReplica &&
+      canRunTransactionOnReplica(modes, { ...defaults, readOnly })
+    );
+  }
+
+  /**
+   * Returns the consistency level of a read: from its hint, else from its transaction's hint, else from the session's
+   * setting.
+   */
+  consistencyLevelFor(request: ClientRequest): ConsistencyLevel {
+    const hint = request.texts[0]?.parsed.hints.consistency ?? this.transaction?.hints.consistency;
+    return toConsistencyLevel(hint ?? this.routerSettings.consistency, this.routerSettings.maxLagMs);
+  }
+
+  /** True if the open transaction is on a replica, or is on no server yet and may start on a replica. */
+  get isReplicaTransaction(): boolean {
+    const { status, transaction } = this;
+    if (status !== 'T' || transaction === null) return false;
+    return this.onReplica || (transaction.connection === null && this.mayRunOnReplica(transaction, 'takes-writes'));
+  }
+
+  /** True if the default isolation level uses one snapshot per transaction (REPEATABLE READ or SERIALIZABLE). */
+  get usesTransactionSnapshot(): boolean {
+    return (this.settings.current.values.get('default_transaction_isolation') ?? 'read committed') !== 'read committed';
+  }
+
+  /** True if the open transaction is REPEATABLE READ and has taken its snapshot. */
+  get hasSnapshot(): boolean {
+    const { transaction } = this;
+    if (transaction === null || transaction.modes === null || !transaction.hasRead) return false;
+    return (
+      (transaction.isolation ?? this.settings.current.values.get('default_transaction_isolation')) === 'repeatable read'
+    );
+  }
+
+  /** Returns true if the whole request runs under the transaction's existing snapshot. */
+  keepsSnapshot({ statements }: ClientRequest): boolean {
+    return this.hasSnapshot && !statements.some(isEndOfTransaction);
+  }
+
+  /** True if the open transaction is a read-only one on a replica. */
+  get onReplica(): boolean {
+    return this.transaction?.connection?.role === 'replica';
+  }
+
+  /** True if a transaction is open on a backend. A deferred BEGIN does not count, because it holds nothing there. */
+  get hasBackendTransaction(): boolean {
+    return this.status !== 'I' && this.transaction?.connection !== null;
+  }
+
+  /**
+   * Applies a request of a transaction that completed on a replica. Returns `spoiled` if the connection must not serve
+   * another client.
+   */
+  finishedOnReplica(entry: InFlightRequest, status: TransactionStatus): 'clean' | 'spoiled' {
+    for (const effect of this.#applyCompletedRequest(entry, status))
+      this.#dirtiesReplica ||= CONNECTION_BOUND_EFFECTS.has(effect.kind);
+    if (status !== 'I') return 'clean';
+    const isDirty = this.#dirtiesReplica;
+    this.#dirtiesReplica = false;
+    return isDirty ? 'spoiled' : 'clean';
+  }
+
+  /**
+   * Applies a request that completed on the primary. Returns true if it committed a transaction that may have written.
+   */
+  finishedOnPrimary(entry: InFlightRequest, status: TransactionStatus, sideEffects: SessionSideEffect): boolean {
+    const { request } = entry;
+    for (const effect of this.#applyCompletedRequest(entry, status)) this.pins.applyEffect(effect);
+    this.wrote ||= mayWrite(request);
+    this.#mayHaveHiddenWrite ||= mayHaveHiddenWrite(request);
+    if (sideEffects === 'unknown') this.pins.add('settings that cannot be known');
+    // The pinned state may be gone: DDL drops temporary objects, and code releases locks.
+    this.pins.needsAudit ||=
+      sideEffects !== 'nothing' ||
+      (this.pins.isPinned && request.statements.some(s => s.reason.code === 'ddl' || runsUserCode(s)));
+    if (status !== 'I' && !request.statements.some(isEndOfTransaction)) return false;
+    this.pins.transactionEnded('unknown');
+    const committed = (this.wrote || this.#mayHaveHiddenWrite) && (status === 'I' || request.statements.some(isCommit));
+    // Statements after the COMMIT may have written in the next transaction.
+    this.wrote = status !== 'I' && mayWrite(request);
+    this.#mayHaveHiddenWrite = status !== 'I' && mayHaveHiddenWrite(request);
+    return committed;
+  }
+
+  /** Applies a completed request, whichever server ran it. Returns its effects on the session. */
+  #applyCompletedRequest(entry: InFlightRequest, status: TransactionStatus): readonly SessionEffect[] {
+    const { request, failed } = entry;
+    const mayUndo = failed || this.status === 'E' || request.statements.some(isRollback);
+    this.#updateTransaction(entry, status);
+    this.status = status;
+    // The statements before the failing one did run.
+    if (failed) this.scopes.applyStatements(request.statements.slice(0, entry.completedCount), false, true);
+    this.scopes.applyStatements(request.statements, failed, status !== 'I');
+    const done = appliedEffects(entry);
+    for (const effect of done) if (!this.settings.applyEffect(effect)) this.pins.add('settings that cannot be known');
+    if (mayUndo) this.settings.markPossiblyUndone();
+    return done;
+  }
+
+  /** Records the request in the open transaction, or drops the record when the transaction has ended. */
+  #updateTransaction({ request, connection, digest, rows, failed }: InFlightRequest, status: TransactionStatus): void {
+    if (status === 'I') {
+      this.transaction = null;
+      return;
+    }
+    // The previous transaction's session changes are read back only when no transaction is open. If there are any, the
+    // next transaction cannot leave its server.
+    const isStateUnchanged = !this.settings.hasTouched && !this.pins.needsAudit && request.effects.length === 0;
+    const next = isStateUnchanged ? (this.#chainedTransaction(request) ?? this.#newlyBegunTransaction(request)) : null;
+    if (next !== null) {
+      this.transaction = next;
+      next.connection = connection;
+      return;
+    }
+    // This also applies if no transaction was open before the request: what the request committed must not be replayed.
+    const followsEndedTransaction = request.statements.some(isEndOfTransaction);
+    if (this.transaction === null || followsEndedTransaction) {
+      this.transaction = new OpenTransaction(
+        null,
+        getHints(request),
+        followsEndedTransaction ? null : NO_TRANSACTION_MODES,
+      );
+      if (followsEndedTransaction) this.transaction.disableReplay('it began with the end of another one');
+    }
+    this.transaction.connection = connection;
+    this.transaction.record(request, digest?.value ?? null, rows ?? [], this.status === 'E');
+    this.transaction.trackSnapshot(request.statements, failed ? 'failed' : 'done');
+  }
+
+  /**
+   * Returns the transaction begun by COMMIT or ROLLBACK AND CHAIN, with the previous one's modes. Returns null if those
+   * are unknown.
+   */
+  #chainedTransaction(request: ClientRequest): OpenTransaction | null {
+    const before = this.transaction;
+    if (before === null || request.statements.length !== 1 || !request.statements.every(isEndOfTransaction))
+      return null;
+    // A failed transaction reverts the modes set by BEGIN and SET TRANSACTION.
+    if (this.status === 'E')
+      return before.inherited === null ? null : new OpenTransaction(before.inherited, before.hints, before.inherited);
+    if (before.modes === null || before.replayObstacle !== null) return null;
+    const mayHaveOtherModes = before.recorded.some(({ request: done }) =>
+      done.effects.some(({ kind }) => kind === 'set-transaction' || kind === 'set-config'),
+    );
+    return mayHaveOtherModes ? null : new OpenTransaction(before.modes, before.hints, before.modes);
+  }
+
+  /**
+   * Returns the transaction begun by a BEGIN at the end of the request, outside any other transaction. Returns null if
+   * there is none, or if it has already run a statement.
+   */
+  #newlyBegunTransaction(request: ClientRequest): OpenTransaction | null {
+    const last = request.statements.at(-1);
+    if (last?.kind !== 'transaction' || last.control.kind !== 'begin') return null;
+    const before = request.statements.at(-2);
+    const isFirst = before === undefined ? this.status === 'I' : isEndOfTransaction(before) && !isChained(before);
+    return isFirst ? new OpenTransaction(last.control.modes, getHints(request)) : null;
+  }
+
+  /**
+   * Returns true if the request only begins, configures or ends a transaction that is on no backend yet. The router
+   * handles such a request itself.
+   */
+  isDeferredTransactionControl(request: ClientRequest): boolean {
+    if (
+      !request.complete ||
+      request.runsUnknown ||
+      request.statements.length !== 1 ||
+      !request.messages.every(needsNoNameCheck)
+    )
+      return false;
+    if (this.status === 'I')
+      return request.texts.every(text => getSoleTransactionControl(text.parsed)?.kind === 'begin');
+    if (this.transaction === null || this.transaction.connection !== null || this.transaction.recorded.length > 0)
+      return false;
+    return request.texts.every(
+      text =>
+        TRANSACTION_ENDS.has(getSoleTransactionControl(text.parsed)?.kind ?? '') ||
+        getSoleSetTransactionModes(text.parsed) !== null,
+    );
+  }
+
+  /** Applies a request for which {@link isDeferredTransactionControl} is true. Returns its command tag. */
+  applyDeferredTransactionControl(request: ClientRequest): string {
+    const control = getSoleTransactionControl(request);
+    const modes = getSoleSetTransactionModes(request);
+    if (control?.kind === 'begin') {
+      this.transaction = new OpenTransaction(control.modes, getHints(request));
+      this.status = 'T';
+    } else if (modes !== null) this.transaction?.setModes(modes);
+    else if (request.statements.some(isChained)) {
+      const { modes: inherited, hints } =
+        this.transaction ?? new OpenTransaction(NO_TRANSACTION_MODES, getHints(request));
+      this.transaction = new OpenTransaction(inherited, hints, inherited);
+    } else {
+      this.transaction = null;
+      this.status = 'I';
+    }
+    this.scopes.applyStatements(request.statements, false, this.status !== 'I');
+    if (modes !== null) return 'SET';
+    return control?.kind === 'begin' ? control.tag : control?.kind === 'rollback' ? 'ROLLBACK' : 'COMMIT';
+  }
+
+  /**
+   * Records the loss of a connection and of the transaction open on it. `hadInFlight` means that requests were in
+   * flight, which get their own errors. `reason` explains why the transaction is not replayed.
+   */
+  connectionLost(from: BackendConnection, hadInFlight: boolean, reason: string = ''): void {
+    this.#lostReason = reason;
+    if (from.role === 'primary') this.#lostState = [this.#lostState, this.pins.takeLost()].filter(Boolean).join(', ');
+    else this.#dirtiesReplica = false;
+    if (!hadInFlight && this.transaction?.connection === from) this.#lostTransaction = 'unreported';
+  }
+
+  /** Records that the server was lost before the last transaction's settings were read back. */
+  settingsLost(): void {
+    this.#lostState = [this.#lostState, 'settings of the last transaction'].filter(Boolean).join(', ');
+    this.settings.clearTouched();
+  }
+
+  /**
+   * Applies the last request of a transaction that committed although its server was lost before confirming.
+   * `hasSideEffects` means that the transaction's code may have changed session state there.
+   */
+  applyResolvedCommit({ statements, effects }: ClientRequest, hasSideEffects: boolean): void {
+    for (const effect of effects) {
+      if (!this.settings.applyEffect(effect)) this.pins.add('settings that cannot be known');
+      this.pins.applyEffect(effect);
+    }
+    // A rollback to a savepoint may have undone an UNLISTEN.
+    const { transaction } = this;
+    const isFullyCommitted =
+      transaction === null ||
+      (transaction.replayObstacle === null &&
+        !transaction.recorded.some(({ request }) => request.statements.some(isRollback)));
+    this.pins.transactionEnded(isFullyCommitted ? 'committed' : 'unknown');
+    this.#lostState = [this.#lostState, this.pins.takeLost()].filter(Boolean).join(', ');
+    if (hasSideEffects || this.settings.hasTouched) this.settingsLost();
+    this.scopes.applyStatements(statements, false, false);
+    this.status = 'I';
+    this.transaction = null;
+    this.wrote = false;
+    this.#mayHaveHiddenWrite = false;
+  }
+
+  /**
+   * Records that the router rejected a request. As on a server, the transaction that it belongs to or begins has
+   * failed, so that pipelined statements behind it do not autocommit.
+   */
+  markRequestRejected(request: ClientRequest): void {
+    if (this.status !== 'I' || opensTransaction(request)) this.markLossReported('E');
+  }
+
+  /**
+   * Records that the client has received the error for a lost request. `status` is the transaction status that it now
+   * assumes.
+   */
+  markLossReported(status: TransactionStatus): void {
+    this.status = status;
+    this.#lostTransaction = status === 'I' ? null : 'reported';
+    // As after any failure, the modes set by BEGIN are reverted.
+    if (this.transaction !== null) this.#lostModes = this.transaction.inherited ?? NO_TRANSACTION_MODES;
+    this.transaction = null;
+    this.scopes.applyStatements([], true, status !== 'I');
+    if (status !== 'I') return;
+    this.wrote = false;
+    this.#mayHaveHiddenWrite = false;
+  }
+
+  get hasPendingLoss(): boolean {
+    return this.#lostTransaction !== null || this.#lostState !== '';
+  }
+
+  /**
+   * Returns the response to the next request after a loss. PostgreSQL's rules for a failed transaction apply: only
+   * COMMIT or ROLLBACK ends it.
+   */
+  respondAfterLoss(request: ClientRequest): LossResponse {
+    if (this.#lostTransaction === null) {
+      const lostState = this.#lostState;
+      this.#lostState = '';
+      this.markRequestRejected(request);
+      if (this.status === 'E' && transactionEndKind(request) !== null && !opensTransaction(request))
+        this.markLossReported('I');
+      return { failure: sessionStateLostError(lostState), status: this.status };
+    }
+    const wasReported = this.#lostTransaction === 'reported';
+    const end = transactionEndKind(request);
+    // A client that has seen no error expects the modes that it set.
+    const modes = wasReported ? this.#lostModes : (this.transaction?.modes ?? NO_TRANSACTION_MODES);
+    this.markLossReported(end === null ? 'E' : 'I');
+    if (end === 'rollback' || (end === 'commit' && wasReported)) {
+      if (request.statements.some(isChained)) {
+        this.transaction = new OpenTransaction(modes, getHints(request), modes);
+        this.status = 'T';
+        this.scopes.applyStatements(request.statements, false, true);
+      }
+      return { failure: null, status: this.status };
+    }
+    return {
+      failure: wasReported ? inFailedTransactionError() : rolledBackError(this.#lostReason),
+      status: this.status,
+    };
+  }
+}
+
+const TRANSACTION_ENDS: ReadonlySet<string> = new Set(['commit', 'rollback']);
+
+const isChained = (statement: Statement): boolean =>
+  statement.kind === 'transaction' &&
+  (statement.control.kind === 'commit' || statement.control.kind === 'rollback') &&
+  statement.control.chain;
+
+const getHints = (request: ClientRequest): RoutingHints => request.texts[0]?.parsed.hints ?? NO_HINTS;
+
+/** Returns true if the message raises no question about statement names that only a backend could answer. */
+function needsNoNameCheck({ type, statement, targetsPortal }: ClientMessage): boolean {
+  if (statement === null) return type !== Frontend.bind && (type !== Frontend.describe || targetsPortal);
+  return statement.state !== 'refused' && statement.conflictsWith === null && statement.deallocates === null;
+}

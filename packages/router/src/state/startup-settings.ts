@@ -1,0 +1,89 @@
+// Extracts the settings from a client's startup message, and separates those that can be applied to a shared backend
+// from those that need a backend started with them.
+
+import { normalizeSettingName } from '@understudy/core/sql';
+import { SettingsSet } from '../backend/settings-set.ts';
+import type { LoginProfile } from '../pool/login-profile.ts';
+
+/** The server settings in a client's startup message. */
+export interface StartupSettings {
+  /** Settings that SET can make. They are applied to whichever backend serves the client. */
+  readonly settings: SettingsSet;
+  /** Settings that must be given when a backend starts. Clients that differ in these share no backend. */
+  readonly fixed: ReadonlyMap<string, string>;
+}
+
+/**
+ * Settings with the context `backend` or `superuser-backend`, which cannot be changed after a connection has started.
+ */
+const STARTUP_ONLY_SETTINGS: ReadonlySet<string> = new Set([
+  'ignore_system_indexes',
+  'jit_debugging_support',
+  'jit_profiling_support',
+  'local_preload_libraries',
+  'log_connections',
+  'log_disconnections',
+  'post_auth_delay',
+]);
+
+const NON_SETTING_PARAMETERS: ReadonlySet<string> = new Set(['user', 'database', 'replication', 'options']);
+
+/** Classifies the parameters of a startup message. Router settings and protocol options are left out. */
+export function parseStartupSettings(parameters: ReadonlyMap<string, string>): StartupSettings {
+  const settings = new Map<string, string>();
+  const fixed = new Map<string, string>();
+  const addSetting = (name: string, value: string): void => {
+    const key = normalizeSettingName(name);
+    if (key.startsWith('_pq_.') || key.startsWith('understudy.')) return;
+    if (STARTUP_ONLY_SETTINGS.has(key)) fixed.set(key, value);
+    else settings.set(key, value);
+  };
+  const options = parseOptions(parameters.get('options') ?? '');
+  if (options === null) fixed.set('options', parameters.get('options') as string);
+  else for (const [name, value] of options) addSetting(name, value);
+  // As in PostgreSQL, a named parameter overrides `options`.
+  for (const [name, value] of parameters) if (!NON_SETTING_PARAMETERS.has(name)) addSetting(name, value);
+  return { settings: SettingsSet.of(settings), fixed };
+}
+
+/** Moves settings into `fixed` if setting them after this login would give a different result. */
+export function adjustForLogin(
+  { settings, fixed }: StartupSettings,
+  { hasLoginTrigger, hasDateStyle }: LoginProfile,
+): StartupSettings {
+  // A login trigger may read any of them.
+  if (hasLoginTrigger) return { settings: SettingsSet.EMPTY, fixed: new Map([...settings.values, ...fixed]) };
+  // For a partial style such as `ISO`, a login takes the rest from the configuration, but SET takes it from the role or
+  // database default.
+  const style = settings.values.get('datestyle');
+  if (!hasDateStyle || style === undefined) return { settings, fixed };
+  return { settings: settings.with([['datestyle', null]]), fixed: new Map([...fixed, ['datestyle', style]]) };
+}
+
+/**
+ * Parses backend command-line options that are settings (`-c name=value`, `--name=value`). Returns null if there is any
+ * other option. A backslash escapes the next character.
+ *
+ * Source: pg_split_opts in src/backend/utils/init/postinit.c
+ */
+function parseOptions(text: string): (readonly [string, string])[] | null {
+  const words = splitOptions(text);
+  const found: (readonly [string, string])[] = [];
+  for (let i = 0; i < words.length; i++) {
+    let word = words[i] as string;
+    if (word === '-c') {
+      i += 1;
+      word = `-c${words[i] ?? ''}`;
+    }
+    const match = /^(?:-c|--)([^=]+)=(.*)$/s.exec(word);
+    if (match === null) return null;
+    found.push([(match[1] as string).replaceAll('-', '_'), match[2] as string]);
+  }
+  return found;
+}
+
+function splitOptions(text: string): string[] {
+  const words: string[] = [];
+  for (const [word] of text.matchAll(/(?:\\[\s\S]|[^\s\\])+/g)) words.push(word.replaceAll(/\\([\s\S])/g, '$1'));
+  return words;
+}

@@ -1,0 +1,51 @@
+// The router's counters and histograms, shown by `SHOW understudy.stats` and in the metrics.
+
+import { type Histogram, histogramCount, newHistogram, recordDuration } from '@understudy/core/routing';
+
+/**
+ * The reason why a held statement failed: no server became available in time, or too many statements were already held.
+ */
+export type HoldFailure = 'timed-out' | 'full';
+
+/** Counters of one router since it started. */
+export class RouterCounters {
+  readonly reads: Map<string, number> = new Map();
+  readonly retries: Map<string, number> = new Map();
+  writes = 0;
+  /** Reads served on lanes (multiplexed connections). */
+  laneReads = 0;
+  refusedLogins = 0;
+  cancels = 0;
+
+  /** Response times by member. */
+  readonly responseTimes: Map<string, Histogram> = new Map();
+  /** Times for which statements were held while waiting for a primary. */
+  readonly holds: Histogram = newHistogram();
+  readonly holdFailures: Record<HoldFailure, number> = { 'timed-out': 0, full: 0 };
+
+  recordResponseTime(member: string, ms: number): void {
+    let responseTimes = this.responseTimes.get(member);
+    if (responseTimes === undefined) this.responseTimes.set(member, (responseTimes = newHistogram()));
+    recordDuration(responseTimes, ms);
+  }
+
+  countRead(member: string): void {
+    this.reads.set(member, (this.reads.get(member) ?? 0) + 1);
+  }
+
+  countRetry(cause: string): void {
+    this.retries.set(cause, (this.retries.get(cause) ?? 0) + 1);
+  }
+
+  /** Yields all counters by name, for `SHOW understudy.stats`. */
+  *counts(): IterableIterator<readonly [name: string, value: number]> {
+    yield ['writes', this.writes];
+    yield ['refused_logins', this.refusedLogins];
+    yield ['cancels', this.cancels];
+    yield ['holds', histogramCount(this.holds)];
+    for (const [reason, count] of Object.entries(this.holdFailures)) yield [`holds.${reason}`, count];
+    yield ['reads.lanes', this.laneReads];
+    for (const [member, count] of this.reads) yield [`reads.${member}`, count];
+    for (const [cause, count] of this.retries) yield [`retries.${cause}`, count];
+  }
+}

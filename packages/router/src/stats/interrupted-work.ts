@@ -1,0 +1,73 @@
+// Summarizes, after each failover, what happened to the transactions and statements that it interrupted.
+
+/**
+ * Labels for the outcomes of work interrupted by the loss of a primary. The keys are causes in {@link
+ * RouterCounters.retries}.
+ */
+const OUTCOMES = {
+  'carried-over': 'open transactions that went on elsewhere',
+  'commit-committed': 'commits without an answer that were there',
+  'commit-rolled-back': 'commits without an answer that were not there, to be made again',
+  lost: 'statements that were run again',
+  differs: 'transactions that had to end, since an answer was another one there',
+  'given-up': 'transactions that had to end, since they could not be done again',
+  'commit-unknown': 'commits whose outcome is unknown',
+} as const;
+
+type Outcome = keyof typeof OUTCOMES;
+export type InterruptedCounts = Readonly<Partial<Record<Outcome, number>>>;
+
+/** Most work has been recovered by the first report. Clients that were idle in a transaction are affected later. */
+const REPORT_DELAYS_MS = [3_000, 30_000];
+
+/**
+ * Reports, some time after each change of primary, the outcomes of the work interrupted since the previous report.
+ * Reports nothing if there was none.
+ */
+export class InterruptedWorkReporter {
+  readonly #retries: ReadonlyMap<string, number>;
+  readonly #onReport: (term: number, counts: InterruptedCounts) => void;
+  #reported: InterruptedCounts = {};
+  #timers: readonly NodeJS.Timeout[] = [];
+
+  constructor(retries: ReadonlyMap<string, number>, onReport: (term: number, counts: InterruptedCounts) => void) {
+    this.#retries = retries;
+    this.#onReport = onReport;
+  }
+
+  /** Call this when the primary of `term` starts taking writes. */
+  onPrimaryChange(term: number): void {
+    this.stop();
+    this.#timers = REPORT_DELAYS_MS.map(ms => setTimeout(() => this.#report(term), ms).unref());
+  }
+
+  stop(): void {
+    for (const timer of this.#timers) clearTimeout(timer);
+  }
+
+  #report(term: number): void {
+    const now = Object.fromEntries(
+      Object.keys(OUTCOMES).map(outcome => [outcome, this.#retries.get(outcome) ?? 0]),
+    ) as InterruptedCounts;
+    const counts = diffInterruptedCounts(this.#reported, now);
+    this.#reported = now;
+    if (Object.keys(counts).length > 0) this.#onReport(term, counts);
+  }
+}
+
+/** Returns the increase of each count, omitting those that did not increase. */
+export function diffInterruptedCounts(before: InterruptedCounts, now: InterruptedCounts): InterruptedCounts {
+  const added = Object.entries(now).map(
+    ([outcome, count]) => [outcome, count - (before[outcome as Outcome] ?? 0)] as const,
+  );
+  return Object.fromEntries(added.filter(([, count]) => count > 0));
+}
+
+/** Formats the counts as a sentence for the event log. */
+export function formatInterruptedCounts(counts: InterruptedCounts): string {
+  const parts = Object.entries(OUTCOMES).flatMap(([outcome, label]) => {
+    const count = counts[outcome as Outcome];
+    return count === undefined ? [] : [`${label}: ${count}`];
+  });
+  return `What became of interrupted work since the last change of the primary: ${parts.join('; ')}.`;
+}

@@ -1,0 +1,77 @@
+// Samples routed statements for live display.
+
+import type { RoutedStatement, StatementSample } from '@understudy/core/routing';
+
+/** Maximum number of statements in one sample. */
+export const MAX_SAMPLED_STATEMENTS = 40;
+/** Longer texts are truncated, since they are only displayed. */
+const MAX_TEXT_BYTES = 400;
+
+/** A completed statement, as reported by its session. Its text is decoded only if it ends up in a sample. */
+export interface CompletedStatement {
+  readonly fingerprint: Uint8Array;
+  readonly kind: RoutedStatement['kind'];
+  readonly member: string;
+  readonly reason: string;
+  readonly waitMs: number;
+  readonly runMs: number;
+  readonly endedAtMs: number;
+}
+
+/**
+ * Collects a uniform random sample (reservoir sampling) of the statements since the last `takeSample`. While it is
+ * inactive, a statement costs only a check of `active`.
+ */
+export class StatementSampler {
+  #active = false;
+  #reservoir: CompletedStatement[] = [];
+  #seen = 0;
+  readonly #random: () => number;
+
+  constructor(random: () => number = Math.random) {
+    this.#random = random;
+  }
+
+  get active(): boolean {
+    return this.#active;
+  }
+
+  /** Starts or stops sampling, and discards the current sample. */
+  setActive(active: boolean): void {
+    this.#active = active;
+    this.#reservoir = [];
+    this.#seen = 0;
+  }
+
+  record(statement: CompletedStatement): void {
+    this.#seen += 1;
+    if (this.#reservoir.length < MAX_SAMPLED_STATEMENTS) this.#reservoir.push(statement);
+    else {
+      const index = Math.floor(this.#random() * this.#seen);
+      if (index < MAX_SAMPLED_STATEMENTS) this.#reservoir[index] = statement;
+    }
+  }
+
+  /** Returns the sample since the last call, or null if no statement was routed. */
+  takeSample(nowMs: number): StatementSample | null {
+    if (this.#seen === 0) return null;
+    const statements = this.#reservoir.map(({ fingerprint, ...rest }) => ({
+      text: formatFingerprint(fingerprint),
+      ...rest,
+    }));
+    const sample = { atMs: nowMs, statements, seen: this.#seen };
+    this.#reservoir = [];
+    this.#seen = 0;
+    return sample;
+  }
+}
+
+/** Decodes and truncates a fingerprint, which is a statement's text without literals and comments. */
+export function formatFingerprint(fingerprint: Uint8Array): string {
+  const text = Buffer.from(
+    fingerprint.buffer,
+    fingerprint.byteOffset,
+    Math.min(fingerprint.length, MAX_TEXT_BYTES),
+  ).toString('utf8');
+  return fingerprint.length > MAX_TEXT_BYTES ? `${text}…` : text;
+}

@@ -1,0 +1,70 @@
+// Discovers the members of a Patroni cluster through its REST API.
+
+import { type Address, formatAddress, parsePatroniMembers } from '@understudy/core/routing';
+
+const POLL_INTERVAL_MS = 2_000;
+const RESPONSE_TIMEOUT_MS = 2_000;
+const MAX_RESPONSE_BYTES = 4 * 1024 * 1024;
+
+/**
+ * Polls Patroni for the cluster's member addresses. Roles come from the servers themselves, which is faster than
+ * Patroni's loop.
+ */
+export class PatroniPoller {
+  readonly #apis: readonly Address[];
+  #lastMembers = '';
+  #timer: NodeJS.Timeout | null = null;
+  #stopped = false;
+
+  constructor(apis: readonly Address[]) {
+    this.#apis = apis;
+  }
+
+  /** Calls `onMembers` with the addresses, and again whenever they change. Resolves after the first poll. */
+  async start(onMembers: (addresses: readonly Address[]) => void): Promise<void> {
+    const addresses = await fetchPatroniMembers(this.#apis).catch(() => null);
+    if (this.#stopped) return;
+    const names = addresses?.map(formatAddress).sort().join() ?? this.#lastMembers;
+    if (addresses !== null && names !== this.#lastMembers) {
+      this.#lastMembers = names;
+      onMembers(addresses);
+    }
+    this.#timer = setTimeout(() => void this.start(onMembers), POLL_INTERVAL_MS).unref();
+  }
+
+  stop(): void {
+    this.#stopped = true;
+    if (this.#timer !== null) clearTimeout(this.#timer);
+  }
+}
+
+/** Returns the members from the first API that lists any. Rejects with the last API's error if none does. */
+export async function fetchPatroniMembers(apis: readonly Address[]): Promise<readonly Address[]> {
+  let failure: Error = new Error('no API is named');
+  for (const api of apis) {
+    try {
+      const addresses = parsePatroniMembers(await fetchCluster(api));
+      if (addresses.length > 0) return addresses;
+      failure = new Error(`${formatAddress(api)} names no members`);
+    } catch (error) {
+      const { message, cause } = error as Error;
+      failure = new Error(`${formatAddress(api)}: ${cause instanceof Error ? cause.message : message}`);
+    }
+  }
+  throw failure;
+}
+
+async function fetchCluster(api: Address): Promise<unknown> {
+  const response = await fetch(`http://${formatAddress(api)}/cluster`, {
+    signal: AbortSignal.timeout(RESPONSE_TIMEOUT_MS),
+  });
+  if (response.status !== 200) throw new Error(`status ${response.status}`);
+  const chunks: Uint8Array[] = [];
+  let bytes = 0;
+  for await (const chunk of response.body ?? []) {
+    bytes += (chunk as Uint8Array).length;
+    if (bytes > MAX_RESPONSE_BYTES) throw new Error('the answer is too long');
+    chunks.push(chunk as Uint8Array);
+  }
+  return JSON.parse(Buffer.concat(chunks).toString('utf8')) as unknown;
+}

@@ -1,0 +1,119 @@
+// A topology source for clusters that Understudy does not manage. It derives the topology by polling each server for
+// its role.
+
+import {
+  type Address,
+  formatAddress,
+  type ServerRoleReport,
+  type Topology,
+  TopologyDiscovery,
+} from '@understudy/core/routing';
+import type { RouterOptions } from '../options.ts';
+import { PatroniPoller } from './patroni-poller.ts';
+import { RolePoller, type RolePollerHost } from './role-poller.ts';
+import type { ManagedTopologySource } from './source.ts';
+
+/** Specifies how to find the servers of an unmanaged cluster: from a list of addresses, or from Patroni's REST API. */
+export type ServerSource =
+  | { readonly kind: 'addresses'; readonly addresses: readonly Address[] }
+  | { readonly kind: 'patroni'; readonly apis: readonly Address[] };
+
+/** Maximum time that `start` waits for unresponsive servers. */
+const STARTUP_TIMEOUT_MS = 2_000;
+
+/** Creates a topology source for an unmanaged cluster. Call `start` on it to begin polling. */
+export function createPolledTopology(options: RouterOptions, source: ServerSource): PolledTopology {
+  switch (source.kind) {
+    case 'addresses':
+      return new PolledTopology(options, source.addresses, null);
+    case 'patroni':
+      return new PolledTopology(options, [], new PatroniPoller(source.apis));
+    default:
+      return source satisfies never;
+  }
+}
+
+/** Runs one {@link RolePoller} per server and combines their reports into a topology. */
+export class PolledTopology implements ManagedTopologySource, RolePollerHost {
+  /** Always null: an unmanaged cluster does not announce switchovers. */
+  readonly drainingFor: null = null;
+  readonly #options: RouterOptions;
+  readonly #patroni: PatroniPoller | null;
+  readonly #discovery: TopologyDiscovery = new TopologyDiscovery([]);
+  readonly #pollers = new Map<string, RolePoller>();
+  readonly #listeners = new Set<(topology: Topology) => void>();
+  readonly #addresses: readonly Address[];
+  /** The first poll of each server, which `start` waits for. */
+  #initialPolls: Promise<void>[] | null = [];
+
+  /** @param patroni Supplies the server addresses if they are not given in `addresses`. */
+  constructor(options: RouterOptions, addresses: readonly Address[], patroni: PatroniPoller | null) {
+    this.#options = options;
+    this.#patroni = patroni;
+    this.#addresses = addresses;
+  }
+
+  current(): Topology {
+    return this.#discovery.topology;
+  }
+
+  subscribe(listener: (topology: Topology) => void): () => void {
+    this.#listeners.add(listener);
+    return () => this.#listeners.delete(listener);
+  }
+
+  async start(): Promise<void> {
+    const timeout = new Promise<void>(resolve => setTimeout(resolve, STARTUP_TIMEOUT_MS).unref());
+    await Promise.race([this.#begin(), timeout]);
+  }
+
+  async #begin(): Promise<void> {
+    if (this.#patroni === null) this.#setAddresses(this.#addresses);
+    else await this.#patroni.start(addresses => this.#setAddresses(addresses));
+    const initialPolls = this.#initialPolls ?? [];
+    this.#initialPolls = null;
+    await Promise.all(initialPolls);
+  }
+
+  /** No-op: polling the servers keeps the view current. */
+  confirm(): void {}
+
+  stop(): void {
+    this.#patroni?.stop();
+    for (const poller of this.#pollers.values()) poller.end();
+    this.#listeners.clear();
+  }
+
+  // ---- Callbacks of the pollers
+
+  get searching(): boolean {
+    return this.current().primary.kind === 'absent';
+  }
+
+  onReport(id: string, report: ServerRoleReport | null): void {
+    if (this.#discovery.report(id, report)) this.#notify();
+  }
+
+  #setAddresses(addresses: readonly Address[]): void {
+    const wanted = new Map(addresses.map(address => [formatAddress(address), address]));
+    for (const [id, poller] of this.#pollers) {
+      if (wanted.has(id)) continue;
+      poller.end();
+      this.#pollers.delete(id);
+    }
+    const changed = this.#discovery.setAddresses(addresses);
+    for (const [id, address] of wanted) {
+      if (this.#pollers.has(id)) continue;
+      const poller = new RolePoller(address, this.#options, this);
+      this.#pollers.set(id, poller);
+      const poll = poller.poll();
+      this.#initialPolls?.push(poll);
+    }
+    if (changed) this.#notify();
+  }
+
+  #notify(): void {
+    const topology = this.current();
+    for (const listener of this.#listeners) listener(topology);
+  }
+}

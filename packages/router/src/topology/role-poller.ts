@@ -1,0 +1,151 @@
+// Polls one server of an unmanaged cluster for its role, timeline and system identifier.
+
+import {
+  type Address,
+  formatAddress,
+  parseServerRole,
+  SERVER_ROLE_QUERY,
+  type ServerRoleReport,
+  SYSTEM_IDENTIFIER_QUERY,
+} from '@understudy/core/routing';
+import { Backend } from '@understudy/wire';
+import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
+import type { RouterOptions } from '../options.ts';
+import { connectAsRouter } from '../pool/internal-connection.ts';
+
+/**
+ * Polling intervals with and without a known primary. Without one, polling is faster so that a promotion is noticed
+ * quickly.
+ */
+const POLL_INTERVAL_MS = 250;
+const SEARCH_POLL_INTERVAL_MS = 50;
+
+export interface RolePollerHost {
+  /** True while there is no primary. */
+  readonly searching: boolean;
+  /** Called with the result of each poll, or with null if the server is unreachable. */
+  onReport(id: string, report: ServerRoleReport | null): void;
+}
+
+/**
+ * Polls one server on a persistent connection. It also polls immediately when the connection is lost, or when the
+ * server reports a parameter change, which it does on promotion (in_hot_standby).
+ */
+export class RolePoller implements BackendConnectionOwner {
+  readonly address: Address;
+  readonly id: string;
+  readonly #options: RouterOptions;
+  readonly #host: RolePollerHost;
+  #connection: BackendConnection | null = null;
+  #identity: string | null = null;
+  #timeline = 0;
+  #isPolling = false;
+  /** True if an event that calls for a new poll occurred during the current one. */
+  #needsAnotherPoll = false;
+  #timer: NodeJS.Timeout | null = null;
+  #ended = false;
+
+  constructor(address: Address, options: RouterOptions, host: RolePollerHost) {
+    this.address = address;
+    this.id = formatAddress(address);
+    this.#options = options;
+    this.#host = host;
+  }
+
+  /** Polls now and schedules the next poll. Resolves when this poll has completed or failed. */
+  async poll(): Promise<void> {
+    if (this.#ended) return;
+    if (this.#isPolling) {
+      this.#needsAnotherPoll = true;
+      return;
+    }
+    if (this.#timer !== null) clearTimeout(this.#timer);
+    this.#timer = null;
+    this.#isPolling = true;
+    this.#needsAnotherPoll = false;
+    let report = await this.#fetchReport().catch(() => null);
+    // A lost connection does not mean that the server is down, so try a new one.
+    if (report === null && this.#needsAnotherPoll) report = await this.#fetchReport().catch(() => null);
+    this.#isPolling = false;
+    if (this.#ended) return;
+    this.#host.onReport(this.id, report);
+    const waitMs =
+      this.#needsAnotherPoll && report !== null ? 0 : this.#host.searching ? SEARCH_POLL_INTERVAL_MS : POLL_INTERVAL_MS;
+    this.#timer = setTimeout(() => void this.poll(), waitMs).unref();
+  }
+
+  end(): void {
+    this.#ended = true;
+    if (this.#timer !== null) clearTimeout(this.#timer);
+    this.#connection?.end();
+    this.#connection = null;
+  }
+
+  async #fetchReport(): Promise<ServerRoleReport | null> {
+    const connection = (this.#connection ??= await this.#open());
+    const timer = setTimeout(() => this.#onTimeout(connection), this.#options.connectTimeoutMs);
+    try {
+      this.#identity ??= await fetchSystemIdentifier(connection);
+      const [row] = await connection.query(SERVER_ROLE_QUERY);
+      const parsed = row === undefined ? null : parseServerRole(row);
+      if (parsed === null) return null;
+      // A running server only moves to newer timelines, but a replica that is not streaming may fail to report its
+      // current one.
+      this.#timeline = Math.max(this.#timeline, parsed.timeline);
+      return { role: parsed.role, timeline: this.#timeline, systemIdentifier: this.#identity };
+    } finally {
+      clearTimeout(timer);
+    }
+  }
+
+  /** Clears the connection first, so that its loss does not trigger an immediate retry against a hung server. */
+  #onTimeout(connection: BackendConnection): void {
+    if (this.#connection === connection) this.#connection = null;
+    connection.destroy(new Error('the server did not answer in time'));
+  }
+
+  async #open(): Promise<BackendConnection> {
+    const connection = await connectAsRouter(this.address, this.#options, { member: this.id });
+    if (this.#ended) {
+      connection.end();
+      throw new Error('the watch has ended');
+    }
+    connection.owner = this;
+    this.#timeline = 0;
+    return connection;
+  }
+
+  // ---- Connection events
+
+  onAsyncMessage(_from: BackendConnection, type: number): void {
+    if (type === Backend.parameterStatus) void this.poll();
+  }
+
+  onLost(from: BackendConnection): void {
+    if (this.#connection !== from) return;
+    this.#connection = null;
+    void this.poll();
+  }
+
+  onResponse(): void {
+    // Responses to internal queries go to their callers.
+  }
+
+  onChunkEnd(): void {
+    // There is no output to flush.
+  }
+
+  onDrain(): void {
+    // There is no output to flush.
+  }
+}
+
+/** Returns null if the role may not read it. Servers of other clusters then cannot be detected. */
+async function fetchSystemIdentifier(connection: BackendConnection): Promise<string | null> {
+  try {
+    return (await connection.query(SYSTEM_IDENTIFIER_QUERY))[0]?.[0] ?? null;
+  } catch (error) {
+    if (connection.lost) throw error;
+    return null;
+  }
+}

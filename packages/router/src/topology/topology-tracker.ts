@@ -1,0 +1,113 @@
+// Holds the router's current topology, and lets requests wait for the next one while there is no usable primary.
+
+import { performance } from 'node:perf_hooks';
+import { type Topology, XidBoundaries } from '@understudy/core/routing';
+import type { RouterOptions } from '../options.ts';
+import type { RouterEvent, TopologySource } from './source.ts';
+
+/**
+ * Follows a topology source, wakes held requests on every change, and emits the `held`, `released` and `switched`
+ * events.
+ */
+export class TopologyTracker {
+  readonly #onEvent: (event: RouterEvent) => void;
+  readonly #options: Pick<RouterOptions, 'maxHeld'>;
+  readonly #waiting = new Set<() => void>();
+  readonly #unsubscribe: () => void;
+  readonly #onChange: (topology: Topology) => void;
+  readonly xidBoundaries: XidBoundaries = new XidBoundaries();
+  #topology: Topology;
+  #heldSinceMs: number | null = null;
+  /** Term of the last primary that accepted writes, or 0 before the first. */
+  #openTerm = 0;
+
+  constructor(
+    source: TopologySource,
+    options: Pick<RouterOptions, 'maxHeld'>,
+    onChange: (topology: Topology) => void,
+    onEvent: (event: RouterEvent) => void,
+  ) {
+    this.#options = options;
+    this.#onChange = onChange;
+    this.#onEvent = onEvent;
+    this.#topology = source.current();
+    this.xidBoundaries.record(this.#topology);
+    this.#detectPrimaryChange(this.#topology);
+    this.#unsubscribe = source.subscribe(topology => this.#onTopology(topology));
+  }
+
+  get topology(): Topology {
+    return this.#topology;
+  }
+
+  get held(): number {
+    return this.#waiting.size;
+  }
+
+  /** Explains why requests cannot be sent to a primary. */
+  get reason(): string {
+    const { primary } = this.#topology;
+    switch (primary.kind) {
+      case 'absent':
+        return primary.reason;
+      case 'unconfirmed':
+        return `${primary.server.id} is not confirmed yet as the primary of term ${this.#topology.term}`;
+      case 'draining':
+        return `a switchover from ${primary.server.id} is under way`;
+      case 'open':
+        return `${primary.server.id}, the primary of term ${this.#topology.term}, does not answer`;
+    }
+  }
+
+  /** True if fewer than `maxHeld` statements are waiting. */
+  get canHoldMore(): boolean {
+    return this.#waiting.size < this.#options.maxHeld;
+  }
+
+  /** Waits for the next topology or the timeout. `cancel` ends the wait early. */
+  nextTopology(timeoutMs: number): { readonly over: Promise<void>; readonly cancel: () => void } {
+    if (this.#heldSinceMs === null) {
+      this.#heldSinceMs = performance.now();
+      this.#onEvent({ kind: 'held', reason: this.reason });
+    }
+    let cancel = (): void => undefined;
+    const over = new Promise<void>(resolve => {
+      const done = (): void => {
+        clearTimeout(timer);
+        this.#waiting.delete(done);
+        resolve();
+      };
+      const timer = setTimeout(done, timeoutMs);
+      this.#waiting.add(done);
+      cancel = done;
+    });
+    return { over, cancel };
+  }
+
+  stop(): void {
+    this.#unsubscribe();
+    for (const done of this.#waiting) done();
+  }
+
+  #onTopology(topology: Topology): void {
+    this.#topology = topology;
+    this.xidBoundaries.record(topology);
+    this.#detectPrimaryChange(topology);
+    if (topology.primary.kind === 'open' && this.#heldSinceMs !== null) {
+      this.#onEvent({ kind: 'released', heldMs: performance.now() - this.#heldSinceMs });
+      this.#heldSinceMs = null;
+    }
+    this.#onChange(topology);
+    for (const done of this.#waiting) done();
+  }
+
+  /**
+   * Emits `switched` when the primary of a new term opens for writes, not when it is first named. The first primary
+   * that the router sees does not count.
+   */
+  #detectPrimaryChange({ primary, term }: Topology): void {
+    if (primary.kind !== 'open' || term <= this.#openTerm) return;
+    if (this.#openTerm > 0) this.#onEvent({ kind: 'switched', term, primary: primary.server.id });
+    this.#openTerm = term;
+  }
+}

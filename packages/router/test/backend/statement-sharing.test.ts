@@ -1,0 +1,232 @@
+import { SqlClassifier } from '@understudy/core/sql';
+import { frontend } from '@understudy/wire';
+import { describe, expect, it } from 'vitest';
+import { BackendStatementCache, type PreparedStatement } from '../../src/backend/prepared-statements.ts';
+import { isWorthPreparing, PARSE_RESULT_TTL_MS, QueryTextCache } from '../../src/backend/query-text-cache.ts';
+import { SettingsSet } from '../../src/backend/settings-set.ts';
+import type { StatementDescription } from '../../src/backend/statement-description.ts';
+import { loadSqlParser } from '../../src/catalog/sql-parser.ts';
+import { canMultiplex, recordExecution } from '../../src/lanes/lane-manager.ts';
+import type { ClientRequest } from '../../src/requests/client-request.ts';
+import { RequestReader, type RequestReceiver } from '../../src/requests/request-reader.ts';
+
+const classifier = new SqlClassifier({ parser: await loadSqlParser() });
+let ids = 0;
+const texts = new QueryTextCache(classifier, () => ++ids);
+
+/** Returns the request that these messages form. */
+function requestOf(...messages: readonly Buffer[]): ClientRequest {
+  let request: ClientRequest | null = null;
+  const receiver: RequestReceiver = {
+    onRequest: made => {
+      request = made;
+    },
+    onCopy: () => undefined,
+    consumeLoneSync: () => false,
+    isDrainedBefore: () => true,
+    isInReplicaTransaction: () => false,
+    onTerminate: () => undefined,
+    canScan: () => true,
+    nowMs: () => 0,
+  };
+  const reader = new RequestReader(receiver, classifier, texts, 1 << 20);
+  for (const message of messages) reader.onFrame(message[0] as number, message, 0, message.length);
+  if (request === null) throw new Error('no unit');
+  return request;
+}
+
+const extended = (sql: string, maxRows = 0): Buffer[] => [
+  frontend.parse('', sql),
+  frontend.bind('', ''),
+  frontend.describe({ kind: 'portal', name: '' }),
+  frontend.execute('', maxRows),
+  frontend.SYNC,
+];
+const text = (sql: string) => {
+  const parse = frontend.parse('', sql);
+  const start = parse.indexOf(0, 5) + 1;
+  return texts.find(parse, start, parse.indexOf(0, start), parse.length);
+};
+const withRunHistory = (request: ClientRequest, ms = 1, bytes = 100): ClientRequest => {
+  for (let i = 0; i < 3; i++) for (const one of new Set(request.texts)) recordExecution(one, ms, bytes);
+  return request;
+};
+
+describe('which reads can be multiplexed', () => {
+  it('accepts a plain read that has been fast and small', () => {
+    const request = requestOf(...extended('select id from a where id = 1'));
+    expect(canMultiplex(request, SettingsSet.EMPTY)).toBe(false);
+    expect(canMultiplex(withRunHistory(request), SettingsSet.EMPTY)).toBe(true);
+    expect(
+      canMultiplex(withRunHistory(requestOf(frontend.query('select id from b where id = 1'))), SettingsSet.EMPTY),
+    ).toBe(true);
+  });
+
+  it.each([
+    ['slow', () => withRunHistory(requestOf(...extended('select 1 from slow')), 50)],
+    ['large', () => withRunHistory(requestOf(...extended('select 1 from large')), 1, 1_000_000)],
+    ['volatile', () => withRunHistory(requestOf(...extended('select random() from v')))],
+    ['a write', () => withRunHistory(requestOf(...extended('insert into w values (1)')))],
+    ['locking', () => withRunHistory(requestOf(...extended('select 1 from l for update')))],
+    ['two statements', () => withRunHistory(requestOf(frontend.query('select 1 from t1; select 2 from t2')))],
+    ['some rows of it only', () => withRunHistory(requestOf(...extended('select 1 from limited', 5)))],
+    [
+      'two executions in one unit',
+      () =>
+        withRunHistory(requestOf(...extended('select 1 from twice').slice(0, 4), ...extended('select 1 from twice'))),
+    ],
+    ['cut short', () => ({ ...withRunHistory(requestOf(...extended('select 1 from open'))), complete: false })],
+    [
+      'sent back by a lane',
+      () => ({ ...withRunHistory(requestOf(...extended('select 1 from back'))), needsOwnConnection: true }),
+    ],
+  ])('rejects a request: %s', (_why, make) => {
+    expect(canMultiplex(make(), SettingsSet.EMPTY)).toBe(false);
+  });
+
+  it('rejects a read whose client has a statement timeout', () => {
+    const settings = SettingsSet.of(new Map([['statement_timeout', '1s']]));
+    expect(canMultiplex(withRunHistory(requestOf(...extended('select 1 from timed'))), settings)).toBe(false);
+  });
+});
+
+const description = (result: string, ...types: readonly number[]): StatementDescription => {
+  const parameters = Buffer.alloc(2 + 4 * types.length);
+  parameters.writeInt16BE(types.length);
+  types.forEach((oid, i) => parameters.writeInt32BE(oid, 2 + 4 * i));
+  return { parameters, result };
+};
+const sent = (atMs = 0, resolutionScope = '') => ({ resolutionScope, catalogVersion: texts.catalogVersion, atMs });
+
+describe('QueryTextCache', () => {
+  it('returns one entry for identical bytes', () => {
+    const a = text('select 1 as same');
+    expect(text('select 1 as same')).toBe(a);
+    expect(text('select 2 as same')).not.toBe(a);
+  });
+
+  it('shares a statement between equal descriptions in the same scope', () => {
+    const a = text('select $1 as alike');
+    const first = texts.recordParse(a, description('x', 25), '', sent());
+    expect(texts.recordParse(a, description('x', 25), '', sent(1))).toBe(first);
+    for (const other of [
+      texts.recordParse(a, description('y', 25), '', sent()),
+      texts.recordParse(a, description('x', 23), '', sent()),
+      texts.recordParse(a, description('x', 25), 'other', sent()),
+      texts.recordParse(a, description('x', 25), '', null),
+    ])
+      expect(other.serverName).not.toBe(first.serverName);
+    expect(texts.recordParse(a, description('x', 25), '', sent(2))).toBe(first);
+  });
+
+  it('prepares a statement again with its original parameter types', () => {
+    const statement = texts.recordParse(text('select $1 as typed'), description('x', 23), '', sent());
+    expect(frontend.readParse(statement.parse)).toEqual({
+      name: statement.serverName,
+      text: 'select $1 as typed',
+      parameterTypes: [23],
+    });
+  });
+
+  it('reuses a recent parse result until it expires or the schema changes', () => {
+    const a = text('select 1 as read');
+    expect(texts.findRecentParse(a, '', 0)).toBe(null);
+    const statement = texts.recordParse(a, description('x'), '', sent(1000));
+    expect([
+      texts.findRecentParse(a, '', 1000 + PARSE_RESULT_TTL_MS - 1),
+      texts.findRecentParse(a, 'another tenant', 1000),
+    ]).toEqual([statement, null]);
+    expect(texts.findRecentParse(a, '', 1000 + PARSE_RESULT_TTL_MS)).toBe(null);
+    const before = sent(2000);
+    texts.invalidateParseResults();
+    expect(texts.findRecentParse(a, '', 1000)).toBe(null);
+    // The Parse was sent before the change and completed after it.
+    texts.recordParse(a, description('x'), '', before);
+    expect(texts.findRecentParse(a, '', 2000)).toBe(null);
+  });
+
+  it('limits the number of statements per text', () => {
+    const a = text('select 1 as shifting');
+    for (let i = 0; i < 100; i++) texts.recordParse(a, description(String(i)), '', sent(0, `tenant ${i}`));
+    expect(a.statements.length).toBeLessThan(10);
+    expect(a.parseResults.size).toBeLessThan(70);
+  });
+
+  it('prepares a text only if it recurs and is a single query or DML statement', () => {
+    expect(isWorthPreparing(text('select 1 as once'))).toBe(false);
+    text('select 1 as again');
+    expect(isWorthPreparing(text('select 1 as again'))).toBe(true);
+    for (const sql of ['begin', 'create table x ()', 'set work_mem = 1', 'no sql']) {
+      text(sql);
+      expect([sql, isWorthPreparing(text(sql))]).toEqual([sql, false]);
+    }
+  });
+
+  it('limits the number of texts', () => {
+    for (let i = 0; i < 30_000; i++) text(`select ${i} as filler`);
+    expect(text('select 29999 as filler').uses).toBe(2);
+    expect(text('select 0 as filler').uses).toBe(1);
+  });
+
+  it('limits the total size of long texts', () => {
+    for (let i = 0; i < 2000; i++) text(`select ${String(i).padStart(15_000)} as long`);
+    expect(text(`select ${String(1999).padStart(15_000)} as long`).uses).toBe(2);
+    expect(text(`select ${String(0).padStart(15_000)} as long`).uses).toBe(1);
+  });
+});
+
+describe('BackendStatementCache', () => {
+  const statement = (sql: string) => texts.predictStatement(text(sql), '', '');
+
+  it('counts an unconfirmed Parse only within its own group', () => {
+    const cache = new BackendStatementCache();
+    const settled = cache.add(statement('select 1'));
+    expect(cache.has(statement('select 1'))).toBe(true);
+    cache.endGroup();
+    expect(cache.has(statement('select 1'))).toBe(false);
+    settled('there');
+    expect(cache.has(statement('select 1'))).toBe(true);
+  });
+
+  it('a failure of an older attempt does not undo a newer one', () => {
+    const cache = new BackendStatementCache();
+    const first = cache.add(statement('select 1'));
+    cache.endGroup();
+    const second = cache.add(statement('select 1'));
+    first('absent');
+    second('there');
+    expect(cache.has(statement('select 1'))).toBe(true);
+  });
+
+  it('closes a statement whose description turned out different', () => {
+    const cache = new BackendStatementCache();
+    cache.add(statement('select 1'))('another');
+    expect(cache.has(statement('select 1'))).toBe(false);
+    expect(cache.takeClosable(10)).toEqual([statement('select 1')]);
+  });
+
+  it('an unnamed statement that was skipped leaves another in its place', () => {
+    const cache = new BackendStatementCache();
+    const mine = { clientName: '' } as PreparedStatement;
+    const settled = cache.setUnnamed(mine);
+    expect(cache.hasUnnamed(mine)).toBe(true);
+    cache.endGroup();
+    expect(cache.hasUnnamed(mine)).toBe(false);
+    settled(false);
+    cache.setUnnamed(mine)(true);
+    cache.endGroup();
+    expect(cache.hasUnnamed(mine)).toBe(true);
+    cache.dropUnnamed();
+    expect(cache.hasUnnamed(mine)).toBe(false);
+  });
+
+  it('evicts the least recently used statements over the limit', () => {
+    const cache = new BackendStatementCache();
+    for (let i = 0; i < 12; i++) cache.add(statement(`select ${i}`))('there');
+    cache.has(statement('select 0'));
+    const closed = cache.takeClosable(10).map(s => s.text.tail.toString('latin1', 0, s.text.textBytes - 1));
+    expect(closed).toEqual(['select 1', 'select 2', 'select 3']);
+    expect(cache.takeClosable(10)).toEqual([]);
+    expect(cache.has(statement('select 1'))).toBe(false);
+  });
+});

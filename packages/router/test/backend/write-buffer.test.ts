@@ -1,0 +1,23 @@
+import { once } from 'node:events';
+import { type AddressInfo, connect, createServer, type Socket } from 'node:net';
+import { buffer } from 'node:stream/consumers';
+import { expect, test } from 'vitest';
+import { WriteBuffer } from '../../src/backend/write-buffer.ts';
+
+test('bytes arrive complete and in order after partial writes', async () => {
+  const server = createServer({ pauseOnConnect: true }).listen(0, '127.0.0.1');
+  await once(server, 'listening');
+  const near = connect((server.address() as AddressInfo).port, '127.0.0.1');
+  const [[far]] = await Promise.all([once(server, 'connection') as Promise<[Socket]>, once(near, 'connect')]);
+  const sink = new WriteBuffer(near);
+  const sent: Buffer[] = [];
+  // The peer is not reading yet. Write until the kernel buffer is full, and a little more.
+  for (let refused = 0; refused < 3; refused += sink.flush() ? 0 : 1) {
+    const chunk = Buffer.alloc(100_003, sent.length);
+    sink.addRange(chunk, 3, chunk.length);
+    sent.push(chunk.subarray(3));
+  }
+  near.end();
+  expect((await buffer(far)).equals(Buffer.concat(sent))).toBe(true);
+  server.close();
+});

@@ -1,0 +1,199 @@
+import { CATALOG_FINGERPRINT_QUERY } from '@understudy/core/sql';
+import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import {
+  connectClient,
+  lastRoute,
+  type ProxyFixture,
+  startProxyOn,
+  startTestCluster,
+} from '../../../../test/support/proxy-fixture.ts';
+import { connectDirectly } from './support/statement-results.ts';
+
+let fixture: ProxyFixture;
+
+beforeAll(async () => {
+  fixture = await startProxyOn(await startTestCluster(1, { max_prepared_transactions: '2' }), {});
+  await sql(
+    fixture.primary,
+    `CREATE ROLE migrator SUPERUSER LOGIN PASSWORD 'secret'; CREATE SCHEMA other; CREATE TYPE mood AS ENUM ('good');
+     CREATE FUNCTION one() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
+     CREATE FUNCTION two() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
+     CREATE FUNCTION twice(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT 2 * $1';
+     CREATE DOMAIN positive AS int CHECK (twice(VALUE) > 0);
+     CREATE TABLE t (i int PRIMARY KEY, j int); CREATE TRIGGER fired BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION one();
+     CREATE TABLE parted (i int) PARTITION BY LIST (i); CREATE TABLE part (i int);
+     CREATE TYPE label AS ENUM ('x'); CREATE TABLE words AS SELECT 'old' AS word;
+     CREATE FUNCTION word(numeric) RETURNS text STABLE LANGUAGE sql AS $$ SELECT 'old' $$;
+     CREATE VIEW v AS SELECT 1 AS i; CREATE TABLE loose (i int)`,
+  );
+});
+
+afterAll(() => fixture?.close());
+
+const fingerprint = async (): Promise<unknown> =>
+  Object.values((await sql(fixture.primary, CATALOG_FINGERPRINT_QUERY))[0] ?? {})[0];
+
+describe('the catalog fingerprint', () => {
+  test.each([
+    'CREATE OR REPLACE TRIGGER fired BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION two()',
+    'ALTER TABLE parted ATTACH PARTITION part FOR VALUES IN (1)',
+    'ALTER TABLE t ALTER j TYPE positive',
+    'ALTER TABLE t ADD k positive',
+    'ALTER TABLE t ADD CHECK (random() < 2)',
+    'CREATE INDEX ON t (twice(i))',
+    'ALTER VIEW v RENAME TO w',
+    'ALTER VIEW w SET SCHEMA other',
+    'ALTER TABLE loose SET UNLOGGED',
+    'ALTER DOMAIN positive RENAME TO above_zero',
+    'CREATE SEQUENCE other.t',
+    "ALTER TYPE mood RENAME VALUE 'good' TO 'fine'",
+  ])('changes with %s', async change => {
+    const before = await fingerprint();
+    await sql(fixture.primary, change);
+    expect(await fingerprint()).not.toBe(before);
+  });
+
+  test('does not change with routine application work', async () => {
+    const c = await connectDirectly(fixture);
+    // The first temporary table creates a temporary schema.
+    await c.query('CREATE TEMP TABLE first (i int)');
+    const before = await fingerprint();
+    for (const statement of [
+      'INSERT INTO t VALUES (1)',
+      'VACUUM ANALYZE t',
+      'TRUNCATE t',
+      'REINDEX TABLE t',
+      'GRANT SELECT ON t TO PUBLIC',
+    ])
+      await c.query(statement);
+    await c.query('CREATE TEMP TABLE scratch (i int PRIMARY KEY CHECK (i > 0), j above_zero)');
+    expect(await fingerprint()).toBe(before);
+  });
+});
+
+test.each([
+  [
+    'a label that is given anew',
+    "SELECT 'x'::label::text",
+    "ALTER TYPE label RENAME VALUE 'x' TO 'old'; ALTER TYPE label ADD VALUE 'x'",
+    'x',
+  ],
+  ['a table that hides another', 'SELECT word FROM words', "CREATE TABLE other.words AS SELECT 'new' AS word", 'new'],
+  [
+    'a better overload',
+    'SELECT word(1)',
+    "CREATE FUNCTION word(int) RETURNS text STABLE LANGUAGE sql AS $$ SELECT 'new' $$",
+    'new',
+  ],
+])('a frequently repeated query is parsed again after %s', async (_, text, change, expected) => {
+  const config = { options: '-c search_path=other,public' };
+  // A different role uses a different pool.
+  const [c, migrator] = [
+    await connectClient(fixture, config),
+    await connectClient(fixture, { ...config, user: 'migrator', password: 'secret' }),
+  ];
+  const runQuery = async (): Promise<unknown> => {
+    const query = { text: `/* understudy:primary */ ${text}`, rowMode: 'array' as const, queryMode: 'extended' };
+    return (await c.query(query)).rows[0]?.[0];
+  };
+  // The router shares no prepared statements while its catalog is stale.
+  const waitForCatalog = (): Promise<unknown> =>
+    eventually(
+      async () => (await migrator.query(text)) && (await lastRoute(migrator)).startsWith('n2'),
+      'the definitions are known',
+    );
+  await waitForCatalog();
+  for (let i = 0; i < 4; i++) await runQuery();
+  await migrator.query(change);
+  await waitForCatalog();
+  expect([await runQuery(), await runQuery(), await runQuery()]).toEqual([expected, expected, expected]);
+});
+
+test('a view that replaces a table without the router seeing it is classified by what it does', async () => {
+  await sql(
+    fixture.primary,
+    'CREATE TABLE numbers AS SELECT 1::bigint AS n; CREATE SEQUENCE s; CREATE VIEW drawn AS SELECT last_value AS n FROM s',
+  );
+  const c = await connectClient(fixture);
+  const read = async (): Promise<string> =>
+    `${(await c.query('SELECT n FROM numbers')).rows[0].n} from ${await lastRoute(c)}`;
+  await eventually(async () => (await read()).startsWith('1 from n2'), 'a replica answers');
+  // A replica sees a sequence 32 values ahead of the primary.
+  await sql(
+    fixture.primary,
+    "SELECT nextval('s'), nextval('s'); ALTER TABLE numbers RENAME TO old; ALTER VIEW drawn RENAME TO numbers",
+  );
+  await eventually(async () => (await read()).startsWith('2 from n1'), 'the primary answers');
+});
+
+test('a frequently repeated query is parsed again after a configuration reload changes the time zone', async () => {
+  await sql(fixture.primary, 'CREATE TABLE events (at timestamptz, i int)');
+  const c = await connectClient(fixture);
+  const isLocal = async (): Promise<boolean> =>
+    (await c.query("INSERT INTO events VALUES ('2020-01-01', $1) RETURNING at::time = '00:00' AS local", [1])).rows[0]
+      .local;
+  // The router shares no prepared statements while its catalog is stale.
+  await eventually(
+    async () => (await c.query('TABLE events')) && (await lastRoute(c)).startsWith('n2'),
+    'the definitions are known',
+  );
+  for (let i = 0; i < 4; i++) await isLocal();
+  await sql(fixture.primary, "ALTER SYSTEM SET timezone = 'Asia/Kathmandu'");
+  await sql(fixture.primary, 'SELECT pg_reload_conf()');
+  const offset = async (): Promise<unknown> =>
+    (await c.query("INSERT INTO events VALUES (now()) RETURNING to_char(at, 'OF') AS o")).rows[0].o;
+  await eventually(async () => (await offset()) === '+05:45', 'the server has read its configuration');
+  // After a pause the query is parsed once anyway, so a stale cached statement would only show in the following runs.
+  await eventually(
+    async () => (await isLocal()) && (await isLocal()) && (await isLocal()),
+    'the constant is read in the new zone',
+  );
+});
+
+test('a catalog that has changed but cannot be read is treated as stale', async () => {
+  await sql(fixture.primary, "CREATE FUNCTION memory() RETURNS text LANGUAGE sql AS $$ SELECT 'none' $$");
+  const c = await connectClient(fixture);
+  const isServedBy = async (id: string): Promise<boolean> =>
+    (await c.query('SELECT memory()')) && (await lastRoute(c)).startsWith(id);
+  await eventually(() => isServedBy('n2'), 'a replica answers');
+  // The fingerprint query does not read this table, but loading the catalog does.
+  await sql(
+    fixture.primary,
+    "REVOKE SELECT ON pg_language FROM PUBLIC; CREATE OR REPLACE FUNCTION memory() RETURNS text LANGUAGE sql AS $$ SELECT set_config('work_mem', '7MB', false) $$",
+  );
+  try {
+    await eventually(() => isServedBy('n1'), 'the primary answers');
+    expect((await c.query("SELECT current_setting('work_mem') AS set, txid_current()")).rows).toMatchObject([
+      { set: '7MB' },
+    ]);
+  } finally {
+    await sql(fixture.primary, 'GRANT SELECT ON pg_language TO PUBLIC');
+  }
+  await eventually(
+    async () => (await c.query('TABLE words')) && (await lastRoute(c)).startsWith('n2'),
+    'the definitions are known',
+  );
+});
+
+test('a schema change that another session commits with COMMIT PREPARED takes effect immediately', async () => {
+  await sql(fixture.primary, "CREATE FUNCTION phased() RETURNS text LANGUAGE sql AS $$ SELECT 'none' $$");
+  const [c, preparer, committer] = [
+    await connectClient(fixture),
+    await connectClient(fixture),
+    await connectClient(fixture),
+  ];
+  await preparer.query(`BEGIN; CREATE OR REPLACE FUNCTION phased() RETURNS text LANGUAGE sql AS $$ SELECT set_config('work_mem', '7MB', false) $$;
+    PREPARE TRANSACTION 'defines'`);
+  await preparer.query("BEGIN; PREPARE TRANSACTION 'other'");
+  await preparer.query("COMMIT PREPARED 'other'");
+  await eventually(
+    async () => (await c.query('SELECT phased()')) && (await lastRoute(c)).startsWith('n2'),
+    'a replica answers',
+  );
+  await committer.query("COMMIT PREPARED 'defines'");
+  await c.query('SELECT phased()');
+  expect((await c.query("SELECT current_setting('work_mem') AS set, txid_current()")).rows).toMatchObject([
+    { set: '7MB' },
+  ]);
+});

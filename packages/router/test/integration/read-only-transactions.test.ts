@@ -1,0 +1,163 @@
+import type pg from 'pg';
+import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import {
+  connectClient,
+  lastRoute,
+  type ProxyFixture,
+  startProxyFixture,
+} from '../../../../test/support/proxy-fixture.ts';
+
+let fixture: ProxyFixture;
+
+beforeAll(async () => {
+  fixture = await startProxyFixture(1);
+  await sql(fixture.primary, 'CREATE TABLE t (i int)');
+});
+
+afterAll(() => fixture?.close());
+
+const count = async (c: pg.Client): Promise<number> => (await c.query('SELECT count(*)::int AS n FROM t')).rows[0]?.n;
+
+/** Runs the statements, rolls back, and returns the ID of the member that served the last one. */
+async function servingMember(c: pg.Client, ...statements: readonly string[]): Promise<string> {
+  for (const statement of statements) await c.query(statement);
+  const member = (await lastRoute(c)).slice(0, 2);
+  await c.query('ROLLBACK');
+  return member;
+}
+
+describe('a read-only transaction', () => {
+  test('runs entirely on a replica, and sees all earlier acknowledged writes', async () => {
+    const [writer, reader] = await Promise.all([connectClient(fixture), connectClient(fixture)]);
+    for (const begin of ['BEGIN READ ONLY', 'START TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY']) {
+      await writer.query('INSERT INTO t VALUES (1)');
+      const before = await count(writer);
+      await reader.query(begin);
+      expect(await count(reader)).toBe(before);
+      expect((await reader.query('SELECT pg_is_in_recovery() AS r, $1::int AS n', [7])).rows).toEqual([
+        { r: true, n: 7 },
+      ]);
+      await writer.query('INSERT INTO t VALUES (2)');
+      await reader.query('COMMIT');
+      expect(await count(reader)).toBe(before + 1);
+    }
+  });
+
+  test('keeps its snapshot at repeatable read', async () => {
+    const [writer, reader] = await Promise.all([connectClient(fixture), connectClient(fixture)]);
+    await reader.query('BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY');
+    const before = await count(reader);
+    await writer.query('INSERT INTO t VALUES (3)');
+    expect(await count(writer)).toBe(before + 1);
+    expect(await count(reader)).toBe(before);
+    await reader.query('COMMIT');
+  });
+
+  test('keeps its snapshot for a statement that is too large to be sent at once', async () => {
+    const [writer, reader] = await Promise.all([connectClient(fixture), connectClient(fixture)]);
+    await reader.query('BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY');
+    const before = await count(reader);
+    await writer.query('INSERT INTO t VALUES (3)');
+    const { rows } = await reader.query('SELECT count(*)::int AS n FROM t WHERE $1 <> i::text', ['x'.repeat(300_000)]);
+    expect(rows).toEqual([{ n: before }]);
+    await reader.query('COMMIT');
+  });
+
+  test('that must move to the primary fails instead of getting a different now() from a view', async () => {
+    await sql(fixture.primary, 'CREATE VIEW moment AS SELECT now()::text AS at; CREATE SEQUENCE counter');
+    const reader = await connectClient(fixture);
+    await eventually(
+      async () => (await servingMember(reader, 'BEGIN READ ONLY', 'TABLE moment')) === 'n2',
+      'a replica answers',
+    );
+    for (const statement of ['BEGIN READ ONLY', 'TABLE moment']) await reader.query(statement);
+    await expect(reader.query('TABLE counter')).rejects.toMatchObject({ code: '40001' });
+    await reader.query('ROLLBACK');
+  });
+
+  test('rejects writes as PostgreSQL does, and stays aborted until it ends', async () => {
+    const c = await connectClient(fixture);
+    await c.query('BEGIN READ ONLY');
+    await expect(c.query('INSERT INTO t VALUES (4)')).rejects.toMatchObject({ code: '25006' });
+    await expect(c.query('SELECT 1')).rejects.toMatchObject({ code: '25P02' });
+    await expect(c.query('SHOW understudy.route')).rejects.toMatchObject({ code: '25P02' });
+    await c.query('ROLLBACK');
+    await c.query('INSERT INTO t VALUES (4)');
+    expect(await count(c)).toBeGreaterThan(0);
+  });
+
+  test('is recognized by its own modes and by the session defaults', async () => {
+    const c = await connectClient(fixture);
+    expect(await servingMember(c, 'BEGIN READ ONLY', 'SELECT 1')).toBe('n2');
+    expect(await servingMember(c, 'BEGIN', 'SELECT 1')).toBe('n1');
+    expect(await servingMember(c, 'BEGIN', 'SET TRANSACTION READ ONLY', 'SELECT 1')).toBe('n2');
+    expect(await servingMember(c, 'BEGIN ISOLATION LEVEL SERIALIZABLE READ ONLY DEFERRABLE', 'SELECT 1')).toBe('n1');
+    expect(await servingMember(c, '/* understudy:primary */ BEGIN READ ONLY', 'SELECT 1')).toBe('n1');
+    await c.query('SET default_transaction_read_only = on');
+    expect(await servingMember(c, 'BEGIN', 'SELECT 1')).toBe('n2');
+    expect(await servingMember(c, 'BEGIN READ WRITE', 'SELECT 1')).toBe('n1');
+    await c.query("SET understudy.route = 'primary'");
+    expect(await servingMember(c, 'BEGIN', 'SELECT 1')).toBe('n1');
+  });
+
+  test('keeps its session settings on commit, and reverts them on rollback', async () => {
+    const c = await connectClient(fixture);
+    const workMem = async (): Promise<unknown> => (await c.query('SHOW work_mem')).rows[0]?.work_mem;
+    await c.query('BEGIN READ ONLY');
+    await c.query("SET work_mem = '7MB'");
+    await c.query('COMMIT');
+    expect(await workMem()).toBe('7MB');
+    await c.query('BEGIN READ ONLY');
+    await c.query("SET work_mem = '8MB'");
+    await c.query("SET LOCAL work_mem = '9MB'");
+    await c.query('ROLLBACK');
+    expect(await workMem()).toBe('7MB');
+  });
+
+  test('continues elsewhere when its replica is removed', async () => {
+    const c = await connectClient(fixture);
+    await c.query('BEGIN READ ONLY');
+    await c.query('SELECT 1');
+    const fullTopology = fixture.topology.current();
+    fixture.topology.set({ ...fullTopology, replicas: [] });
+    await c.query('COMMIT');
+    await c.query('SELECT 1');
+    fixture.topology.set(fullTopology);
+    expect(await servingMember(c, 'BEGIN READ ONLY', 'SELECT 1')).toMatch(/^n[12]$/);
+  });
+});
+
+describe('router settings in a transaction', () => {
+  test('follow the rules of SET', async () => {
+    const c = await connectClient(fixture);
+    const level = async (): Promise<unknown> =>
+      (await c.query('SHOW understudy.consistency')).rows[0]?.['understudy.consistency'];
+    await c.query('BEGIN');
+    await c.query("SET understudy.consistency = 'session'");
+    await c.query('SAVEPOINT a');
+    await c.query("SET LOCAL understudy.consistency = 'eventual'");
+    expect(await level()).toBe('eventual');
+    await c.query('ROLLBACK TO a');
+    expect(await level()).toBe('session');
+    await c.query('ROLLBACK');
+    expect(await level()).toBe('strong');
+    await c.query('BEGIN');
+    await c.query("SET understudy.consistency = 'session'");
+    await c.query('COMMIT');
+    expect(await level()).toBe('session');
+  });
+
+  test('a token is also accepted at login, and rejected if it is from another cluster', async () => {
+    const writer = await connectClient(fixture);
+    await writer.query('INSERT INTO t VALUES (5)');
+    const token = String((await writer.query('SHOW understudy.token')).rows[0]?.['understudy.token']);
+    const reader = await connectClient(fixture, {
+      options: `-c understudy.consistency=session -c understudy.token=${token}`,
+    });
+    expect(await count(reader)).toBe(await count(writer));
+    await expect(connectClient(fixture, { options: '-c understudy.token=u1:1:1:0/10' })).rejects.toMatchObject({
+      code: '22023',
+    });
+  });
+});

@@ -1,0 +1,91 @@
+// Shared setup for tests that kill the primary while clients are working through the router.
+
+import { frontend } from '@understudy/wire';
+import type pg from 'pg';
+import { afterAll, afterEach, beforeAll, beforeEach } from 'vitest';
+import { ClusterTemplate } from '../../../../../test/support/cluster-template.ts';
+import { failOverTo } from '../../../../../test/support/manual-failover.ts';
+import { eventually, sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
+import {
+  lastRoute,
+  type ProxyFixture,
+  startProxyOn,
+  testProxyOptions,
+} from '../../../../../test/support/proxy-fixture.ts';
+import { type ReceivedMessage } from '../../../../../test/support/wire-client.ts';
+
+export const FAILOVER_OPTIONS = { holdTimeoutMs: 20_000 };
+
+let template: ClusterTemplate;
+export let fixture: ProxyFixture;
+export let n2: TestMember;
+export let n3: TestMember;
+
+/** Gives each test in the file its own primary and two replicas, behind a proxy. */
+export function useFailoverFixture(): void {
+  beforeAll(async () => {
+    template = await ClusterTemplate.create(2, async primary => {
+      await sql(primary, 'CREATE TABLE t (i int PRIMARY KEY)');
+      await sql(primary, 'CREATE TABLE post (id serial PRIMARY KEY, title text, "byWhom" text)');
+      await sql(
+        primary,
+        'CREATE TABLE note (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, post int REFERENCES post, at timestamptz DEFAULT now())',
+      );
+    });
+  });
+  afterAll(() => template?.close());
+
+  beforeEach(async () => {
+    fixture = await startProxyOn(await template.startCopy(), FAILOVER_OPTIONS);
+    [n2, n3] = fixture.replicas as [TestMember, TestMember];
+  });
+
+  afterEach(() => fixture?.close());
+}
+
+export const rowsOnNewPrimary = async (): Promise<unknown[]> =>
+  (await sql(n2, 'SELECT i FROM t ORDER BY i')).map(row => row['i']);
+
+/**
+ * Kills the primary and promotes n2. Before the router learns of the promotion, other clients write to n2 and so reuse
+ * the last transaction IDs of the old primary.
+ */
+export async function killPrimaryAndFailOver(): Promise<void> {
+  await fixture.primary.server.fence();
+  await failOverTo(fixture, n2, n3, async () => {
+    for (let i = 100; i < 105; i++) await sql(n2, `INSERT INTO t VALUES (${i})`);
+  });
+}
+
+/**
+ * Waits until the router has loaded the database's catalog. Until then it must assume that a rule may rewrite a
+ * simple-protocol write into several statements.
+ */
+export async function waitForCatalog(c: pg.Client): Promise<void> {
+  await eventually(async () => {
+    await c.query('select i from t');
+    return !(await lastRoute(c)).startsWith(fixture.primary.id);
+  }, 'a read goes to a replica');
+}
+
+/**
+ * Suspends the backend that serves the router's catalog queries, so that the router gets no more catalog updates from
+ * this primary.
+ */
+export async function blockCatalogRefresh(): Promise<void> {
+  const findCatalogBackend =
+    "SELECT pid FROM pg_stat_activity WHERE usename = 'understudy_router' AND datname = 'postgres' AND state = 'idle'";
+  const { pid } = await eventually(
+    async () => (await sql(fixture.primary, findCatalogBackend))[0],
+    'its connection is idle',
+  );
+  process.kill(Number(pid), 'SIGSTOP');
+}
+
+/** Shortens the wait for a fresh replica. Use it before a read that no replica will be fresh enough to serve. */
+export const shortenReplicaWait = (): Promise<void> =>
+  fixture.proxy.reload(testProxyOptions({ ...FAILOVER_OPTIONS, freshWaitMs: 20 }));
+
+export const extendedQuery = (text: string): Buffer =>
+  Buffer.concat([frontend.parse('', text), frontend.bind('', ''), frontend.execute()]);
+export const messageTypes = (messages: readonly ReceivedMessage[]): string => messages.map(({ type }) => type).join('');

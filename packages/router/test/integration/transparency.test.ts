@@ -1,0 +1,346 @@
+import { once } from 'node:events';
+import { connect } from 'node:net';
+import { frontend, startupMessage } from '@understudy/wire';
+import type pg from 'pg';
+import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { CREDENTIALS, eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
+import {
+  connectClient,
+  lastRoute,
+  type ProxyFixture,
+  startExtraProxy,
+  startProxyOn,
+  startTestCluster,
+} from '../../../../test/support/proxy-fixture.ts';
+import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
+
+const { bind, execute, parse, query, SYNC } = frontend;
+
+/**
+ * These tests do the same through the router and directly on the server. The client must receive the same messages both
+ * ways.
+ */
+let fixture: ProxyFixture;
+
+beforeAll(async () => {
+  fixture = await startProxyOn(await startTestCluster(1, { superuser_reserved_connections: '2' }), {});
+  await sql(fixture.primary, "CREATE FUNCTION one() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'");
+});
+
+afterAll(() => fixture?.close());
+
+async function expectSameAsDirect(run: (port: number) => Promise<unknown>): Promise<void> {
+  const direct = await run(fixture.primary.spec.settings.port);
+  expect(await run(fixture.port)).toEqual(direct);
+}
+
+/** Returns the messages that a client receives for each exchange, with durations masked. */
+async function collectResponses(
+  port: number,
+  exchanges: readonly (readonly Buffer[])[],
+  before: readonly string[] = [],
+): Promise<readonly string[][]> {
+  const c = await WireClient.login(port, 'postgres', CREDENTIALS.superuser);
+  for (const text of before) {
+    c.send(query(text));
+    await c.untilReady();
+  }
+  const all: string[][] = [];
+  for (const exchange of exchanges) {
+    c.send(...exchange);
+    all.push((await c.untilReady()).map(message => formatWireMessage(message).replace(/\d+\.\d+ ms/, 'so many ms')));
+  }
+  await c.end();
+  return all;
+}
+
+const simple = (...texts: readonly string[]): Buffer[][] => texts.map(text => [query(text)]);
+const extended = (text: string, name = ''): Buffer[] => [parse(name, text), bind('', name), execute(), SYNC];
+
+describe('internal queries of the router are invisible', () => {
+  const exchanges = [
+    ...simple('SELECT 1', 'SET work_mem = 100', 'CREATE TEMP TABLE own (i int)', 'DROP TABLE own'),
+    extended('SELECT 2'),
+    extended('SELECT 2'),
+    extended('SELECT 2'),
+    extended('SELECT 3', 'named'),
+    [bind('', 'named'), execute(), SYNC],
+    ...simple('SELECT 4', 'LISTEN news', 'UNLISTEN news', 'ROLLBACK'),
+  ];
+
+  test.each([
+    ['how long statements took', ['SET client_min_messages = log', 'SET log_duration = on']],
+    ['the texts of statements', ['SET client_min_messages = log', 'SET log_min_duration_statement = 0']],
+    ['debug messages', ['SET client_min_messages = debug2']],
+    ['warnings of escapes', ['SET standard_conforming_strings = off', "SET app.path = E'a\\\\b'"]],
+  ])('to a client that asks for %s', async (_name, before) => {
+    await expectSameAsDirect(port => collectResponses(port, exchanges, before));
+  });
+
+  test('as is the warning when a loaded library removes a setting of another client', async () => {
+    await expectSameAsDirect(async port => {
+      const all: unknown[] = [];
+      for (let i = 0; i < 4; i++) {
+        all.push(await collectResponses(port, simple(`SET plpgsql.nothing = ${i}`)).catch(() => 'reserved'));
+        all.push(await collectResponses(port, simple('CREATE TEMP TABLE called AS SELECT one()')));
+      }
+      // Ignore the results of SET: another client may already have loaded the library on the backend.
+      return all.filter((_, i) => i % 2 === 1);
+    });
+  });
+});
+
+describe('a read-only transaction on a replica ends as it does on a plain server', () => {
+  test.each([
+    ['with a function that may do anything', ['BEGIN READ ONLY', 'SELECT one()', 'COMMIT', 'SELECT 1', 'SELECT 2']],
+    ['with a block of code', ['BEGIN READ ONLY', 'DO $$ BEGIN PERFORM 1; END $$', 'COMMIT', 'SELECT 1', 'SELECT 2']],
+    ['with a syntax error', ['BEGIN READ ONLY', 'SELEC 1', 'ROLLBACK', 'SELECT 1']],
+    [
+      'with a text that fails before its COMMIT',
+      ['BEGIN READ ONLY', 'SELECT 1 / 0; COMMIT', 'SELECT 1', 'ROLLBACK', 'SELECT 1'],
+    ],
+    [
+      'with one that fails before its ROLLBACK',
+      ['BEGIN READ ONLY', 'SELECT 1 / 0; ROLLBACK', 'ROLLBACK; SELECT 1', 'SELECT 1'],
+    ],
+    [
+      'with one that would have begun the next',
+      ['BEGIN READ ONLY', 'SELECT 1 / 0; COMMIT AND CHAIN', 'ROLLBACK AND CHAIN', 'COMMIT'],
+    ],
+    [
+      'after a savepoint',
+      ['BEGIN READ ONLY', 'SAVEPOINT a', 'SELECT 1 / 0', 'ROLLBACK TO a', 'SELECT one()', 'COMMIT', 'SELECT 1'],
+    ],
+  ])('%s', async (_name, texts) => {
+    await expectSameAsDirect(port => collectResponses(port, simple(...texts)));
+  });
+});
+
+describe('an invalid startup packet gets the same response as from PostgreSQL', () => {
+  const rawResponse = async (port: number, bytes: Buffer): Promise<string> => {
+    const socket = connect(port, '127.0.0.1');
+    const parts: Buffer[] = [];
+    socket.on('data', part => parts.push(part));
+    socket.end(bytes);
+    await once(socket, 'close');
+    return Buffer.concat(parts)
+      .toString('latin1')
+      .replace(/F\w+\.c\0L\d+\0R\w+\0/, '')
+      .slice(5);
+  };
+
+  test.each([
+    ['the end of a session that never began', Buffer.from([0x58, 0, 0, 0, 4])],
+    ['another protocol', Buffer.from('GET / HTTP/1.1\r\n\r\n')],
+    ['a length that is too small', Buffer.from([0, 0, 0, 7, 0, 3, 0, 0])],
+    ['a version to come', startupMessage(new Map([['user', 'postgres']])).fill(4, 5, 6)],
+    [
+      'a kind of replication that there is not',
+      startupMessage(new Map(Object.entries({ user: 'postgres', replication: 'maybe' }))),
+    ],
+  ])('%s', async (_name, bytes) => {
+    await expectSameAsDirect(port => rawResponse(port, bytes));
+  });
+});
+
+describe('backend processes', () => {
+  test('a client can tell its own notifications from others by the process ID that it got at login', async () => {
+    const [one, other] = await Promise.all(
+      [1, 2].map(() => WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser)),
+    );
+    const senders: number[] = [];
+    for (const text of ['LISTEN news', 'NOTIFY news', "SELECT pg_notify('news', 'again')"]) {
+      one?.send(query(text));
+      for (const { type, frame } of (await one?.untilReady()) ?? [])
+        if (type === 'A') senders.push(frame.readInt32BE(5));
+    }
+    expect(senders).toEqual([one?.key?.processId, one?.key?.processId]);
+    other?.send(query('NOTIFY news'));
+    const [notification] = ((await one?.until('A')) ?? []).slice(-1);
+    expect(notification?.frame.readInt32BE(5)).not.toBe(one?.key?.processId);
+    await Promise.all([one?.end(), other?.end()]);
+  });
+
+  /** Returns all messages that the client receives until its connection closes. */
+  const readUntilClosed = async (c: WireClient): Promise<string[]> => {
+    const all: string[] = [];
+    for (;;) {
+      const message = await c.next().catch(() => null);
+      if (message === null) return all;
+      all.push(formatWireMessage(message));
+    }
+  };
+  const terminate = 'SELECT pg_terminate_backend(pg_backend_pid())';
+
+  test.each([
+    ['by itself', [terminate]],
+    ['by itself, in a transaction', ['BEGIN', terminate]],
+    ['by itself, in one on a replica', ['BEGIN READ ONLY', terminate]],
+    [
+      'by the time limit of open transactions',
+      ["SET idle_in_transaction_session_timeout = '50ms'", 'BEGIN; CREATE TEMP TABLE left_open (i int)'],
+    ],
+    [
+      'by the time limit of transactions',
+      ['BEGIN; SELECT 1', "SELECT set_config('transaction_timeout', '50ms', true), pg_sleep(10)"],
+    ],
+  ])('a session that is terminated %s disconnects its client', async (_name, texts) => {
+    await expectSameAsDirect(async port => {
+      const c = await WireClient.login(port, 'postgres', CREDENTIALS.superuser);
+      for (const text of texts.slice(0, -1)) {
+        c.send(query(text));
+        await c.untilReady();
+      }
+      c.send(query(texts.at(-1) ?? ''));
+      return await readUntilClosed(c);
+    });
+  });
+
+  test.each([
+    ['pg_cancel_backend', 'canceling statement due to user request'],
+    ['pg_terminate_backend', 'terminating connection due to administrator command'],
+  ])(
+    'a long read on any server shows in pg_stat_activity through the proxy, and can be ended by %s',
+    async (by, why) => {
+      const [reader, operator] = await Promise.all([connectClient(fixture), connectClient(fixture)]);
+      const reading = reader.query('SELECT pg_sleep($1), pg_is_in_recovery() LIMIT 1', [60]).then(
+        () => 'answered',
+        (error: pg.DatabaseError) => error.message,
+      );
+      const ended = await eventually(async () => {
+        const found = await operator.query(
+          `SELECT ${by}(pid) AS done FROM pg_stat_activity WHERE state = 'active' AND query LIKE 'SELECT pg_sleep($1), %' AND wait_event = 'PgSleep'`,
+        );
+        return found.rowCount === 1 && found.rows;
+      }, 'the read is shown');
+      expect(ended).toEqual([{ done: true }]);
+      expect(await reading).toBe(why);
+    },
+  );
+
+  /**
+   * Keeps a read running by not consuming its rows. Once `isReadRunning` is true, alters its table and checks that the
+   * ALTER waits for the read.
+   */
+  async function alterTableDuringRead(
+    table: string,
+    isReadRunning: (operator: pg.Client) => Promise<unknown>,
+    text: string = `SELECT i, repeat('x', 50000) FROM ${table}`,
+  ): Promise<void> {
+    await sql(fixture.primary, `CREATE TABLE ${table} AS SELECT generate_series(1, 1000) AS i`);
+    const [reader, operator] = await Promise.all([connectClient(fixture), connectClient(fixture)]);
+    const { stream } = reader.connection;
+    stream.pause();
+    const reading = reader.query(text);
+    await eventually(() => isReadRunning(operator), 'the read is under way');
+    const changing = operator.query(`ALTER TABLE ${table} ADD COLUMN j int`);
+    const waiting = "SELECT FROM pg_stat_activity WHERE query LIKE 'ALTER TABLE%' AND wait_event_type = 'Lock'";
+    await eventually(async () => (await sql(fixture.primary, waiting)).length, 'the change waits').finally(() =>
+      stream.resume(),
+    );
+    expect((await reading).rowCount).toBe(1000);
+    await changing;
+  }
+
+  test('ALTER TABLE waits for a long read of the table', async () => {
+    const shown = "SELECT FROM pg_stat_activity WHERE query LIKE 'SELECT i, repeat%' AND wait_event = 'PgSleep'";
+    await alterTableDuringRead('long', async operator => (await operator.query(shown)).rowCount);
+  });
+
+  test('ALTER TABLE waits for a read that has just started', async () => {
+    const running =
+      "SELECT FROM pg_stat_activity WHERE query LIKE 'SELECT i, repeat%young' AND now() - query_start > '50 ms'";
+    await alterTableDuringRead('young', async () => (await sql(fixture.replicas[0] as TestMember, running)).length);
+  });
+
+  test.each([
+    ['paged', "SELECT i, repeat('x', 50000) FROM paged LIMIT 1000 OFFSET 0"],
+    ['tagged', "SELECT i, repeat('x', 50000) FROM tagged; /* controller='export' */"],
+    ['copied', "COPY (SELECT i, repeat('x', 50000) FROM copied) TO STDOUT (FORMAT csv)"],
+  ])('ALTER TABLE waits for a read that is %s', async (table, text) => {
+    const running = `SELECT FROM pg_stat_activity WHERE query LIKE '%FROM ${table}%' AND state = 'active' AND now() - query_start > '50 ms'`;
+    await alterTableDuringRead(table, async () => (await sql(fixture.replicas[0] as TestMember, running)).length, text);
+  });
+
+  const beginOnReplica = (c: pg.Client): Promise<unknown> =>
+    eventually(async () => {
+      await c.query('BEGIN READ ONLY');
+      if ((await c.query('SELECT pg_is_in_recovery() AS is')).rows[0].is) return true;
+      await c.query('ROLLBACK');
+      return false;
+    }, 'a replica has the transaction');
+
+  test('a long read outlasts a statement_timeout that its transaction has disabled', async () => {
+    const reader = await connectClient(fixture);
+    await reader.query('SET statement_timeout = 1000');
+    await beginOnReplica(reader);
+    await reader.query('SET LOCAL statement_timeout = 0');
+    const reading = reader.query('SELECT pg_sleep(60) AS lifted').catch(() => null);
+    const outlasts = `SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE query LIKE 'SELECT pg_sleep(60) AS lifted%OFFSET%'
+      AND wait_event = 'PgSleep' AND now() - query_start > '1100 ms'`;
+    await eventually(
+      async () => (await sql(fixture.primary, outlasts)).length,
+      'it is shown for longer than the limit',
+    );
+    await reading;
+    await reader.end();
+  });
+
+  test.each([
+    ['by_path', ['SET LOCAL search_path = nowhere, by_path']],
+    ['by_role', ['SET LOCAL ROLE by_role']],
+    [
+      'by_savepoint',
+      ['SET search_path = by_savepoint', 'SAVEPOINT s', 'SET LOCAL search_path = nowhere', 'ROLLBACK TO s'],
+    ],
+  ])('a long read locks the table that the name resolves to in its transaction: %s', async (tenant, texts) => {
+    await sql(fixture.primary, `CREATE ROLE ${tenant}; CREATE SCHEMA AUTHORIZATION ${tenant} CREATE TABLE own (i int)`);
+    const reader = await connectClient(fixture);
+    await eventually(
+      async () => (await reader.query(`TABLE ${tenant}.own`)) && (await lastRoute(reader)).startsWith('n2'),
+      'it is known',
+    );
+    await beginOnReplica(reader);
+    for (const text of texts) await reader.query(text);
+    const reading = reader.query('SELECT pg_sleep(60), count(*) FROM own').catch(() => null);
+    const holds = `SELECT pg_cancel_backend(pid) FROM pg_locks JOIN pg_stat_activity USING (pid)
+      WHERE relation = '${tenant}.own'::regclass AND query LIKE '%OFFSET%' AND wait_event = 'PgSleep'`;
+    await eventually(async () => (await sql(fixture.primary, holds)).length, 'the primary holds the table');
+    await reading;
+    await reader.end();
+  });
+
+  test('a long read holds no locks on the primary after its router stops', async () => {
+    const leaving = await startExtraProxy(fixture, {});
+    const reader = await connectClient(leaving);
+    await beginOnReplica(reader);
+    void reader.query('SELECT pg_sleep(60) AS orphan').catch(() => null);
+    const shown =
+      "SELECT FROM pg_stat_activity WHERE query LIKE 'SELECT pg_sleep(60) AS orphan%OFFSET%' AND wait_event = 'PgSleep'";
+    await eventually(async () => (await sql(fixture.primary, shown)).length, 'the read is shown');
+    await leaving.proxy.stop();
+    await eventually(async () => (await sql(fixture.primary, shown)).length === 0, 'it is shown no more');
+  });
+});
+
+test('only a superuser gets in when all server connections are in use', async () => {
+  const busy = await startExtraProxy(fixture, { maxServerConnections: 2, maxClients: 4, queueTimeoutMs: 6_000 });
+  await sql(fixture.primary, "CREATE ROLE plain LOGIN PASSWORD 'pw'");
+  const plain = { user: 'plain', password: 'pw' };
+  const lock = (c: pg.Client, key: number): Promise<pg.QueryResult> =>
+    c.query('SELECT pg_advisory_lock($1), current_user::text AS u', [key]);
+  const clients = await Promise.all([1, 2, 3, 4].map(() => connectClient(busy, plain)));
+  await Promise.all(clients.slice(0, 2).map(lock));
+  const refused = expect(lock(clients[2] as pg.Client, 2)).rejects.toMatchObject({ code: '53300' });
+  await expect(connectClient(busy, plain)).rejects.toMatchObject({ code: '53300' });
+  expect((await lock(await connectClient(busy), 3)).rows).toMatchObject([{ u: 'postgres' }]);
+  await refused;
+});
+
+test('a connection past its lifetime is replaced when it is idle', async () => {
+  const shortLived = await startExtraProxy(fixture, { serverLifetimeMs: 0 });
+  const c = await connectClient(shortLived);
+  const process = async (): Promise<unknown> => (await c.query('SELECT pg_backend_pid() AS p')).rows[0]?.p;
+  const first = await process();
+  await eventually(async () => (await process()) !== first, 'another process serves the client', 60_000);
+});

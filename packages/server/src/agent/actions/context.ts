@@ -1,0 +1,37 @@
+// The dependencies that the agent passes to its actions. Shared by the executor and the repair procedures.
+
+import type { EventDraft, EventKind, MemberId, Settings } from '@understudy/core/cluster';
+import type { PostgresServer } from '../../postgres/index.ts';
+import type { ServerMonitor } from '../monitoring/server-monitor.ts';
+import type { InstalledBinaries } from '../state/installed-binaries.ts';
+import type { LocalFactsTracker } from '../state/local-facts.ts';
+import type { PromiseFile } from '../state/promise-file.ts';
+import type { PromotionMarker } from '../state/promotion-marker.ts';
+
+/** Everything that an action needs to operate on the local server. */
+export interface ExecutorContext {
+  readonly member: MemberId;
+  readonly server: PostgresServer;
+  readonly binaries: InstalledBinaries;
+  readonly repository: Settings['repository'];
+  readonly promises: PromiseFile;
+  readonly facts: LocalFactsTracker;
+  readonly monitor: ServerMonitor;
+  readonly promotionMarker: PromotionMarker;
+  readonly now: () => number;
+  /** Returns the cluster's system identifier. Throws if the cluster has none yet. */
+  readonly systemId: () => string;
+  /**
+   * True if no other member runs on this machine, so that files outside the member's directory (tablespaces) also
+   * belong to this member.
+   */
+  readonly isOnlyMemberOnHost: () => boolean;
+  readonly emit: (kind: EventKind, message: string, inputs?: EventDraft['inputs']) => void;
+  /** Writes a line to the agent's log. */
+  readonly log: (line: string) => void;
+  /** Called when a long-running operation makes progress or ends. */
+  readonly onProgress: () => void;
+  readonly onLeft: () => void;
+  /** Called when the server has been released: it keeps running unmanaged, and the agent exits. */
+  readonly onReleased: () => void;
+}

@@ -1,0 +1,461 @@
+// Executes the actions that `decide` returns for the local server: start, follow, promote, fence, clone and so on. The
+// agent's loop starts an action and does not wait for it.
+
+import { type MemberOperation, parseStreamName } from '@understudy/core/cluster';
+import type { AgentAction, Decision } from '@understudy/core/failover';
+import {
+  ensureSlot,
+  initializeDataDirectory,
+  isDiskFullError,
+  PostgresError,
+  type StartRole,
+  sourceEndpoint,
+  type Upstream,
+  withConnection,
+} from '../../postgres/index.ts';
+import type { ExecutorContext } from './context.ts';
+import { assertServerOutlivesAgent } from './release-check.ts';
+import { cloneFromSource, rejoinCluster, replaceByClone } from './repair.ts';
+import { parseSynchronousStandbyNames } from './synchronous-names.ts';
+
+const SETTINGS_TIMEOUT_MS = 3000;
+const RELEASE_TIMEOUT_MS = 30_000;
+const PROMOTE_TIMEOUT_MS = 10_000;
+const CHECKPOINT_TIMEOUT_MS = 300_000;
+/** A failed action is retried with exponential backoff between these bounds. */
+const MIN_BACKOFF_MS = 100;
+const MAX_BACKOFF_MS = 5000;
+
+type LocalAction = Exclude<AgentAction, { kind: 'change-store' | 'alarm' }>;
+/** An action that changes the server and therefore takes time. */
+type ServerAction = Exclude<LocalAction, { kind: 'promise' | 'begin-confirm' | 'confirm' }>;
+
+/** Executes actions on the local server. Only one slow operation runs at a time, and only a fence may interrupt it. */
+export class ActionExecutor {
+  readonly #context: ExecutorContext;
+  #operation: MemberOperation | null = null;
+  #abort: AbortController | null = null;
+  readonly #failures = new Map<AgentAction['kind'], { readonly count: number; readonly untilMs: number }>();
+  #running: Promise<void> | null = null;
+  #fencing: Promise<void> | null = null;
+  #endedAtMs = Number.NEGATIVE_INFINITY;
+
+  constructor(context: ExecutorContext) {
+    this.#context = context;
+  }
+
+  /** The slow operation in progress, or null. */
+  get operation(): MemberOperation | null {
+    return this.#operation;
+  }
+
+  /** When the last action ended (monotonic clock). Observations from before that time are out of date. */
+  get endedAtMs(): number {
+    return this.#endedAtMs;
+  }
+
+  get busy(): boolean {
+    return this.#running !== null || this.#fencing !== null;
+  }
+
+  /** True if an action of this kind failed recently and its backoff has not expired. */
+  isBackingOff(kind: AgentAction['kind']): boolean {
+    return this.#context.now() < (this.#failures.get(kind)?.untilMs ?? 0);
+  }
+
+  /**
+   * Executes an action and resolves when it has succeeded or failed. A failure is emitted as an event instead of being
+   * thrown. Server actions other than a fence are skipped while another one is running.
+   */
+  async execute(action: LocalAction, reason: string, inputs: Decision['inputs']): Promise<void> {
+    switch (action.kind) {
+      case 'promise':
+        return this.#promise(action.term, reason, inputs);
+      case 'begin-confirm':
+        return this.#beginConfirm(action.term);
+      case 'confirm':
+        return this.#confirm(action.term, reason, inputs);
+      case 'fence':
+        return await this.#fence(action, reason, inputs);
+      default:
+        if (!this.busy) await this.#runExclusively(action, reason, inputs);
+    }
+  }
+
+  /**
+   * Aborts the running operation and fences the server.
+   *
+   * `decide` returns the fence again after every observation, so repeated calls join the fence in progress. If they
+   * resolved at once, the agent would wake and decide again in a tight loop, and the event that completes the fence
+   * would never be processed.
+   */
+  async #fence(
+    action: Extract<AgentAction, { kind: 'fence' }>,
+    reason: string,
+    inputs: Decision['inputs'],
+  ): Promise<void> {
+    this.#fencing ??= this.abort()
+      .then(() => this.#runExclusively(action, reason, inputs))
+      .finally(() => {
+        this.#fencing = null;
+      });
+    await this.#fencing;
+  }
+
+  async #runExclusively(action: ServerAction, reason: string, inputs: Decision['inputs']): Promise<void> {
+    this.#running = this.#run(action, reason, inputs).finally(() => {
+      this.#running = null;
+    });
+    await this.#running;
+  }
+
+  /** Aborts the running operation and waits until it has ended. */
+  async abort(): Promise<void> {
+    this.#abort?.abort();
+    await this.#running;
+  }
+
+  async #run(action: ServerAction, reason: string, inputs: Decision['inputs']): Promise<void> {
+    const { now, log } = this.#context;
+    const startMs = now();
+    this.#operation = toReportedOperation(action);
+    this.#abort = new AbortController();
+    try {
+      const { signal } = this.#abort;
+      await this.#apply(action, reason, inputs, signal).catch(async (error: unknown) => {
+        this.#freeSpaceOrRethrow(error);
+        await this.#apply(action, reason, inputs, signal);
+      });
+      log(`${action.kind} took ${Math.round(now() - startMs)} ms: ${reason}`);
+      this.#failures.delete(action.kind);
+    } catch (error) {
+      this.#recordFailure(action, error);
+    }
+    this.#endedAtMs = now();
+    try {
+      // No other decision may be made until the result of the action has been observed.
+      await this.#context.monitor.observeAgain();
+    } catch (error) {
+      this.#recordFailure(action, error);
+    } finally {
+      this.#operation = null;
+      this.#abort = null;
+    }
+  }
+
+  #promise(term: number, reason: string, inputs: Decision['inputs']): void {
+    try {
+      try {
+        this.#context.promises.promise(term);
+      } catch (error) {
+        this.#freeSpaceOrRethrow(error);
+        this.#context.promises.promise(term);
+      }
+      this.#failures.delete('promise');
+      this.#context.emit('promised', reason, { ...inputs, term });
+    } catch (error) {
+      this.#recordFailure({ kind: 'promise', term }, error);
+    }
+  }
+
+  /**
+   * Frees the reserved disk space after a disk-full error, so that the caller can retry once. Rethrows any other error.
+   */
+  #freeSpaceOrRethrow(error: unknown): void {
+    if (!isDiskFullError(error)) throw error;
+    this.#context.server.releaseDiskReserve();
+  }
+
+  #recordFailure(action: AgentAction, error: unknown): void {
+    const { facts, now, emit, member } = this.#context;
+    const count = (this.#failures.get(action.kind)?.count ?? 0) + 1;
+    this.#failures.set(action.kind, {
+      count,
+      untilMs: now() + Math.min(MAX_BACKOFF_MS, MIN_BACKOFF_MS * 2 ** Math.min(count - 1, 10)),
+    });
+    if (isRepair(action)) facts.recordRepair('failed', now());
+    const detail =
+      error instanceof PostgresError && error.detail
+        ? `: ${error.detail.trim().split('\n').slice(-3).join(' | ')}`
+        : '';
+    const message = `${member}: ${action.kind} failed: ${(error as Error).message}${detail}`;
+    emit(action.kind === 'clone' || action.kind === 'copy-source' ? 'clone-failed' : 'decision', message, {
+      failed: action.kind,
+    });
+  }
+
+  async #apply(action: ServerAction, reason: string, inputs: Decision['inputs'], signal: AbortSignal): Promise<void> {
+    const { server, facts, emit, member } = this.#context;
+    switch (action.kind) {
+      case 'initdb':
+        await initializeDataDirectory({ ...server.spec, signal });
+        return;
+      case 'start-isolated':
+        await this.#start({ role: 'replica', upstream: null });
+        return;
+      case 'start-primary':
+        await this.#startPrimary(action);
+        return;
+      case 'isolate':
+        await this.#isolate();
+        return;
+      case 'follow':
+        await this.#follow(action);
+        emit('following', reason, inputs);
+        return;
+      case 'promote':
+        await this.#promote(action);
+        emit('primary-promoted', reason, { ...inputs, term: action.term, timeline: action.timeline });
+        return;
+      case 'set-synchronous-names':
+        await server.setSynchronousNames(parseSynchronousStandbyNames(action.synchronousNames), SETTINGS_TIMEOUT_MS);
+        return;
+      case 'fence': {
+        const killed = await server.fence();
+        emit('server-fenced', reason, { ...inputs, killed });
+        return;
+      }
+      case 'shutdown':
+        await server.stop(action.timeoutMs);
+        return;
+      case 'clone':
+        await replaceByClone(this.#context, action, signal, operation => this.#reportProgress(operation));
+        facts.recordRepair('done', this.#context.now());
+        return;
+      case 'follow-source':
+        await this.#followSource(action);
+        emit('source-changed', reason, inputs);
+        return;
+      case 'copy-source':
+        await cloneFromSource(this.#context, action, signal, operation => this.#reportProgress(operation));
+        facts.recordRepair('done', this.#context.now());
+        return;
+      case 'rejoin':
+        await rejoinCluster(this.#context, action, signal, operation => this.#reportProgress(operation));
+        facts.recordRepair('done', this.#context.now());
+        return;
+      case 'slots':
+        for (const name of action.ensure) await server.ensureSlot(name, SETTINGS_TIMEOUT_MS);
+        for (const name of action.drop) await server.dropSlot(name, SETTINGS_TIMEOUT_MS);
+        return;
+      case 'release':
+        await assertServerOutlivesAgent(server.pid);
+        await server.release(RELEASE_TIMEOUT_MS);
+        facts.recordReleased();
+        return;
+      case 'end-release':
+        await server.detach();
+        this.#context.onReleased();
+        return;
+      case 'leave':
+        await server.stop(10_000);
+        emit('decision', `${member} has left the cluster.`);
+        this.#context.onLeft();
+        return;
+      default:
+        action satisfies never;
+    }
+  }
+
+  async #start(startAs: StartRole): Promise<void> {
+    const { server, monitor, facts } = this.#context;
+    await this.#useInstalledBinaries();
+    await server.start(startAs);
+    monitor.reset();
+    facts.resetServerFacts();
+    facts.recordStart(startAs.role);
+  }
+
+  /**
+   * Switches to the currently installed binaries, unless their major version differs from that of the data. In that
+   * case the previous binaries are tried, even though they may have been removed.
+   */
+  async #useInstalledBinaries(): Promise<void> {
+    const { server, binaries, log } = this.#context;
+    await binaries.refresh().catch((error: Error) => log(`the installed programs cannot be used: ${error.message}`));
+    if (binaries.provider.version.major === server.spec.provider.version.major) server.useProvider(binaries.provider);
+  }
+
+  #reportProgress(operation: MemberOperation): void {
+    this.#operation = operation;
+    this.#context.onProgress();
+  }
+
+  /**
+   * Stops the server from receiving WAL. If the walreceiver cannot be confirmed to have exited, the whole server is
+   * killed, because the member may vote only once it receives no more WAL.
+   */
+  async #isolate(): Promise<void> {
+    const { server, emit, log } = this.#context;
+    try {
+      await server.isolate(SETTINGS_TIMEOUT_MS);
+      // Replay must run, because a member that does not know where its WAL ends cannot be elected.
+      await server.resumeReplay(SETTINGS_TIMEOUT_MS).catch((error: Error) => log(`replay is paused: ${error.message}`));
+    } catch (error) {
+      const killed = await server.fence();
+      emit(
+        'server-fenced',
+        `The agent could not confirm that it had stopped receiving WAL (${(error as Error).message}), so it was killed.`,
+        { killed },
+      );
+    }
+  }
+
+  /**
+   * Records the barrier that replicas must reach before this primary opens: everything that it had flushed when it was
+   * first observed as a primary, since clients could read that data. Later commits wait for the replicas anyway,
+   * because `synchronous_standby_names` has been in effect since then.
+   */
+  #beginConfirm(term: number): void {
+    const { monitor, facts } = this.#context;
+    const observation = monitor.observation;
+    if (observation?.kind === 'primary') facts.recordOpenBarrier(term, observation.flushLsn, Date.now());
+    if (facts.previousStartedAtMs !== null) void this.#recordRestartBoundary(facts.previousStartedAtMs);
+  }
+
+  /**
+   * Records the transaction ID boundary of this restart, which resolves commits that were in flight when the previous
+   * postmaster exited. If it cannot be read, their status stays unknown.
+   */
+  async #recordRestartBoundary(before: number): Promise<void> {
+    const { server, facts } = this.#context;
+    const xidBoundary = await server.readStartXidBoundary(SETTINGS_TIMEOUT_MS).catch(() => null);
+    if (xidBoundary !== null && facts.previousStartedAtMs === before) facts.restart = { before, xidBoundary };
+  }
+
+  #confirm(term: number, reason: string, inputs: Decision['inputs']): void {
+    const { facts, emit } = this.#context;
+    facts.recordConfirmed(term);
+    emit('primary-confirmed', reason, { ...inputs, term });
+    this.#checkpoint();
+  }
+
+  /**
+   * Promotes the server.
+   *
+   * The server has run with an unsatisfiable `synchronous_standby_names` since it started, so it cannot acknowledge a
+   * commit until the rule's names take effect. PostgreSQL loads those during the promotion, each process at its own
+   * pace. A promotion that times out could still take effect at any later time, so the server is fenced in that case.
+   */
+  async #promote({ term, timeline, synchronousNames }: Extract<AgentAction, { kind: 'promote' }>): Promise<void> {
+    const { server, promotionMarker, facts } = this.#context;
+    const { synchronousNames: before } = await server.replicationSettings();
+    if (before.kind !== 'blocked') await server.setSynchronousNames({ kind: 'blocked' }, SETTINGS_TIMEOUT_MS);
+    promotionMarker.write(term);
+    const promoted = server.promote(timeline, PROMOTE_TIMEOUT_MS);
+    // Advancing the sequences runs in the background.
+    server
+      .advanceSequences(promoted, PROMOTE_TIMEOUT_MS)
+      .catch((error: Error) =>
+        this.#context.log(`sequences could not skip numbers after the promotion: ${error.message}`),
+      );
+    try {
+      const [{ xidBoundary }] = await Promise.all([
+        promoted,
+        server.requestSynchronousNames(parseSynchronousStandbyNames(synchronousNames)),
+      ]);
+      facts.xidBoundary = xidBoundary;
+    } catch (error) {
+      await server.fence();
+      promotionMarker.remove();
+      throw error;
+    }
+    promotionMarker.remove();
+  }
+
+  /**
+   * Starts the server as the primary. If its configuration has synchronous standby names of this term, they are kept.
+   * The store may lag behind them (a cohort is shrunk in PostgreSQL first), and the last acknowledged commits depend on
+   * the names that were in effect when the server stopped.
+   */
+  async #startPrimary({ term, synchronousNames }: Extract<AgentAction, { kind: 'start-primary' }>): Promise<void> {
+    const { synchronousNames: last } = await this.#context.server.replicationSettings();
+    const isFromThisTerm = last.kind === 'quorum' && last.names.every(name => parseStreamName(name)?.term === term);
+    await this.#start({
+      role: 'primary',
+      synchronousNames: isFromThisTerm ? last : parseSynchronousStandbyNames(synchronousNames),
+    });
+  }
+
+  /**
+   * Requests a checkpoint in the background.
+   *
+   * After a fast promotion, pg_control stays on the old timeline until the next checkpoint, which PostgreSQL spreads
+   * over minutes. A rewind, a restart and the inspection of a stopped server all rely on pg_control. The checkpoint is
+   * requested only once the primary is open, because it would slow down the first commits.
+   */
+  #checkpoint(): void {
+    const { server, emit } = this.#context;
+    server
+      .checkpoint(CHECKPOINT_TIMEOUT_MS)
+      .catch((error: Error) => emit('decision', `The checkpoint after the promotion failed: ${error.message}`));
+  }
+
+  async #follow(action: Extract<AgentAction, { kind: 'follow' }>): Promise<void> {
+    const upstream: Upstream = {
+      host: action.host,
+      port: action.port,
+      applicationName: action.applicationName,
+      slotName: action.slot,
+    };
+    await this.#streamFrom(upstream);
+  }
+
+  /**
+   * Streams from the source of a standby cluster. The slot is created first, so that the source retains all WAL from
+   * this point on.
+   */
+  async #followSource({
+    host,
+    port,
+    source,
+    applicationName,
+    slot,
+  }: Extract<AgentAction, { kind: 'follow-source' }>): Promise<void> {
+    const endpoint = sourceEndpoint(this.#context.server.spec, source, { host, port });
+    await withConnection(endpoint, { timeoutMs: SETTINGS_TIMEOUT_MS }, connection => ensureSlot(connection, slot));
+    await this.#streamFrom({ host, port, applicationName, slotName: slot, source });
+  }
+
+  async #streamFrom(upstream: Upstream): Promise<void> {
+    const { server } = this.#context;
+    if (server.pid === null) await this.#start({ role: 'replica', upstream });
+    else await server.follow(upstream, SETTINGS_TIMEOUT_MS);
+  }
+}
+
+/** Returns the operation that the member's report shows while the action runs. */
+function toReportedOperation(action: LocalAction): MemberOperation {
+  switch (action.kind) {
+    case 'initdb':
+      return { kind: 'initdb' };
+    case 'start-isolated':
+    case 'start-primary':
+      return { kind: 'starting' };
+    case 'promote':
+      return { kind: 'promoting' };
+    case 'clone':
+    case 'copy-source':
+      return { kind: 'cloning', bytesDone: 0, bytesTotal: null };
+    case 'rejoin':
+      return { kind: 'rewinding' };
+    case 'fence':
+    case 'shutdown':
+    case 'leave':
+      return { kind: 'stopping' };
+    default:
+      return { kind: 'reconfiguring' };
+  }
+}
+
+const REPAIRS: ReadonlySet<AgentAction['kind']> = new Set([
+  'clone',
+  'copy-source',
+  'rejoin',
+  'follow',
+  'start-isolated',
+]);
+
+function isRepair(action: AgentAction): boolean {
+  return REPAIRS.has(action.kind);
+}

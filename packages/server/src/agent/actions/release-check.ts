@@ -1,0 +1,46 @@
+// Checks before a release that PostgreSQL will keep running after the agent's service has exited.
+
+import { execFile } from 'node:child_process';
+import { readFile } from 'node:fs/promises';
+import { promisify } from 'node:util';
+import { PostgresError } from '../../postgres/index.ts';
+
+/** The values of systemd's KillMode that leave the other processes of a service running when its main process exits. */
+const SAFE_KILL_MODES: ReadonlySet<string> = new Set(['process', 'none']);
+
+/** Returns the systemd service named in the contents of /proc/PID/cgroup, or null if the process belongs to none. */
+export function parseSystemdService(cgroup: string): string | null {
+  const path = cgroup.split('\n').find(line => line.startsWith('0::') || line.includes(':name=systemd:'));
+  // A desktop terminal is a scope below user@UID.service, which does not stop when this process exits.
+  if (path?.endsWith('.scope')) return null;
+  return /\/([^/]+\.service)(\/|$)/.exec(path ?? '')?.[1] ?? null;
+}
+
+/**
+ * Checks that PostgreSQL would not be killed when this service exits, either by a systemd unit that kills all its
+ * processes or because the service is the first process of a container. An adopted server in another systemd unit
+ * passes the check.
+ *
+ * @throws `release-failed`
+ */
+export async function assertServerOutlivesAgent(pid: number | null): Promise<void> {
+  if (pid === null || process.platform !== 'linux') return;
+  if (process.ppid === 1)
+    throw new PostgresError(
+      'release-failed',
+      'this service is the first process of a container: PostgreSQL would end with it',
+    );
+  const [serverService, agentService] = await Promise.all(
+    [pid, 'self'].map(processId => readFile(`/proc/${processId}/cgroup`, 'utf8').then(parseSystemdService, () => null)),
+  );
+  if (serverService == null || serverService !== agentService) return;
+  const mode = await promisify(execFile)('systemctl', ['show', '--property=KillMode', '--value', serverService]).then(
+    ({ stdout }) => stdout.trim(),
+    () => 'unknown',
+  );
+  if (!SAFE_KILL_MODES.has(mode))
+    throw new PostgresError(
+      'release-failed',
+      `systemd would kill PostgreSQL with ${serverService} (KillMode=${mode}): set KillMode=process, and systemctl daemon-reload`,
+    );
+}

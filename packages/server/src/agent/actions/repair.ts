@@ -1,0 +1,257 @@
+// Brings a member's data directory back in line with its upstream, by a rewind or a new clone.
+//
+// A former primary may have WAL past the point where the new timeline forked. That WAL is saved first and its range is
+// reported (guarantee G7). Then a rewind is tried, and if that is not possible the member is cloned again. The old data
+// directory is kept as `<dataDirectory>.replaced` until the clone is complete.
+
+import { rename, rm, stat } from 'node:fs/promises';
+import { formatLsn, type Lsn, type MemberOperation, type SourceSpec } from '@understudy/core/cluster';
+import { type AgentAction, memberSlotName } from '@understudy/core/failover';
+import {
+  archiveDivergedWal,
+  cloneFromRepository,
+  cloneServer,
+  exists,
+  listLinkedTablespaces,
+  moveTablespacesAside,
+  PostgresError,
+  readWalFork,
+  removeReplacedTablespaces,
+  rewindServer,
+} from '../../postgres/index.ts';
+import { formatErrorWithDetail } from '../../postgres/os/errors.ts';
+import type { ExecutorContext } from './context.ts';
+
+/** If more WAL than this has diverged, it is not discarded automatically and an operator must intervene. */
+const MAX_DIVERGED_WAL_BYTES = 4 * 1024 ** 3;
+const STOP_TIMEOUT_MS = 10_000;
+const SOURCE_UNAVAILABLE_ERRORS: ReadonlySet<PostgresError['code']> = new Set([
+  'connection-refused',
+  'server-not-accepting',
+]);
+
+type ProgressCallback = (operation: MemberOperation) => void;
+type Clone = Extract<AgentAction, { kind: 'clone' }>;
+type Source = Pick<Clone, 'from' | 'host' | 'port'>;
+type Rejoin = Extract<AgentAction, { kind: 'rejoin' }>;
+
+/**
+ * Replaces the member's data with a clone of the primary. Diverged WAL is saved first (G7), and the old data is kept
+ * until the clone is complete.
+ */
+export async function replaceByClone(
+  context: ExecutorContext,
+  action: Clone,
+  signal: AbortSignal,
+  onProgress: ProgressCallback,
+): Promise<void> {
+  const { server } = context;
+  if (server.pid !== null) await server.stop(STOP_TIMEOUT_MS);
+  // A missing data directory or an unreadable timeline must not prevent the clone.
+  const fork =
+    action.lineage === undefined
+      ? null
+      : await readWalFork(server.spec.paths.dataDirectory, action.lineage).catch(() => null);
+  if (fork !== null) await saveDivergedWal(context, { fromLsn: fork.fromLsn, primary: action.from }, fork.endLsn);
+  await moveDataDirectoryAside(context);
+  await runClone(context, action, signal, onProgress);
+}
+
+/**
+ * Rewinds to, or clones, the source of a standby cluster. Diverged WAL is saved first, and the old data is kept until
+ * the clone is complete. The source, which was observed just before, holds the authoritative data.
+ */
+export async function cloneFromSource(
+  context: ExecutorContext,
+  { host, port, source, slot, forkLsn }: Extract<AgentAction, { kind: 'copy-source' }>,
+  signal: AbortSignal,
+  onProgress: ProgressCallback,
+): Promise<void> {
+  const { server, monitor } = context;
+  const from: Source = { from: 'the source', host, port };
+  // Use the report, because a replica that accepts no connections has no observation.
+  const serverReport = monitor.report();
+  if (forkLsn !== null) {
+    const endLsn = serverReport?.kind === 'replica' ? (serverReport.walEnd?.lsn ?? null) : null;
+    if (server.pid !== null) await server.stop(STOP_TIMEOUT_MS);
+    await saveDivergedWal(context, { fromLsn: forkLsn, primary: from.from }, endLsn);
+    // A rewind connects as a superuser. That password is known only if the source takes the same credentials as this
+    // cluster's members.
+    const hasSameCredentials =
+      source.user === null && source.tls === null && server.spec.credentials.source === undefined;
+    if (hasSameCredentials && (await tryRewind(context, from, slot, signal))) return;
+  }
+  await moveDataDirectoryAside(context);
+  await runClone(context, from, signal, onProgress, { source, slot });
+}
+
+/** Moves the data directory out of the way. The clone is renamed into its place once it is complete. */
+async function moveDataDirectoryAside(context: ExecutorContext): Promise<void> {
+  const { server } = context;
+  const { paths } = server.spec;
+  if (server.pid !== null) await server.stop(STOP_TIMEOUT_MS);
+  if (!(await exists(paths.dataDirectory))) return;
+  await removeReplaced(context);
+  await moveTablespacesAside(paths, context.isOnlyMemberOnHost());
+  await rename(paths.dataDirectory, replacedDirectory(context));
+}
+
+async function removeReplaced(context: ExecutorContext): Promise<void> {
+  const replaced = replacedDirectory(context);
+  await removeReplacedTablespaces(context.server.spec.paths, replaced, context.isOnlyMemberOnHost());
+  await rm(replaced, { recursive: true, force: true });
+}
+
+async function runClone(
+  context: ExecutorContext,
+  source: Source,
+  signal: AbortSignal,
+  onProgress: ProgressCallback,
+  standby: { readonly source: SourceSpec; readonly slot: string } | null = null,
+): Promise<void> {
+  const { server, member, emit } = context;
+  if (standby === null && (await tryRepository(context, source, signal))) return;
+  emit('clone-started', `${member} copies ${source.from}.`);
+  const { bytes, files } = await cloneServer(server.spec, {
+    source: { host: source.host, port: source.port },
+    ...(standby ? { standbyOf: standby.source } : {}),
+    systemId: context.systemId(),
+    slotName: standby?.slot ?? memberSlotName(member),
+    onProgress: progress => onProgress({ kind: 'cloning', ...progress }),
+    signal,
+  }).catch(async (error: unknown) => {
+    if (error instanceof PostgresError && error.code === 'disk-full') await removeOldDataForSpace(context, source);
+    throw error;
+  });
+  await removeReplaced(context);
+  emit('clone-finished', `${member} has a verified copy of ${source.from} (${files} files).`, { bytes, files });
+}
+
+/**
+ * Tries to clone from the backup repository. Returns false if none is configured or the restore failed, so the data
+ * must come from the source.
+ */
+async function tryRepository(context: ExecutorContext, source: Source, signal: AbortSignal): Promise<boolean> {
+  const { server, member, emit } = context;
+  const { fetchBackup, fetchWal } = context.repository;
+  if (fetchBackup === null || fetchWal === null) return false;
+  emit('clone-started', `${member} restores a backup from the repository.`);
+  try {
+    await cloneFromRepository(server.spec, {
+      repository: { fetchBackup, fetchWal },
+      source,
+      slotName: memberSlotName(member),
+      signal,
+    });
+  } catch (error) {
+    if (signal.aborted) throw error;
+    emit(
+      'decision',
+      `${member} cannot use the repository, and copies ${source.from} instead: ${formatErrorWithDetail(error as Error)}.`,
+    );
+    return false;
+  }
+  await removeReplaced(context);
+  emit('clone-finished', `${member} was restored from the repository, and has caught up with ${source.from}.`);
+  return true;
+}
+
+/**
+ * Repairs a member whose WAL continues past the fork point. Saves that WAL and reports its range, then rewinds the
+ * member if that is safe, and clones it otherwise. The old data directory is kept until the clone is complete.
+ */
+export async function rejoinCluster(
+  context: ExecutorContext,
+  action: Rejoin,
+  signal: AbortSignal,
+  onProgress: ProgressCallback,
+): Promise<void> {
+  const { server } = context;
+  const source: Source = { from: action.primary, host: action.host, port: action.port };
+  if (server.pid !== null) await server.stop(STOP_TIMEOUT_MS);
+  await saveDivergedWal(context, action, action.toLsn);
+  if (await tryRewind(context, source, memberSlotName(context.member), signal)) return;
+  // An interrupted rewind has already moved the data directory aside.
+  await moveDataDirectoryAside(context);
+  await runClone(context, source, signal, onProgress);
+}
+
+async function saveDivergedWal(
+  { server, member, emit }: ExecutorContext,
+  action: Pick<Rejoin, 'fromLsn' | 'primary'>,
+  endLsn: Lsn | null,
+): Promise<void> {
+  const archive = await archiveDivergedWal(server.spec, {
+    forkLsn: action.fromLsn,
+    name: `fork-${formatLsn(action.fromLsn).replace('/', '-')}`,
+    maxBytes: MAX_DIVERGED_WAL_BYTES,
+  });
+  const from = formatLsn(archive.fromLsn);
+  const to = formatLsn(endLsn ?? archive.toLsn);
+  const lostBytes = endLsn !== null && endLsn > archive.fromLsn ? Number(endLsn - archive.fromLsn) : null;
+  emit(
+    'wal-archived',
+    `${member} has WAL from ${from} to ${to} that ${action.primary} does not have. It was saved in ${archive.directory}.`,
+    {
+      from,
+      to,
+      bytes: lostBytes,
+      timeline: archive.timeline,
+    },
+  );
+}
+
+/** Returns false if a new clone is needed. */
+async function tryRewind(
+  context: ExecutorContext,
+  source: Source,
+  slot: string,
+  signal: AbortSignal,
+): Promise<boolean> {
+  const { server, member, emit } = context;
+  // Replaying CREATE TABLESPACE would point the link at the source's files if the source is on the same machine.
+  if (!context.isOnlyMemberOnHost() && (await listLinkedTablespaces(server.spec.paths.dataDirectory)).length > 0)
+    return false;
+  try {
+    const bytes = await rewindServer(server.spec, { source, slotName: slot, signal });
+    emit(
+      'rewind-finished',
+      `${member} was rewound to the point where its timeline and that of ${source.from} diverged.`,
+      { bytes },
+    );
+    return true;
+  } catch (error) {
+    // A clone would fail as well, and the data is worth keeping for the next attempt.
+    if (signal.aborted || (error instanceof PostgresError && SOURCE_UNAVAILABLE_ERRORS.has(error.code))) throw error;
+    emit('decision', `${member} cannot be rewound, and is copied again: ${(error as Error).message}.`);
+    return false;
+  }
+}
+
+/**
+ * Removes the old data after a clone did not fit beside it. The old data was only a precaution: the term's primary has
+ * everything that counts, and diverged WAL was saved. Without this, no further attempt could succeed.
+ */
+async function removeOldDataForSpace(context: ExecutorContext, source: Source): Promise<void> {
+  const replaced = replacedDirectory(context);
+  const hasOldData = await stat(replaced).then(
+    () => true,
+    () => false,
+  );
+  if (!hasOldData) return;
+  await removeReplaced(context);
+  context.emit(
+    'decision',
+    `The old data of ${context.member} was removed, because there was not enough space to keep it next to a copy of ${source.from}.`,
+  );
+}
+
+function replacedDirectory({ server }: ExecutorContext): string {
+  return `${server.spec.paths.dataDirectory}.replaced`;
+}
+
+/** Returns the system identifier, or throws `clone-failed` if the cluster has none yet. */
+export function requireSystemId(systemId: string | null): string {
+  if (systemId === null) throw new PostgresError('clone-failed', 'the cluster has no system identifier yet');
+  return systemId;
+}

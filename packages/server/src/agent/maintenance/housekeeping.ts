@@ -1,0 +1,55 @@
+// Periodic tasks that involve no decisions: limiting the size of the server log and advancing the replication slots of
+// other members.
+
+import { type Lsn, type MemberId, maxLsn, type ServerReport } from '@understudy/core/cluster';
+import { memberSlotName, type ObservedMember } from '@understudy/core/failover';
+import type { PostgresServer } from '../../postgres/index.ts';
+import { PeriodicTask } from './periodic-task.ts';
+
+/** A slot that no member streams from advances only when the agent advances it. Until then it retains WAL. */
+const SLOTS_INTERVAL_MS = 10_000;
+const LOG_INTERVAL_MS = 60_000;
+const QUERY_TIMEOUT_MS = 3000;
+
+/** Runs the log and slot housekeeping of the local server at fixed intervals. */
+export class Housekeeping {
+  readonly #server: PostgresServer;
+  readonly #slotsTask: PeriodicTask;
+  readonly #logTask: PeriodicTask;
+
+  constructor(server: PostgresServer, now: () => number) {
+    this.#server = server;
+    this.#slotsTask = new PeriodicTask(SLOTS_INTERVAL_MS, now);
+    this.#logTask = new PeriodicTask(LOG_INTERVAL_MS, now);
+  }
+
+  /** Runs the tasks that are due. Rejects if one fails, and that task is retried at its next interval. */
+  async runIfDue(
+    self: MemberId,
+    slots: readonly string[],
+    members: ReadonlyMap<MemberId, ObservedMember>,
+  ): Promise<void> {
+    if (this.#server.pid === null) return;
+    await this.#logTask.runIfDue(() => this.#server.rotateLog());
+    await this.#slotsTask.runIfDue(() => this.#advanceSlots(self, slots, members));
+  }
+
+  async #advanceSlots(
+    self: MemberId,
+    slots: readonly string[],
+    members: ReadonlyMap<MemberId, ObservedMember>,
+  ): Promise<void> {
+    for (const [id, { report }] of members) {
+      const lsn = id === self ? null : durableLsn(report.server);
+      if (lsn !== null && slots.includes(memberSlotName(id)))
+        await this.#server.advanceSlot(memberSlotName(id), lsn, QUERY_TIMEOUT_MS);
+    }
+  }
+}
+
+/** Returns an LSN up to which the member certainly has WAL on its own disk, or null if that is unknown. */
+function durableLsn(server: ServerReport): Lsn | null {
+  if (server.kind === 'primary') return server.flushLsn;
+  if (server.kind !== 'replica' || server.replayLsn === null) return null;
+  return maxLsn(server.receiveLsn ?? 0n, server.replayLsn);
+}

@@ -1,0 +1,169 @@
+// Coordinates the agent's background work apart from failover: restoring managed objects, and checking for corruption,
+// collation changes and shared tablespaces.
+
+import type {
+  ClusterState,
+  EventDraft,
+  EventKind,
+  MemberId,
+  MemberReport,
+  ServerProblem,
+} from '@understudy/core/cluster';
+import type { AgentView } from '@understudy/core/failover';
+import type { PostgresServer } from '../../postgres/index.ts';
+import { CollationCheck } from './collation-check.ts';
+import { CorruptionCheck } from './corruption-check.ts';
+import { ProblemTracker } from './problem-tracker.ts';
+import { Reconciler } from './reconciler.ts';
+import { TablespaceWatcher } from './tablespace-watcher.ts';
+
+/** If the agent's login has been refused for this long, further WAL replay is not expected to fix it. */
+const LOCKED_OUT_TIMEOUT_MS = 10_000;
+/** A new primary usually opens within this time. */
+const PRIMARY_OPENING_MS = 1000;
+
+interface MaintenanceDependencies {
+  readonly server: PostgresServer;
+  readonly now: () => number;
+  /** Clock for tasks that can be postponed while the cluster is idle. */
+  readonly maintenanceClock: () => number;
+  readonly emit: (kind: EventKind, message: string, inputs?: EventDraft['inputs']) => void;
+  readonly log: (line: string) => void;
+}
+
+/**
+ * Keeps the managed objects on the local server in place, and checks that its data is intact and not shared with
+ * another member. Problems that it cannot repair go into the member's report.
+ */
+export class Maintenance {
+  readonly #deps: MaintenanceDependencies;
+  readonly #problems: ProblemTracker;
+  readonly #reconciler: Reconciler;
+  readonly #corruption: CorruptionCheck;
+  readonly #collations: CollationCheck;
+  readonly #tablespaces: TablespaceWatcher;
+  #isCorrupt = false;
+  /** True if this server may have written to another member's tablespace files. */
+  #hasSharedTablespace = false;
+  #lockedOutSinceMs: number | null = null;
+  #primarySinceMs: number | null = null;
+  #isOpen = false;
+  #isBeingRebuilt = false;
+
+  constructor(deps: MaintenanceDependencies) {
+    const { server, now, maintenanceClock, emit } = deps;
+    this.#deps = deps;
+    this.#problems = new ProblemTracker(now, emit);
+    this.#reconciler = new Reconciler(server, maintenanceClock, restoredItems =>
+      emit('objects-restored', `Restored what Understudy needs: ${restoredItems.join('; ')}.`),
+    );
+    this.#corruption = new CorruptionCheck(server, now, maintenanceClock);
+    this.#collations = new CollationCheck(server, maintenanceClock);
+    this.#tablespaces = new TablespaceWatcher(server, ({ location }, outcome) => {
+      this.#hasSharedTablespace ||= outcome === 'shared-files';
+      emit(
+        'decision',
+        `The tablespace in ${location} has its own directory here, because another member runs on the same machine.`,
+      );
+    });
+  }
+
+  /** True if only a new clone can repair this member. */
+  get isDamaged(): boolean {
+    return this.#isCorrupt;
+  }
+
+  /** The fields for the member's report. Empty if there are no problems. */
+  get report(): Pick<MemberReport, 'findings' | 'isDamaged'> {
+    const findings: readonly ServerProblem[] = this.#problems.all;
+    return { ...(findings.length === 0 ? {} : { findings }), ...(this.#isCorrupt ? { isDamaged: true as const } : {}) };
+  }
+
+  /**
+   * Records the server's error message for a refused login, or null if the agent can log in.
+   *
+   * `isLockedOut` means that the login has been refused since the server started. Such a replica cannot recover: the
+   * fix is on the primary and could only arrive by streaming, which the agent cannot start without logging in.
+   */
+  recordLoginRefusal(problem: string | null, isLockedOut: boolean): void {
+    this.#problems.update('login-refused', problem);
+    if (problem === null || !isLockedOut) this.#lockedOutSinceMs = null;
+    else this.#lockedOutSinceMs ??= this.#deps.now();
+  }
+
+  /** Makes the next iteration reconcile the managed objects, because their desired state has changed. */
+  expedite(): void {
+    this.#reconciler.expedite();
+  }
+
+  /** Must be called before a clean shutdown of the server. */
+  async runBeforeShutdown(): Promise<void> {
+    if (this.#isOpen) await this.#reconciler.runBeforeShutdown();
+  }
+
+  /**
+   * Must be called in every iteration of the agent's loop. All work runs in the background. `isOpen` is true if this
+   * member is the primary and can acknowledge writes.
+   */
+  runIfDue(view: AgentView, report: MemberReport, isOpen: boolean): void {
+    this.#isOpen = isOpen;
+    const isLeader = view.state.rule?.primary === view.self && report.server.kind === 'primary' && !view.state.standby;
+    this.#primarySinceMs = isLeader ? (this.#primarySinceMs ?? this.#deps.now()) : null;
+    // Leave a new primary alone while it opens. If that takes long, a change to the replication role may be locking its
+    // replicas out, so reconcile anyway.
+    const mayWrite =
+      isOpen || (this.#primarySinceMs !== null && this.#deps.now() - this.#primarySinceMs > PRIMARY_OPENING_MS);
+    if (!view.local.busy && view.state.paused === null && view.state.released === undefined) this.#reconcile(mayWrite);
+    this.#checkData(view, report);
+  }
+
+  #reconcile(mayWrite: boolean): void {
+    void this.#reconciler.runIfDue(mayWrite).then(problem => {
+      if (problem !== undefined) this.#problems.update('own-objects-lost', problem);
+    });
+  }
+
+  /**
+   * Runs the data checks. A corrupt replica is cloned again. On the primary, or while there is no primary, an operator
+   * must decide.
+   */
+  #checkData({ state, self }: AgentView, { server, operation }: MemberReport): void {
+    this.#isBeingRebuilt = operation?.kind === 'cloning' || operation?.kind === 'rewinding';
+    if (this.#isBeingRebuilt) {
+      this.#hasSharedTablespace = false;
+      this.#isCorrupt = false;
+      this.#lockedOutSinceMs = null;
+      this.#tablespaces.setEnabled(false);
+      return;
+    }
+    this.#tablespaces.setEnabled(server.kind === 'replica' && !isOnlyMemberOnHost(state, self));
+    const isLeader = state.rule?.primary === self;
+    void this.#collations.runIfDue().then(problem => {
+      if (problem !== undefined) this.#problems.update('collation-changed', problem);
+    });
+    void this.#corruption.runIfDue(isLeader ? 'primary' : 'replica').then(
+      problem => {
+        // A result from before a clone or rewind began does not apply to the new data.
+        if (problem !== undefined && !this.#isBeingRebuilt) this.#recordCorruption(problem, isLeader);
+      },
+      (error: Error) => this.#deps.log(`looking for damage: ${error.message}`),
+    );
+  }
+
+  #recordCorruption(problem: string | null, isLeader: boolean): void {
+    this.#problems.update('primary-damaged', isLeader ? problem : null);
+    this.#problems.update('replica-damaged', isLeader ? null : problem);
+    this.#problems.update(
+      'tablespace-shared',
+      this.#hasSharedTablespace && !isLeader ? 'Its tablespace was that of another member' : null,
+    );
+    const isLockedOut =
+      this.#lockedOutSinceMs !== null && this.#deps.now() - this.#lockedOutSinceMs > LOCKED_OUT_TIMEOUT_MS;
+    this.#isCorrupt = !isLeader && (problem !== null || this.#hasSharedTablespace || isLockedOut);
+  }
+}
+
+/** True if no other member runs on this member's host. */
+export function isOnlyMemberOnHost({ members }: Pick<ClusterState, 'members'>, self: MemberId): boolean {
+  return Object.values(members).every(({ id, host }) => id === self || host !== members[self]?.host);
+}

@@ -1,0 +1,67 @@
+// Restores what Understudy needs in the local server after a DBA has changed or dropped it: the managed roles and
+// database, and the `pg_hba.conf` lines for its logins.
+
+import { PostgresError, type PostgresServer } from '../../postgres/index.ts';
+import { PeriodicTask } from './periodic-task.ts';
+
+/** A change to a managed object is noticed within this time, usually before the next login that depends on it. */
+const INTERVAL_MS = 2000;
+const QUERY_TIMEOUT_MS = 5000;
+
+/** Periodically reconciles the managed database objects and authentication rules. */
+export class Reconciler {
+  readonly #server: PostgresServer;
+  readonly #task: PeriodicTask;
+  readonly #onRestored: (restoredItems: readonly string[]) => void;
+  #wasPrimary = false;
+
+  constructor(server: PostgresServer, now: () => number, onRestored: (restoredItems: readonly string[]) => void) {
+    this.#server = server;
+    this.#task = new PeriodicTask(INTERVAL_MS, now);
+    this.#onRestored = onRestored;
+  }
+
+  expedite(): void {
+    this.#task.expedite();
+  }
+
+  /** Runs one last time before the server stops. After that, no session is left that could undo a recent change. */
+  async runBeforeShutdown(): Promise<void> {
+    this.#task.expedite();
+    await this.runIfDue(true);
+  }
+
+  /**
+   * Reconciles authentication rules on every server, and database objects only on a primary. Returns PostgreSQL's error
+   * message if they could not be restored, null if they are correct, and undefined if the run was not due or was
+   * inconclusive.
+   */
+  async runIfDue(isPrimary: boolean): Promise<string | null | undefined> {
+    if (isPrimary && !this.#wasPrimary) this.#task.expedite();
+    this.#wasPrimary = isPrimary;
+    return this.#server.pid === null ? undefined : this.#task.runIfDue(() => this.#reconcile(isPrimary));
+  }
+
+  async #reconcile(isPrimary: boolean): Promise<string | null | undefined> {
+    try {
+      const lines = await this.#server.reconcileConfigFiles();
+      if (lines.length > 0) this.#onRestored(lines);
+      if (!isPrimary) return null;
+      const restored = await this.#server.reconcileManagedObjects(QUERY_TIMEOUT_MS);
+      if (restored.length > 0) {
+        this.#onRestored(restored);
+        // A database that was just restored may contain more to repair, so run again soon.
+        this.#task.expedite();
+      }
+      return null;
+    } catch (error) {
+      // A lock on a catalog is temporary, and an unreachable server is reported elsewhere, so neither counts as a
+      // problem here.
+      if (error instanceof PostgresError && (error.code === 'query-failed' || error.code === 'authentication-failed')) {
+        if (/lock timeout/.test(error.message)) return undefined;
+        return error.message;
+      }
+      return undefined;
+    }
+  }
+}

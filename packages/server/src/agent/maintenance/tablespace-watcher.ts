@@ -1,0 +1,62 @@
+// Keeps members on the same machine from sharing tablespace directories.
+
+import { type FSWatcher, watch } from 'node:fs';
+import { join } from 'node:path';
+import {
+  hasOpenFilesUnder,
+  listLinkedTablespaces,
+  type PostgresServer,
+  relocateSharedTablespace,
+  type Tablespace,
+  type TablespaceRelocation,
+} from '../../postgres/index.ts';
+
+/**
+ * Gives a replica its own directory for each tablespace as soon as it has replayed CREATE TABLESPACE. Otherwise it
+ * would write to the same files as a primary on the same machine. A file system watch is used because the first table
+ * may follow within milliseconds.
+ */
+export class TablespaceWatcher {
+  readonly #server: PostgresServer;
+  readonly #onSeparated: (tablespace: Tablespace, outcome: TablespaceRelocation) => void;
+  #watcher: FSWatcher | null = null;
+  #queue: Promise<void> = Promise.resolve();
+
+  constructor(server: PostgresServer, onSeparated: (tablespace: Tablespace, outcome: TablespaceRelocation) => void) {
+    this.#server = server;
+    this.#onSeparated = onSeparated;
+  }
+
+  /**
+   * Must be called in every iteration of the agent's loop, with true if the server runs as a replica and shares its
+   * machine.
+   */
+  setEnabled(isEnabled: boolean): void {
+    if (isEnabled === (this.#watcher !== null)) return;
+    this.#watcher?.close();
+    this.#watcher = null;
+    if (!isEnabled) return;
+    try {
+      this.#watcher = watch(join(this.#server.spec.paths.dataDirectory, 'pg_tblspc'), () => this.#scheduleSeparation());
+      this.#watcher.on('error', () => this.setEnabled(false));
+    } catch {
+      // The directory is being replaced. The next iteration tries again.
+      return;
+    }
+    this.#scheduleSeparation();
+  }
+
+  #scheduleSeparation(): void {
+    this.#queue = this.#queue.then(() => this.#separate()).catch(() => undefined);
+  }
+
+  async #separate(): Promise<void> {
+    const { account, paths } = this.#server.spec;
+    for (const tablespace of await listLinkedTablespaces(paths.dataDirectory)) {
+      const outcome = await relocateSharedTablespace(account, paths, tablespace, location =>
+        hasOpenFilesUnder(paths.dataDirectory, location),
+      );
+      if (outcome !== 'not-shared') this.#onSeparated(tablespace, outcome);
+    }
+  }
+}

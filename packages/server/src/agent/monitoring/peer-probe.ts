@@ -1,0 +1,96 @@
+// Probes which other members this one can reach over TCP. The result goes into the member's report, where `decide` uses
+// it to distinguish a network partition from a slow server.
+
+import { connect } from 'node:net';
+import type { FailoverConfig, MemberId, MemberSpec, PeerReachability } from '@understudy/core/cluster';
+import {
+  computePeerProbeTimings,
+  type PeerProbeHistory,
+  type PeerProbeOutcome,
+  recordPeerProbe,
+  summarizeReachability,
+} from '@understudy/core/failover';
+
+/** Error codes that mean that the machine did not respond or that there is no route to it. */
+const UNREACHABLE_ERRORS: ReadonlySet<string | undefined> = new Set([
+  'ETIMEDOUT',
+  'EHOSTUNREACH',
+  'ENETUNREACH',
+  'EHOSTDOWN',
+  'ENETDOWN',
+]);
+/**
+ * Name resolution may take this many times the connect timeout. After that the attempt is dropped, since slow DNS is no
+ * evidence about the machine.
+ */
+const DNS_TIMEOUT_FACTOR = 4;
+
+/**
+ * Connects to the other members' PostgreSQL ports for as long as some member receives nothing from the primary (see
+ * `selectPeersToProbe`). A machine that is merely busy still responds, because its kernel completes the handshake.
+ */
+export class PeerProbe {
+  readonly #config: FailoverConfig;
+  readonly #onChange: () => void;
+  #targets: readonly MemberSpec[] = [];
+  #attempts = new Map<MemberId, PeerProbeHistory>();
+  #timer: NodeJS.Timeout | null = null;
+
+  constructor(config: FailoverConfig, onChange: () => void) {
+    this.#config = config;
+    this.#onChange = onChange;
+  }
+
+  /** Sets the members to probe. An empty list stops probing and discards the results. */
+  setTargets(targets: readonly MemberSpec[]): void {
+    this.#targets = targets;
+    if (targets.length === 0) {
+      if (this.#timer) clearInterval(this.#timer);
+      this.#timer = null;
+      this.#attempts = new Map();
+    } else if (!this.#timer) {
+      this.#timer = setInterval(() => this.#probeAll(), computePeerProbeTimings(this.#config).intervalMs);
+      this.#probeAll();
+    }
+  }
+
+  /** Returns the probe results so far, or null while no member is being probed. */
+  reachability(silentMs: number): PeerReachability | null {
+    return this.#timer ? summarizeReachability(Math.round(silentMs), this.#attempts) : null;
+  }
+
+  #probeAll(): void {
+    const attempts = this.#attempts;
+    for (const { id, host, port } of this.#targets) {
+      void probeTcpPort(host, port, computePeerProbeTimings(this.#config).timeoutMs).then(outcome => {
+        attempts.set(id, recordPeerProbe(attempts.get(id), outcome));
+        if (attempts === this.#attempts) this.#onChange();
+      });
+    }
+  }
+}
+
+/** Opens a TCP connection and closes it at once. PostgreSQL does not log such connections. Never rejects. */
+export function probeTcpPort(host: string, port: number, timeoutMs: number): Promise<PeerProbeOutcome> {
+  return new Promise(resolve => {
+    const socket = connect({ host, port });
+    const settle = (outcome: PeerProbeOutcome): void => {
+      clearTimeout(timer);
+      socket.destroy();
+      resolve(outcome);
+    };
+    // If this process was stalled, the result may already be pending. `setImmediate` lets the event loop deliver it
+    // before the timeout takes effect.
+    const settleAfter = (outcome: PeerProbeOutcome, ms: number): NodeJS.Timeout =>
+      setTimeout(() => setImmediate(() => settle(outcome)), ms);
+    let timer = settleAfter('untried', DNS_TIMEOUT_FACTOR * timeoutMs);
+    socket.once('connectionAttempt', () => {
+      clearTimeout(timer);
+      timer = settleAfter('lost', timeoutMs);
+    });
+    socket.once('connect', () => settle('reached'));
+    socket.once('error', (error: NodeJS.ErrnoException) =>
+      settle(UNREACHABLE_ERRORS.has(error.code) ? 'lost' : error.code === 'ECONNREFUSED' ? 'refused' : 'untried'),
+    );
+  });
+}

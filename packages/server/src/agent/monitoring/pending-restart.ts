@@ -1,0 +1,81 @@
+// Finds out what a restart of the local server would change, for the member's report.
+
+import type { MemberReport } from '@understudy/core/cluster';
+import type { PendingSettings, PostgresServer } from '../../postgres/index.ts';
+import type { InstalledBinaries } from '../state/installed-binaries.ts';
+
+/** Settings change rarely, and reading them costs more than a normal observation. */
+const INTERVAL_MS = 5000;
+/** Checking the binaries only takes one `stat` call. */
+const BINARIES_INTERVAL_MS = 1000;
+const QUERY_TIMEOUT_MS = 2000;
+
+/**
+ * Within this time after new binaries were installed, every agent with a responsive server has reported them, unless
+ * its machine is very slow.
+ */
+export const INSTALLED_VERSION_REPORT_DELAY_MS: number = BINARIES_INTERVAL_MS + QUERY_TIMEOUT_MS;
+
+/**
+ * Periodically checks for settings that are pending a restart and for newly installed binaries. Only one check runs at
+ * a time.
+ */
+export class PendingRestartMonitor {
+  readonly #server: PostgresServer;
+  readonly #binaries: InstalledBinaries;
+  readonly #now: () => number;
+  readonly #maintenanceClock: () => number;
+  #pending: PendingSettings | null = null;
+  #settingsCheckedAtMs = Number.NEGATIVE_INFINITY;
+  #binariesDueAtMs = Number.NEGATIVE_INFINITY;
+  #isChecking = false;
+
+  /** @param maintenanceClock Clock that schedules the check of the settings. */
+  constructor(server: PostgresServer, binaries: InstalledBinaries, now: () => number, maintenanceClock: () => number) {
+    this.#maintenanceClock = maintenanceClock;
+    this.#server = server;
+    this.#binaries = binaries;
+    this.#now = now;
+  }
+
+  /** The fields for the member's report. Values that are not known yet are omitted. */
+  get report(): Pick<MemberReport, 'installedVersion' | 'pendingRestart' | 'limits'> {
+    return { installedVersion: this.#binaries.version, ...this.#pending };
+  }
+
+  /** Discards the result. Call this when the settings change or the postmaster starts or exits. */
+  reset(): void {
+    this.#pending = null;
+    this.#settingsCheckedAtMs = Number.NEGATIVE_INFINITY;
+  }
+
+  /** Runs the checks that are due. Rejects if one fails, and that check is retried later. */
+  async checkIfDue(): Promise<void> {
+    if (this.#isChecking || this.#server.pid === null) return;
+    this.#isChecking = true;
+    try {
+      await this.#checkSettings();
+      await this.#checkBinaries();
+    } finally {
+      this.#isChecking = false;
+    }
+  }
+
+  /** Unusable binaries, as during an installation, are checked again after the longer interval. */
+  async #checkBinaries(): Promise<void> {
+    const now = this.#now();
+    if (now < this.#binariesDueAtMs) return;
+    this.#binariesDueAtMs = now + INTERVAL_MS;
+    await this.#binaries.refresh();
+    this.#binariesDueAtMs = now + BINARIES_INTERVAL_MS;
+  }
+
+  async #checkSettings(): Promise<void> {
+    const now = this.#maintenanceClock();
+    if (now - this.#settingsCheckedAtMs < INTERVAL_MS) return;
+    this.#settingsCheckedAtMs = now;
+    const { pid } = this.#server;
+    const pendingSettings = await this.#server.readPending(QUERY_TIMEOUT_MS);
+    if (this.#server.pid === pid && this.#settingsCheckedAtMs === now) this.#pending = pendingSettings;
+  }
+}

@@ -1,0 +1,405 @@
+// Observes the local PostgreSQL server and its disk, and derives the `ServerReport` that the member publishes.
+//
+// An observation queries the server over a persistent connection. A ping opens a new connection without logging in,
+// which distinguishes a hung server from one that is only waiting for a lock.
+
+import type { FailoverConfig, ServerReport } from '@understudy/core/cluster';
+import {
+  type DiskReport,
+  isProcessStopped,
+  PostgresError,
+  type PostgresServer,
+  readReplayingWalFile,
+  readVitals,
+  type ServerObservation,
+} from '../../postgres/index.ts';
+import { HangTimer } from './hang-timer.ts';
+import { ReceiverMessageClock } from './receiver-message-clock.ts';
+
+/** How often the disk is probed. Each probe is a write and an fsync. */
+const DISK_INTERVAL_MS = 1000;
+/** The disk is still probed in idle mode, because other programs can fill it. */
+const IDLE_DISK_INTERVAL_MS = 3000;
+/**
+ * A server is reported as unresponsive after this long without a response. A shorter delay is normal on a busy machine,
+ * and would make routers hold requests needlessly.
+ */
+const UNRESPONSIVE_AFTER_MS = 1000;
+/**
+ * A replica counts as closed only after this long, because one that is about to accept connections briefly looks the
+ * same.
+ */
+const CLOSED_AFTER_MS = 1000;
+/**
+ * Timeout of an observation. It doubles after each failure, up to the maximum, because short observations would never
+ * complete on an overloaded machine.
+ */
+const OBSERVE_TIMEOUT_MS = 1000;
+const MAX_OBSERVE_TIMEOUT_MS = 8000;
+/**
+ * How often an observation includes a ping, which costs the server a process. That can be rare: a stopped postmaster is
+ * detected from outside in every iteration, and other causes, such as a hung disk, usually block the observation too.
+ */
+const HEALTHY_PING_INTERVAL_MS = 10_000;
+/** Interval and timeout of pings while the server does not respond to observations. */
+const UNRESPONSIVE_PING_INTERVAL_MS = 500;
+const PING_TIMEOUT_MS = 1500;
+/** Error codes that prove that the server is alive, because it sent them. */
+const SERVER_ALIVE_ERRORS: ReadonlySet<string> = new Set(['authentication-failed', 'query-failed']);
+
+/**
+ * Monitors one server. The latest result is always available without waiting, so a hung server cannot hang its agent.
+ *
+ * Every observation has a timeout, and a refused login counts as a response. At most one periodic observation runs at a
+ * time. Observations after an action may overlap with it, and the one that started last wins.
+ */
+export class ServerMonitor {
+  readonly #server: PostgresServer;
+  readonly #config: FailoverConfig;
+  readonly #now: () => number;
+  readonly #isIdle: () => boolean;
+  #report: ServerReport | null = null;
+  #observation: ServerObservation | null = null;
+  #systemId: string | null = null;
+  /** When the running server last responded, or null if it has not yet. */
+  #respondedAtMs: number | null = null;
+  /** Since when the server has appeared to be a replica that accepts no connections. */
+  #closedSinceMs: number | null = null;
+  #failedObservations = 0;
+  /** When the last successful ping began, and when the last ping outside an observation was sent. */
+  #pingSucceededAtMs = Number.NEGATIVE_INFINITY;
+  #pingSentAtMs = Number.NEGATIVE_INFINITY;
+  /** True if the server recently responded to a ping although it does not respond to observations. */
+  #respondsToPing = false;
+  #loginError: string | null = null;
+  #isStopped = false;
+  readonly #hangTimer: HangTimer;
+  readonly #messageClock = new ReceiverMessageClock();
+  /** The result of the last disk probe if it found a problem, otherwise null. */
+  #diskProblem: { readonly report: DiskReport; readonly sinceMs: number } | null = null;
+  /** Measures how long a disk probe has been pending, discounting time during which the machine was starved of CPU. */
+  readonly #diskHangTimer: HangTimer;
+  #diskProbedAtMs = Number.NEGATIVE_INFINITY;
+  #observing: Promise<void> | null = null;
+  #observedAtMs = Number.NEGATIVE_INFINITY;
+  #observeDurationMs = 0;
+  #validAsOfMs = Number.NEGATIVE_INFINITY;
+
+  constructor(server: PostgresServer, config: FailoverConfig, now: () => number, isIdle: () => boolean) {
+    this.#isIdle = isIdle;
+    this.#server = server;
+    this.#config = config;
+    this.#now = now;
+    this.#hangTimer = new HangTimer(config.heartbeatMs * 2);
+    this.#diskHangTimer = new HangTimer(config.heartbeatMs * 2);
+  }
+
+  /** The last complete observation of the running server. */
+  get observation(): ServerObservation | null {
+    return this.#observation;
+  }
+
+  /** When the running server last responded (monotonic clock), or 0 if it has not yet. */
+  get respondedAtMs(): number {
+    return this.#respondedAtMs ?? 0;
+  }
+
+  /** When the last observation ended, successfully or not. */
+  get observedAtMs(): number {
+    return this.#observedAtMs;
+  }
+
+  /** How long the last observation took. */
+  get observeDurationMs(): number {
+    return this.#observeDurationMs;
+  }
+
+  /**
+   * When the last successful observation began (monotonic clock). The report reflects the server's state at or after
+   * that time.
+   */
+  get validAsOfMs(): number {
+    return this.#validAsOfMs;
+  }
+
+  /** The server's error message if it rejects the agent's login or query, otherwise null. */
+  get loginError(): string | null {
+    return this.#loginError;
+  }
+
+  /** True if the running server has not responded to an observation since it started. */
+  get hasNeverResponded(): boolean {
+    return this.#respondedAtMs === null;
+  }
+
+  /** True if the last observation and the last disk probe both succeeded. */
+  get isHealthy(): boolean {
+    return (
+      this.#failedObservations === 0 && this.#loginError === null && this.#diskProblem === null && !this.#isStopped
+    );
+  }
+
+  /** True if the postmaster was stopped by a signal at the last check of its process state. */
+  get isStopped(): boolean {
+    return this.#isStopped;
+  }
+
+  /** How long the disk has been full, whether or not the server runs. Null if it has free space. */
+  get diskFullForMs(): number | null {
+    return this.#diskProblem?.report.kind === 'full' ? Math.round(this.#now() - this.#diskProblem.sinceMs) : null;
+  }
+
+  get systemId(): string | null {
+    return this.#systemId;
+  }
+
+  /**
+   * Must be called in every iteration of the agent's loop. Accumulates the time for which the server or its disk has
+   * not responded.
+   */
+  updateHangTimers(): void {
+    const { pid } = this.#server;
+    if (pid === null) return;
+    const now = this.#now();
+    if (this.#diskProblem?.report.kind === 'hanging') this.#diskHangTimer.measure(now, readVitals(pid), false);
+    this.#isStopped = isProcessStopped(pid);
+    // Process statistics are read only for an unresponsive server, because that takes several file reads per process.
+    const isUnresponsive = this.#isStopped || this.#hangTimer.weightedHangMs > this.#config.heartbeatMs;
+    if (isUnresponsive && now - this.#pingSentAtMs >= UNRESPONSIVE_PING_INTERVAL_MS) {
+      this.#pingSentAtMs = now;
+      void this.#ping(PING_TIMEOUT_MS);
+    }
+    // A ping counts only if it is recent and more recent than the last response.
+    this.#respondsToPing =
+      this.#pingSucceededAtMs > (this.#respondedAtMs ?? 0) && now - this.#pingSucceededAtMs < PING_TIMEOUT_MS;
+    this.#hangTimer.measure(now, isUnresponsive ? readVitals(pid) : null, this.#respondsToPing);
+  }
+
+  async #ping(timeoutMs: number): Promise<boolean> {
+    const { pid } = this.#server;
+    const startMs = this.#now();
+    const pingSucceeded = await this.#server.ping(timeoutMs);
+    if (pingSucceeded && this.#server.pid === pid) this.#pingSucceededAtMs = Math.max(this.#pingSucceededAtMs, startMs);
+    return pingSucceeded;
+  }
+
+  /** Returns the server's current state, or null if nothing is known since the postmaster last started or exited. */
+  report(): ServerReport | null {
+    const hangMs = Math.round(this.#hangTimer.weightedHangMs);
+    if (this.#report?.kind === 'starting') return { ...this.#report, sinceMs: hangMs };
+    if (this.#report?.kind !== 'primary' && this.#report?.kind !== 'replica') return this.#report;
+    const was = this.#report.kind;
+    // If logins are waiting for a lock, a router's transaction may be holding it. The router would withhold its COMMIT
+    // from a server that is reported as unresponsive, which would be a deadlock, so allow more time.
+    const thresholdMs = this.#respondsToPing
+      ? this.#config.hangTimeoutMs
+      : Math.min(UNRESPONSIVE_AFTER_MS, this.#config.hangTimeoutMs);
+    if (hangMs >= thresholdMs) return { kind: 'unresponsive', forMs: hangMs, was };
+    return this.#diskFailureReport(was) ?? this.#report;
+  }
+
+  /** Must be called whenever the postmaster starts or exits. Discards everything except the state of the disk. */
+  reset(): void {
+    this.#observation = null;
+    this.#respondedAtMs = null;
+    this.#closedSinceMs = null;
+    this.#failedObservations = 0;
+    this.#pingSucceededAtMs = Number.NEGATIVE_INFINITY;
+    this.#loginError = null;
+    this.#respondsToPing = false;
+    this.#isStopped = false;
+    this.#hangTimer.restart(this.#now());
+    this.#report = this.#server.pid === null ? null : { kind: 'starting', sinceMs: 0 };
+  }
+
+  /** Observes the server, or joins the periodic observation that is in progress. */
+  async observe(): Promise<void> {
+    this.#observing ??= this.#timedObserve().finally(() => {
+      this.#observing = null;
+    });
+    await this.#observing;
+  }
+
+  /** Always starts a new observation, because one in progress may predate the change that the caller has just made. */
+  async observeAgain(): Promise<void> {
+    await this.#timedObserve();
+  }
+
+  async #timedObserve(): Promise<void> {
+    const startMs = this.#now();
+    await this.#observe().finally(() => {
+      this.#observedAtMs = this.#now();
+      this.#observeDurationMs = this.#observedAtMs - startMs;
+    });
+  }
+
+  /** Repeats the observation if the postmaster started or exited during it. */
+  async #observe(): Promise<void> {
+    for (;;) {
+      const { pid } = this.#server;
+      if (pid === null) await this.#observeStopped();
+      else await this.#observeRunning(pid);
+      if (this.#server.pid === pid) return;
+    }
+  }
+
+  async #observeRunning(pid: number): Promise<void> {
+    const startMs = this.#now();
+    try {
+      if (this.#respondedAtMs === null) {
+        if (this.#server.isLoginBlocked || this.#failedObservations > 0)
+          await this.#server.probeLogin(OBSERVE_TIMEOUT_MS);
+        if (!(await this.#server.acceptsConnections())) return await this.#observeClosed(pid, startMs);
+      }
+      const timeoutMs = this.#observeTimeoutMs();
+      const isPingDue = startMs - this.#pingSucceededAtMs >= HEALTHY_PING_INTERVAL_MS;
+      const [observed, pingSucceeded] = await Promise.all([
+        this.#server.observe(timeoutMs, 'kept'),
+        isPingDue ? this.#ping(timeoutMs) : true,
+      ]);
+      if (this.#server.pid !== pid) return;
+      if (!pingSucceeded) throw new PostgresError('server-unresponsive', 'it takes no new connection');
+      this.#loginError = null;
+      // An observation that started later has already delivered a newer result.
+      if (startMs < this.#validAsOfMs) return;
+      this.#respondedAtMs = this.#now();
+      // PostgreSQL has flushed more WAL, so the disk is not hung.
+      if (
+        observed.kind === 'primary' &&
+        this.#observation?.kind === 'primary' &&
+        observed.flushLsn > this.#observation.flushLsn
+      )
+        this.#diskHangTimer.restart(this.#respondedAtMs);
+      this.#observation = this.#withMessageAge(observed, this.#respondedAtMs);
+      this.#report = toServerReport(this.#observation);
+      this.#systemId = observed.systemId;
+      this.#failedObservations = 0;
+      this.#hangTimer.restart(this.#respondedAtMs);
+      this.#validAsOfMs = startMs;
+      this.#probeDisk();
+    } catch (error) {
+      if (!(error instanceof PostgresError)) throw error;
+      if (this.#server.pid !== pid) return;
+      if (SERVER_ALIVE_ERRORS.has(error.code)) this.#recordLoginError(error.message);
+      else this.#failedObservations += 1;
+      if (this.#respondedAtMs === null) this.#recordStarting(pid);
+    }
+  }
+
+  /**
+   * Handles a server that accepts no connections. It is reported as starting, unless it is a replica that has been
+   * closed for a while.
+   */
+  async #observeClosed(pid: number, startMs: number): Promise<void> {
+    const isClosed = await this.#server.isClosed();
+    if (this.#server.pid !== pid) return;
+    this.#closedSinceMs = isClosed ? (this.#closedSinceMs ?? startMs) : null;
+    const isBrieflyClosed =
+      this.#closedSinceMs !== null && startMs - this.#closedSinceMs < CLOSED_AFTER_MS && !this.#server.isLoginBlocked;
+    if (this.#closedSinceMs === null || isBrieflyClosed) return this.#recordStarting(pid);
+    const observed = await this.#server.observeClosed();
+    if (this.#server.pid !== pid || startMs < this.#validAsOfMs) return;
+    this.#report = observed;
+    this.#validAsOfMs = startMs;
+    if (observed.kind === 'replica') this.#hangTimer.restart(this.#now());
+  }
+
+  #withMessageAge(observed: ServerObservation, nowMs: number): ServerObservation {
+    if (observed.kind !== 'replica') return observed;
+    const { receiver, source } = observed;
+    const receipt =
+      receiver && source ? { pid: source.pid, receivedAt: source.receivedAt, ageMs: receiver.lastMessageAgeMs } : null;
+    const lastMessageAgeMs = this.#messageClock.update(receipt, nowMs);
+    return { ...observed, receiver: receiver && { ...receiver, lastMessageAgeMs } };
+  }
+
+  /**
+   * A server that responded before is still working, so the last observation stays valid. One that has refused the
+   * agent since it started is in an unknown state, and gets the same time as a starting server.
+   */
+  #recordLoginError(message: string): void {
+    this.#loginError = message;
+    this.#failedObservations = 0;
+    if (this.#respondedAtMs !== null) this.#hangTimer.restart(this.#now());
+  }
+
+  #recordStarting(pid: number): void {
+    if (this.#server.pid !== pid) return;
+    const replaying = readReplayingWalFile(pid);
+    this.#report = { kind: 'starting', sinceMs: 0, ...(replaying === null ? {} : { replaying }) };
+  }
+
+  #observeTimeoutMs(): number {
+    return (
+      Math.min(OBSERVE_TIMEOUT_MS, this.#config.hangTimeoutMs) *
+      Math.min(2 ** this.#failedObservations, MAX_OBSERVE_TIMEOUT_MS / OBSERVE_TIMEOUT_MS)
+    );
+  }
+
+  async #observeStopped(): Promise<void> {
+    const startMs = this.#now();
+    // If the directory has no system identifier, the report explains what is wrong with it.
+    const [stopped, systemId] = await Promise.all([
+      this.#server.reportStopped(),
+      this.#server.systemId().catch(() => null),
+    ]);
+    if (this.#server.pid !== null) return;
+    this.#observation = null;
+    this.#report = stopped;
+    this.#validAsOfMs = startMs;
+    this.#systemId = stopped.kind === 'absent' ? null : systemId;
+    if (stopped.kind !== 'absent') this.#probeDisk();
+  }
+
+  /** Probes the disk in the background, so that a hung disk does not block the observation. */
+  #probeDisk(): void {
+    const now = this.#now();
+    if (now - this.#diskProbedAtMs < (this.#isIdle() ? IDLE_DISK_INTERVAL_MS : DISK_INTERVAL_MS)) return;
+    this.#diskProbedAtMs = now;
+    void this.#server.probeDisk(DISK_INTERVAL_MS).then(report => {
+      const hasProblem = report.kind !== 'healthy';
+      if (this.#diskProblem?.report.kind !== 'hanging') this.#diskHangTimer.restart(this.#now());
+      this.#diskProblem = hasProblem ? { report, sinceMs: this.#diskProblem?.sinceMs ?? now } : null;
+    });
+  }
+
+  #diskFailureReport(was: 'primary' | 'replica'): ServerReport | null {
+    if (!this.#diskProblem || this.#diskProblem.report.kind === 'full') return null;
+    const { report, sinceMs } = this.#diskProblem;
+    const isHanging = report.kind === 'hanging';
+    const forMs = Math.round(isHanging ? this.#diskHangTimer.weightedHangMs : this.#now() - sinceMs);
+    return isHanging && forMs < UNRESPONSIVE_AFTER_MS ? null : { kind: 'failing', was, fault: 'fsync', forMs };
+  }
+}
+
+/** Extracts the part of an observation that is published to the other members. */
+function toServerReport(observed: ServerObservation): ServerReport {
+  if (observed.kind === 'primary') {
+    const {
+      kind,
+      timeline,
+      history,
+      insertLsn,
+      flushLsn,
+      senders,
+      synchronousNames,
+      synchronousNamesInForce,
+      failoverSlots,
+    } = observed;
+    return {
+      kind,
+      timeline,
+      history,
+      insertLsn,
+      flushLsn,
+      senders,
+      synchronousNames,
+      synchronousNamesInForce,
+      failoverSlots: failoverSlots ?? [],
+    };
+  }
+  const { kind, timeline, history, receiveLsn, replayLsn, walEnd, receiver, replayPaused, followsAs } = observed;
+  const { followsAt = null, replayedCommitAtMs = null, lacks } = observed;
+  const replay = { receiveLsn, replayLsn, replayPaused, replayedCommitAtMs, ...(lacks ? { lacks } : {}) };
+  return { kind, timeline, history, walEnd, receiver, followsAs, followsAt, ...replay };
+}

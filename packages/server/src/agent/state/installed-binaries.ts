@@ -1,0 +1,61 @@
+// Tracks the installed PostgreSQL binaries, so that a minor upgrade is reported and takes effect at the next start.
+
+import { stat } from 'node:fs/promises';
+import { type PostgresProvider, versionNumber } from '../../postgres/index.ts';
+
+/** The currently installed PostgreSQL binaries. A package upgrade can replace them while the server runs. */
+export class InstalledBinaries {
+  readonly #find: () => Promise<PostgresProvider>;
+  readonly #sentinelFile: (provider: PostgresProvider) => string;
+  #provider: PostgresProvider;
+  /** Cached because finding the file takes longer than checking it. Null if it must be looked up again. */
+  #sentinelPath: string | null = null;
+  #fingerprint: string | null = null;
+
+  /**
+   * @param find Locates the installed binaries again.
+   * @param sentinelFile Returns the path of a file that changes whenever the binaries do.
+   */
+  constructor(
+    provider: PostgresProvider,
+    find: () => Promise<PostgresProvider>,
+    sentinelFile: (provider: PostgresProvider) => string,
+  ) {
+    this.#provider = provider;
+    this.#find = find;
+    this.#sentinelFile = sentinelFile;
+  }
+
+  get provider(): PostgresProvider {
+    return this.#provider;
+  }
+
+  /** The version in the format of `server_version_num`. */
+  get version(): number {
+    return versionNumber(this.#provider.version);
+  }
+
+  /** Picks up newly installed binaries. Rejects if they are unusable, and keeps the previous ones in that case. */
+  async refresh(): Promise<void> {
+    const fingerprint = await this.#readFingerprint();
+    if (fingerprint === this.#fingerprint) return;
+    if (this.#fingerprint !== null) this.#provider = await this.#find();
+    this.#sentinelPath = null;
+    this.#fingerprint = fingerprint;
+  }
+
+  async #readFingerprint(): Promise<string> {
+    this.#sentinelPath ??= this.#sentinelFile(this.#provider);
+    try {
+      return await fingerprintFile(this.#sentinelPath);
+    } catch (error) {
+      this.#sentinelPath = null;
+      throw error;
+    }
+  }
+}
+
+async function fingerprintFile(path: string): Promise<string> {
+  const { ino, size, mtimeMs } = await stat(path);
+  return `${ino} ${size} ${mtimeMs}`;
+}

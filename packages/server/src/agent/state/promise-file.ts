@@ -1,0 +1,47 @@
+// Stores the highest term that this member has promised. It plays the role of Raft's persistent `currentTerm`.
+
+import { existsSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { UnderstudyError } from '@understudy/core/cluster';
+import { writeFileDurably } from '../../store/durable-file.ts';
+
+/**
+ * A member's durable promise not to accept WAL from a primary of a lower term. It is written with fsync before it is
+ * reported. The file is outside the data directory, so that a clone or a rewind cannot restore an older promise.
+ */
+export class PromiseFile {
+  readonly #path: string;
+  #term: number;
+
+  /** @throws `state-corrupt` if the file is unreadable, which must not be mistaken for having made no promise. */
+  constructor(memberDirectory: string) {
+    this.#path = join(memberDirectory, 'promise.json');
+    this.#term = existsSync(this.#path) ? readTerm(this.#path) : 0;
+  }
+
+  get term(): number {
+    return this.#term;
+  }
+
+  /**
+   * Durably promises a term.
+   *
+   * @throws RangeError if the term is lower than the one already promised.
+   */
+  promise(term: number): void {
+    if (term < this.#term) throw new RangeError(`term ${term} is below the promised ${this.#term}`);
+    if (term === this.#term) return;
+    writeFileDurably(this.#path, `${JSON.stringify({ term })}\n`);
+    this.#term = term;
+  }
+}
+
+function readTerm(path: string): number {
+  try {
+    const { term } = JSON.parse(readFileSync(path, 'utf8')) as { term?: unknown };
+    if (typeof term !== 'number' || !Number.isSafeInteger(term) || term < 0) throw new Error('it holds no term');
+    return term;
+  } catch (error) {
+    throw new UnderstudyError('state-corrupt', { path, why: (error as Error).message }, { cause: error });
+  }
+}

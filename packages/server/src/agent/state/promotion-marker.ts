@@ -1,0 +1,31 @@
+// A marker file that protects against a promotion that was interrupted by a crash of the agent.
+
+import { existsSync, rmSync } from 'node:fs';
+import { join } from 'node:path';
+import { writeFileDurably } from '../../store/durable-file.ts';
+
+/**
+ * Marks a promotion that has started and is not known to have finished. An abandoned promotion can still take effect
+ * later, on a server that has meanwhile voted in another election. An agent that finds the marker at startup therefore
+ * kills the server before it publishes a report.
+ */
+export class PromotionMarker {
+  readonly #path: string;
+
+  constructor(memberDirectory: string) {
+    this.#path = join(memberDirectory, 'promoting.json');
+  }
+
+  get exists(): boolean {
+    return existsSync(this.#path);
+  }
+
+  /** The marker is on disk when this returns. */
+  write(term: number): void {
+    writeFileDurably(this.#path, `${JSON.stringify({ term })}\n`);
+  }
+
+  remove(): void {
+    rmSync(this.#path, { force: true });
+  }
+}

@@ -1,0 +1,252 @@
+// The agent's connection to the store. Members never communicate directly: each publishes its report to the store,
+// receives the others' reports from it, and changes the cluster state by compare-and-swap.
+
+import {
+  type ClusterState,
+  deriveStateChangeEvents,
+  type EventDraft,
+  type EventKind,
+  type MemberId,
+  type MemberReport,
+  type Store,
+  type VersionedState,
+} from '@understudy/core/cluster';
+import { type Decision, type ObservedMember, recordMemberReport } from '@understudy/core/failover';
+import type { AgentOptions } from './messages.ts';
+import type { LocalFactsTracker } from './state/local-facts.ts';
+
+/**
+ * Delay before the next change after the store has failed. A change that lost to another member's is decided again at
+ * once.
+ */
+const STORE_RETRY_MS = 200;
+
+const monotonicMs = (): number => performance.now();
+
+interface StoreClientDependencies {
+  readonly store: Store;
+  readonly facts: LocalFactsTracker;
+  readonly emit: (kind: EventKind, message: string) => void;
+  readonly onEvent: (event: EventDraft) => void;
+  /** Called when something has changed that may lead to a different decision. */
+  readonly onChange: () => void;
+}
+
+/** Publishes this member's reports, caches the cluster state and all members' reports, and submits state changes. */
+export class StoreClient {
+  readonly #options: AgentOptions;
+  readonly #deps: StoreClientDependencies;
+  readonly #members = new Map<MemberId, ObservedMember>();
+  #current: VersionedState | null = null;
+  #confirmedAtMs = monotonicMs();
+  #reconnectedAtMs = monotonicMs();
+  #sequence = 0;
+  #lastPublished = { signature: '', atMs: Number.NEGATIVE_INFINITY, restMs: 0 };
+  #isChanging = false;
+  /**
+   * True while the outcome of a submitted change is unknown. It starts as true because a previous agent process may
+   * have left one.
+   */
+  #hasChangeInDoubt = true;
+  #changedAtMs = Number.NEGATIVE_INFINITY;
+  #retryAtMs = 0;
+
+  constructor(options: AgentOptions, deps: StoreClientDependencies) {
+    this.#options = options;
+    this.#deps = deps;
+  }
+
+  /** The latest cluster state, or null before the first one has arrived. */
+  get state(): ClusterState | null {
+    return this.#current?.state ?? null;
+  }
+
+  /** The latest report of each member, including this one. */
+  get members(): ReadonlyMap<MemberId, ObservedMember> {
+    return this.#members;
+  }
+
+  /** The send time of the latest report that the store has confirmed. */
+  get confirmedAtMs(): number {
+    return this.#confirmedAtMs;
+  }
+
+  /** Returns how long the store has confirmed nothing, not counting the idle delay, during which no report was sent. */
+  unansweredMs(now: number): number {
+    return Math.max(0, now - this.#confirmedAtMs - this.#lastPublished.restMs);
+  }
+
+  get nextSequence(): number {
+    return this.#sequence + 1;
+  }
+
+  get isChanging(): boolean {
+    return this.#isChanging;
+  }
+
+  get hasChangeInDoubt(): boolean {
+    return this.#hasChangeInDoubt;
+  }
+
+  /** When the last change was submitted. */
+  get changedAtMs(): number {
+    return this.#changedAtMs;
+  }
+
+  /** Starts watching the store. Returns a function that stops it. */
+  subscribe(): () => void {
+    return this.#deps.store.watch({ state: now => this.#onState(now), report: report => this.#onReport(report) });
+  }
+
+  #onState(versioned: VersionedState): void {
+    const nowMs = monotonicMs();
+    if (this.#current && versioned.revision <= this.#current.revision) return;
+    this.#current = versioned;
+    this.#deps.facts.recordState(versioned.state, nowMs);
+    this.#deps.onChange();
+  }
+
+  #onReport(report: MemberReport): void {
+    const nowMs = monotonicMs();
+    if (report.id === this.#options.member) return;
+    const previous = this.#members.get(report.id);
+    const { leaseMs } = this.#options.failover;
+    this.#members.set(
+      report.id,
+      recordMemberReport(previous, report, nowMs, { leaseMs, storeReconnectedAtMs: this.#reconnectedAtMs }),
+    );
+    this.#deps.facts.recordReport(report, nowMs);
+    if (!previous || reportSignature(previous.report) !== reportSignature(report)) this.#deps.onChange();
+  }
+
+  /** Makes this member's report available to its own decisions at once, whether or not it is published. */
+  recordOwnReport(report: MemberReport, now: number): void {
+    this.#members.set(report.id, { report, lastSeenAtMs: now });
+    this.#deps.facts.recordReport(report, now);
+  }
+
+  /**
+   * Publishes the report at every heartbeat, and immediately if a field that affects other members' decisions has
+   * changed. `restMs` announces by how much idle mode delays the next heartbeat.
+   */
+  publishReport(report: MemberReport, now: number, restMs: number): void {
+    const signature = reportSignature(report);
+    const last = this.#lastPublished;
+    if (
+      signature === last.signature &&
+      restMs === last.restMs &&
+      now - last.atMs < this.#options.failover.heartbeatMs - 10
+    )
+      return;
+    this.#lastPublished = { signature, atMs: now, restMs };
+    this.#sequence = report.sequence;
+    this.#deps.store.report(restMs === 0 ? report : { ...report, restMs }).then(
+      () => {
+        this.#deps.facts.recordLeaseRenewal(now);
+        if (now - this.#confirmedAtMs - last.restMs > this.#options.failover.leaseMs)
+          this.#reconnectedAtMs = monotonicMs();
+        // Use the send time, so that a delayed response does not make the other members appear unresponsive for longer
+        // than they were.
+        this.#confirmedAtMs = Math.max(this.#confirmedAtMs, now);
+        // Missing members are now known to have been missing for longer, which may change the decision.
+        if (report.sight) this.#deps.onChange();
+      },
+      () => undefined,
+    );
+  }
+
+  /**
+   * Submits a state change by compare-and-swap. Does nothing while another change is in flight or just after the store
+   * has failed; `decide` will return the change again.
+   */
+  async change(next: ClusterState, reason: string, inputs: Decision['inputs']): Promise<void> {
+    await this.#runChange(async before => {
+      this.#changedAtMs = monotonicMs();
+      try {
+        const result = await this.#deps.store.change(before.revision, next);
+        this.#hasChangeInDoubt = false;
+        this.#onState(result.now);
+        if (result.kind === 'conflict') return;
+        for (const event of deriveStateChangeEvents(before.state, next, {
+          by: this.#options.member,
+          atMs: Date.now(),
+          reason,
+          inputs,
+        }))
+          this.#deps.onEvent(event);
+      } catch (error) {
+        this.#hasChangeInDoubt = true;
+        this.#deps.emit('decision', `The store could not be changed: ${(error as Error).message}`);
+        throw error;
+      }
+    });
+  }
+
+  /**
+   * Rewrites the unchanged state by compare-and-swap, so that no change that was sent earlier can still take effect.
+   *
+   * A change whose response was lost, possibly one from a previous agent process, could otherwise be applied later.
+   * This must be ruled out before `synchronous_standby_names` is set from the state that the store appears to have.
+   */
+  async fencePendingChanges(): Promise<void> {
+    await this.#runChange(async ({ revision, state }) => {
+      this.#onState((await this.#deps.store.change(revision, state)).now);
+      this.#hasChangeInDoubt = false;
+    });
+  }
+
+  /** Runs one change at a time, and pauses briefly after a failure. */
+  async #runChange(attempt: (before: VersionedState) => Promise<void>): Promise<void> {
+    if (!this.#current || this.#isChanging || monotonicMs() < this.#retryAtMs) return;
+    this.#isChanging = true;
+    await attempt(this.#current)
+      .catch(() => {
+        this.#retryAtMs = monotonicMs() + STORE_RETRY_MS;
+      })
+      .finally(() => {
+        this.#isChanging = false;
+        this.#deps.onChange();
+      });
+  }
+}
+
+/**
+ * Summarizes the fields that affect other members' decisions. A change in these is published at once, and any other
+ * change with the next heartbeat.
+ */
+function reportSignature(report: MemberReport): string {
+  const { server, promisedTerm, openTerm, operation, alarms, startedAtMs, pendingRestart, installedVersion, sight } =
+    report;
+  const parts: unknown[] = [
+    server.kind,
+    promisedTerm,
+    openTerm,
+    operation?.kind,
+    alarms.join(),
+    report.findings?.map(({ code }) => code).join(),
+    report.isDamaged,
+    report.isPaused,
+    report.diskFullForMs !== undefined,
+    startedAtMs,
+    report.restart?.before,
+    pendingRestart?.join(),
+    installedVersion,
+    sight?.reached.join(),
+    sight?.refused?.join(),
+    sight?.lost.join(),
+    report.source?.servers.map(({ host, port, role }) => `${host}:${port} ${role}`).join(),
+    report.source?.endsWithShutdown,
+  ];
+  if (server.kind === 'replica') {
+    const { walEnd, receiver, followsAs, replayPaused, timeline } = server;
+    parts.push(
+      followsAs,
+      receiver?.streaming,
+      replayPaused,
+      timeline,
+      followsAs === null ? walEnd?.lsn : walEnd !== null,
+    );
+  }
+  if (server.kind === 'primary') parts.push(server.timeline, server.synchronousNames, server.synchronousNamesInForce);
+  return parts.map(String).join('|');
+}

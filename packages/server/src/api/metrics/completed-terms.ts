@@ -1,0 +1,33 @@
+// Detects completed changes of primary in the term history, for metrics and traces.
+
+import type { TermRecord } from '@understudy/core/cluster';
+import type { ClusterFacade } from '../facade.ts';
+
+/**
+ * Reports each change of primary once, when its term is established. Skips the cluster's first term and terms that were
+ * established before the tracker was created.
+ */
+export class CompletedTermTracker {
+  #lastTerm: number;
+
+  constructor(facade: Pick<ClusterFacade, 'state'>) {
+    this.#lastTerm = Math.max(
+      0,
+      ...facade
+        .state()
+        .history.filter(isEstablished)
+        .map(record => record.term),
+    );
+  }
+
+  /** Returns the terms that have been established since the last call. */
+  takeCompleted(history: readonly TermRecord[]): readonly TermRecord[] {
+    const completed = history.filter(record => record.term > this.#lastTerm && isEstablished(record));
+    this.#lastTerm = Math.max(this.#lastTerm, ...completed.map(record => record.term));
+    return completed.filter(record => record.trigger !== 'bootstrap');
+  }
+}
+
+function isEstablished(record: TermRecord): boolean {
+  return record.establishedAtMs !== null;
+}

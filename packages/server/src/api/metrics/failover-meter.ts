@@ -1,0 +1,75 @@
+// Counts events and failovers, and measures the phases of each failover, for the Prometheus metrics.
+
+import { EVENT_KINDS, type EventKind, type TermRecord } from '@understudy/core/cluster';
+import { type Histogram, newHistogram, recordDuration } from '@understudy/core/routing';
+import type { ClusterFacade } from '../facade.ts';
+import { CompletedTermTracker } from './completed-terms.ts';
+
+/** The possible causes of a change of primary. */
+export type FailoverTrigger = Exclude<TermRecord['trigger'], 'bootstrap'>;
+const TRIGGERS: Readonly<Record<FailoverTrigger, true>> = {
+  'primary-exited': true,
+  'primary-unresponsive': true,
+  'primary-failing': true,
+  'primary-lost': true,
+  'primary-unheard': true,
+  'primary-fenced': true,
+  switchover: true,
+  operator: true,
+  'election-stalled': true,
+  'standby-leader-lost': true,
+  promotion: true,
+  demotion: true,
+};
+
+export const FAILOVER_PHASES = ['detect', 'elect', 'promote', 'establish'] as const;
+export type FailoverPhase = (typeof FAILOVER_PHASES)[number];
+
+/**
+ * Counts the events and changes of primary since this process started. The stored history is truncated, so it cannot
+ * serve as a counter.
+ */
+export class FailoverMeter {
+  readonly events: Map<EventKind, number> = new Map(Object.keys(EVENT_KINDS).map(kind => [kind as EventKind, 0]));
+  readonly failovers: Map<FailoverTrigger, number> = new Map(
+    Object.keys(TRIGGERS).map(trigger => [trigger as FailoverTrigger, 0]),
+  );
+  readonly phases: Readonly<Record<FailoverPhase, Histogram>> = {
+    detect: newHistogram(),
+    elect: newHistogram(),
+    promote: newHistogram(),
+    establish: newHistogram(),
+  };
+  readonly #terms: CompletedTermTracker;
+
+  constructor(facade: Pick<ClusterFacade, 'state' | 'subscribe'>) {
+    this.#terms = new CompletedTermTracker(facade);
+    facade.subscribe(({ kind }) => {
+      this.events.set(kind, (this.events.get(kind) ?? 0) + 1);
+      this.update(facade.state().history);
+    });
+  }
+
+  /** Counts the terms that have been established since the last call. */
+  update(history: readonly TermRecord[]): void {
+    for (const record of this.#terms.takeCompleted(history)) {
+      const trigger = record.trigger as FailoverTrigger;
+      this.failovers.set(trigger, (this.failovers.get(trigger) ?? 0) + 1);
+      for (const [phase, ms] of Object.entries(computePhaseDurations(record)))
+        if (ms !== null) recordDuration(this.phases[phase as FailoverPhase], ms);
+    }
+  }
+}
+
+/**
+ * Returns the duration of each phase of a change of primary, in milliseconds. A phase that has not completed is null.
+ */
+export function computePhaseDurations(record: TermRecord): Readonly<Record<FailoverPhase, number | null>> {
+  const { detectMs, raisedAtMs, electedAtMs, promotedAtMs, establishedAtMs } = record;
+  return {
+    detect: detectMs,
+    elect: Math.max(0, electedAtMs - raisedAtMs),
+    promote: promotedAtMs === null ? null : Math.max(0, promotedAtMs - electedAtMs),
+    establish: establishedAtMs === null || promotedAtMs === null ? null : Math.max(0, establishedAtMs - promotedAtMs),
+  };
+}

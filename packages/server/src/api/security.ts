@@ -1,0 +1,71 @@
+// Middleware that protects the HTTP API against DNS rebinding, cross-site requests and unauthenticated operations.
+
+import { createHash, timingSafeEqual } from 'node:crypto';
+import { UnderstudyError } from '@understudy/core/cluster';
+import type { MiddlewareHandler } from 'hono';
+
+const LOOPBACK_NAMES: ReadonlySet<string> = new Set(['localhost', '127.0.0.1', '[::1]']);
+
+/** True if a listen address is reachable only from this machine. */
+export function isLoopback(host: string): boolean {
+  return host === 'localhost' || host === '::1' || host.startsWith('127.');
+}
+
+/**
+ * Rejects requests with a foreign Host header while the API listens on loopback.
+ *
+ * Another site could resolve its own name to 127.0.0.1 and read the responses as same-origin (DNS rebinding), but the
+ * Host header would still carry that name. A request without the header is allowed: HTTP/1.0 health checks omit it, and
+ * browsers cannot.
+ */
+export function refuseForeignHosts(listenHost: string): MiddlewareHandler {
+  return async (c, next) => {
+    const host = c.req.header('host');
+    if (isLoopback(listenHost) && host !== undefined) {
+      const name = host.replace(/:\d+$/, '').toLowerCase();
+      if (!LOOPBACK_NAMES.has(name) && name !== listenHost)
+        throw new UnderstudyError('cross-site', { why: `host ${name}` });
+    }
+    await next();
+  };
+}
+
+/**
+ * Rejects requests from another site's page, based on the Sec-Fetch-Site and Origin headers. Non-browser clients send
+ * neither.
+ */
+export function refuseCrossSite(): MiddlewareHandler {
+  return async (c, next) => {
+    const site = c.req.header('sec-fetch-site');
+    if (site !== undefined && site !== 'same-origin' && site !== 'none')
+      throw new UnderstudyError('cross-site', { why: `Sec-Fetch-Site ${site}` });
+    const origin = c.req.header('origin');
+    if (origin !== undefined && parseOriginHost(origin) !== c.req.header('host')?.toLowerCase()) {
+      throw new UnderstudyError('cross-site', { why: `Origin ${origin}` });
+    }
+    await next();
+  };
+}
+
+function parseOriginHost(origin: string): string | null {
+  try {
+    return new URL(origin).host;
+  } catch {
+    return null;
+  }
+}
+
+/** Requires the bearer token. It is read for each request because it may have been rotated. */
+export function requireToken(holder: { readonly token: string }): MiddlewareHandler {
+  return async (c, next) => {
+    const presented = /^Bearer (.+)$/i.exec(c.req.header('authorization') ?? '')?.[1];
+    if (presented === undefined || !equalInConstantTime(presented, holder.token))
+      throw new UnderstudyError('bad-token');
+    await next();
+  };
+}
+
+/** Compares digests, so that timing reveals neither the token's length nor the first wrong character. */
+function equalInConstantTime(a: string, b: string): boolean {
+  return timingSafeEqual(createHash('sha256').update(a).digest(), createHash('sha256').update(b).digest());
+}

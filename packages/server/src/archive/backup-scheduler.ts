@@ -1,0 +1,207 @@
+// Schedules the archive's periodic work: base backups, test restores and the removal of expired objects.
+
+import {
+  type ArchivedPosition,
+  chooseIncrementalBase,
+  findExpiredObjects,
+  isBackupDue,
+  isBackupUsable,
+} from '@understudy/core/archive';
+import { type EventKind, formatBytes, type MemberId } from '@understudy/core/cluster';
+import type { Endpoint } from '../postgres/client/connection.ts';
+import { formatErrorWithDetail } from '../postgres/os/errors.ts';
+import { type Archive, type BackupRecord, toArchivedBackup } from './archive.ts';
+import { takeBaseBackup } from './base-backup.ts';
+import type { ArchiverServer, ArchiverTopology } from './messages.ts';
+
+/** How often the schedule is checked, and thus how soon a failed backup is retried. */
+const CHECK_INTERVAL_MS = 60_000;
+
+/** How often expired objects are removed. This lists the whole archive. */
+const CLEANUP_INTERVAL_MS = 3_600_000;
+/** The cleanup interval while the archive is full. */
+const FULL_CLEANUP_INTERVAL_MS = 10_000;
+/** An identical failure is reported again after this time. */
+const REPEAT_FAILURE_EVENT_MS = 3_600_000;
+/** Delay before a failed test restore is retried. */
+const VERIFY_RETRY_MS = 3_600_000;
+
+export interface BackupSchedulerOptions {
+  readonly backupIntervalMs: number;
+  readonly retentionMs: number;
+  readonly verifyIntervalMs: number;
+  /** Restores the latest state into a temporary directory. Throws if that fails. */
+  readonly verify: (archive: Archive) => Promise<void>;
+  readonly endpoint: (server: ArchiverServer) => Endpoint;
+  readonly emit: (kind: EventKind, member: MemberId | null, message: string) => void;
+}
+
+/**
+ * Takes base backups when they are due, verifies them periodically by a test restore, and removes what is past the
+ * retention period.
+ */
+export class BackupScheduler {
+  readonly #options: BackupSchedulerOptions;
+  readonly #stop = new AbortController();
+  #records: readonly BackupRecord[] = [];
+  #verifiedAtMs: number | null = null;
+  #running: Promise<void> | null = null;
+  #checkedAtMs = Number.NEGATIVE_INFINITY;
+  #cleanedAtMs = Number.NEGATIVE_INFINITY;
+  #nextVerifyAtMs = Number.NEGATIVE_INFINITY;
+  #hasFailedVerification = false;
+  #lastFailure = { message: '', atMs: 0 };
+
+  constructor(options: BackupSchedulerOptions) {
+    this.#options = options;
+  }
+
+  /** The backups in the archive, oldest first. */
+  get records(): readonly BackupRecord[] {
+    return this.#records;
+  }
+
+  /** When a test restore last succeeded, or null if none has. */
+  get verifiedAtMs(): number | null {
+    return this.#verifiedAtMs;
+  }
+
+  /** Starts the tasks that are due in the background, one at a time. Must be called periodically. */
+  runIfDue(archive: Archive, position: ArchivedPosition, servers: ArchiverTopology): void {
+    if (
+      this.#running !== null ||
+      this.#stop.signal.aborted ||
+      performance.now() - this.#checkedAtMs < CHECK_INTERVAL_MS
+    )
+      return;
+    this.#checkedAtMs = performance.now();
+    this.#running = this.#runDueTasks(archive, position, servers)
+      .catch((error: Error) => this.#reportFailure(`The base backup for the archive failed: ${error.message}.`))
+      .finally(() => {
+        this.#running = null;
+      });
+  }
+
+  /** Removes expired objects ahead of schedule. Called when the archive is full. */
+  async freeSpace(archive: Archive): Promise<void> {
+    if (this.#running !== null || performance.now() - this.#cleanedAtMs < FULL_CLEANUP_INTERVAL_MS) return;
+    await this.refresh(archive);
+    await this.#cleanUp(archive);
+  }
+
+  /** Reloads the list of backups and the time of the last test restore. */
+  async refresh(archive: Archive): Promise<void> {
+    this.#records = await archive.backups();
+    this.#verifiedAtMs = await archive.lastVerifiedAtMs();
+  }
+
+  async stop(): Promise<void> {
+    this.#stop.abort();
+    await this.#running;
+  }
+
+  async #runDueTasks(archive: Archive, position: ArchivedPosition, servers: ArchiverTopology): Promise<void> {
+    await this.refresh(archive);
+    const isIncrementalSuspect = this.#hasFailedVerification && this.#records.at(-1)?.basedOn !== undefined;
+    const isDue =
+      isIncrementalSuspect ||
+      isBackupDue(this.#records.map(toArchivedBackup), position, this.#options.backupIntervalMs, Date.now());
+    // Clean up before a backup to free space for it, and afterwards because it makes older backups expire.
+    if (isDue || performance.now() - this.#cleanedAtMs >= CLEANUP_INTERVAL_MS) await this.#cleanUp(archive);
+    if (isDue) {
+      await this.#takeBackup(archive, position, servers);
+      await this.#cleanUp(archive);
+    }
+    // Do not verify in the same run as a backup, because a new cluster is busy enough.
+    const isVerifyDue =
+      Date.now() - (this.#verifiedAtMs ?? 0) >= this.#options.verifyIntervalMs &&
+      performance.now() >= this.#nextVerifyAtMs;
+    if (!isDue && isVerifyDue) await this.#verify(archive);
+  }
+
+  async #verify(archive: Archive): Promise<void> {
+    const { emit, verify } = this.#options;
+    try {
+      await verify(archive);
+      await archive.recordVerification(Date.now());
+      this.#verifiedAtMs = Date.now();
+      this.#hasFailedVerification = false;
+      emit(
+        'backup-proven',
+        null,
+        'A test restore of the archive succeeded: PostgreSQL replayed all WAL and opened the database.',
+      );
+    } catch (error) {
+      emit('backup-unproven', null, `A test restore of the archive failed: ${formatErrorWithDetail(error as Error)}.`);
+      this.#hasFailedVerification = true;
+      // A test restore copies all data, so it is not retried every minute.
+      this.#nextVerifyAtMs = performance.now() + VERIFY_RETRY_MS;
+    }
+  }
+
+  /**
+   * Takes a backup from a replica, which has less load. Falls back to the primary if there is no replica or its backup
+   * ends before the archived WAL begins. Falls back to a full backup if an incremental one is refused, as it is by a
+   * server that was cloned or rewound since the last full backup.
+   */
+  async #takeBackup(
+    archive: Archive,
+    position: ArchivedPosition,
+    { primary, replicas }: ArchiverTopology,
+  ): Promise<void> {
+    const sources = [...replicas.slice(0, 1), ...(primary ? [primary] : [])];
+    const sized = this.#records.map(record => ({ ...toArchivedBackup(record), bytes: record.bytes }));
+    // Never base an incremental backup on one that failed its test restore.
+    const full = this.#hasFailedVerification
+      ? null
+      : chooseIncrementalBase(sized, position, this.#options.retentionMs, Date.now());
+    const attempts = [...new Set([full, null])].flatMap(base => sources.map(server => ({ server, base })));
+    for (const [i, { server, base }] of attempts.entries()) {
+      try {
+        const record = await takeBaseBackup(
+          archive,
+          { id: server.id, endpoint: this.#options.endpoint(server) },
+          this.#stop.signal,
+          base,
+        );
+        if (!isBackupUsable(toArchivedBackup(record), position)) {
+          await archive.removeBackup(record.id);
+          throw new Error(`${server.id} is behind the beginning of the archive`);
+        }
+        this.#records = await archive.backups();
+        const size = `${formatBytes(record.bytes)}, ${formatBytes(record.storedBytes)} in the archive`;
+        this.#options.emit(
+          'backup-taken',
+          server.id,
+          `${record.basedOn ? 'An incremental' : 'A base'} backup of ${server.id} was added to the archive, and every file was checked: ${size}.`,
+        );
+        return;
+      } catch (error) {
+        if (i === attempts.length - 1 || this.#stop.signal.aborted) throw error;
+      }
+    }
+  }
+
+  #reportFailure(message: string): void {
+    const now = performance.now();
+    const isRepeated = this.#lastFailure.message === message && now - this.#lastFailure.atMs < REPEAT_FAILURE_EVENT_MS;
+    if (this.#stop.signal.aborted || isRepeated) return;
+    this.#lastFailure = { message, atMs: now };
+    this.#options.emit('backup-failed', null, message);
+  }
+
+  async #cleanUp(archive: Archive): Promise<void> {
+    this.#cleanedAtMs = performance.now();
+    const backups = this.#records.map(toArchivedBackup);
+    const wal = await archive.listWal(null);
+    const expired = findExpiredObjects(
+      { backups, wal, segmentBytes: archive.owner.segmentBytes },
+      this.#options.retentionMs,
+      Date.now(),
+    );
+    for (const { id } of expired.backups) await archive.removeBackup(id);
+    for (const { name } of expired.wal) await archive.storage.remove(name);
+    for (const id of await archive.unfinishedBackups()) await archive.removeBackup(id);
+    if (expired.backups.length > 0) this.#records = await archive.backups();
+  }
+}

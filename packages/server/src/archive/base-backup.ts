@@ -1,0 +1,218 @@
+// Streams a base backup from a server into the archive, in compressed chunks.
+
+import { formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
+import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
+import { ArchiveDigests } from '../postgres/datadir/archive-digests.ts';
+import { assertManifestMatches } from '../postgres/datadir/backup.ts';
+import { type BackupSink, streamBaseBackup } from '../postgres/datadir/base-backup.ts';
+import { BLOCK_BYTES, BLOCKS_PER_SEGMENT } from '../postgres/datadir/incremental-files.ts';
+import {
+  type FileDigest,
+  findManifestMismatches,
+  MANIFEST_LIMIT_BYTES,
+  parseManifest,
+} from '../postgres/formats/backup-manifest.ts';
+import type { Tablespace } from '../postgres/instance/tablespaces.ts';
+import { markDisposable } from '../postgres/os/buffer-release.ts';
+import { PostgresError } from '../postgres/os/errors.ts';
+import type { Archive, BackupRecord } from './archive.ts';
+
+/** A backup is stored in chunks of this size. Each is compressed, uploaded, verified and fetched on its own. */
+const CHUNK_BYTES = 16 * 1024 * 1024;
+/** Limits the concurrent uploads, and thus the memory use. */
+const MAX_PENDING_CHUNKS = 4;
+
+/**
+ * Takes a base backup of a running primary or replica, including the WAL that it needs, and verifies it against
+ * PostgreSQL's manifest while streaming. After an error, the partial backup is removed, since the archive may be full.
+ *
+ * @param base ID of a full backup. If the server summarizes its WAL, only the changes since that backup are sent.
+ * @throws `clone-unverified`, `ArchiveError`, and the errors of `withConnection`.
+ */
+export async function takeBaseBackup(
+  archive: Archive,
+  server: { readonly id: string; readonly endpoint: Endpoint },
+  signal: AbortSignal,
+  base: string | null = null,
+): Promise<BackupRecord> {
+  return await withConnection(
+    server.endpoint,
+    { timeoutMs: null, applicationName: 'understudy_backup', signal },
+    async connection => {
+      const [version] = await connection.query(
+        "SELECT pg_catalog.current_setting('server_version_num') AS number, pg_catalog.current_setting('server_version') AS text",
+      );
+      const basedOn = base !== null && (await supportsIncrementalBackup(connection)) ? base : null;
+      const baseManifest = basedOn === null ? undefined : await archive.readManifest(basedOn);
+      const id = new Date().toISOString().replaceAll(/[-:]/g, '');
+      const sink = new ChunkSink(archive, id);
+      try {
+        await streamBaseBackup(connection, Math.floor(Number(version?.[0]?.['number']) / 10_000), sink, baseManifest);
+        const metadata = {
+          id,
+          from: server.id,
+          serverVersion: version?.[0]?.['text'] ?? '',
+          ...(basedOn && { basedOn }),
+        };
+        return await finish(connection, metadata, archive, sink);
+      } catch (error) {
+        await sink.abandon();
+        // There is no time for this during shutdown. The next cleanup removes the objects.
+        if (!signal.aborted) await archive.removeBackup(id).catch(() => undefined);
+        throw error;
+      }
+    },
+  );
+}
+
+async function supportsIncrementalBackup(connection: Connection): Promise<boolean> {
+  const [rows] = await connection.query(`SELECT name FROM pg_catalog.pg_settings
+    WHERE (name, setting) IN (('summarize_wal', 'on'), ('block_size', '${BLOCK_BYTES}'), ('segment_size', '${BLOCKS_PER_SEGMENT}'))`);
+  return rows?.length === 3;
+}
+
+async function finish(
+  connection: Connection,
+  metadata: Pick<BackupRecord, 'id' | 'from' | 'serverVersion' | 'basedOn'>,
+  archive: Archive,
+  sink: ChunkSink,
+): Promise<BackupRecord> {
+  const { digests, pieces, storedBytes } = await sink.end();
+  const manifest = Buffer.concat(sink.manifest);
+  assertManifestMatches(findManifestMismatches(parseManifest(manifest), digests));
+  const [clock] = await connection.query(
+    'SELECT (extract(epoch FROM pg_catalog.clock_timestamp()) * 1000)::bigint AS now',
+  );
+  const { timeline, startLsn, endLsn } = parseManifestWalRange(manifest);
+  const record: BackupRecord = {
+    schema: 1,
+    ...metadata,
+    timeline,
+    startLsn: formatLsn(startLsn),
+    endLsn: formatLsn(endLsn),
+    endedAtMs: Number(clock?.[0]?.['now']),
+    bytes: sink.bytes,
+    storedBytes,
+    files: digests.size,
+    pieces,
+    ...(sink.tablespaces.length > 0 && { tablespaces: sink.tablespaces }),
+  };
+  await archive.putBackup(record, manifest);
+  return record;
+}
+
+/** Returns the WAL range that a backup needs. The manifest has one range per timeline, newest first. */
+export function parseManifestWalRange(manifest: Buffer): { timeline: number; startLsn: Lsn; endLsn: Lsn } {
+  const { 'WAL-Ranges': ranges = [] } = JSON.parse(manifest.toString('utf8')) as {
+    'WAL-Ranges'?: readonly { readonly Timeline: number; readonly 'Start-LSN': string; readonly 'End-LSN': string }[];
+  };
+  const sorted = ranges.toSorted((a, b) => a.Timeline - b.Timeline);
+  const [first, last] = [sorted[0], sorted.at(-1)];
+  if (!first || !last)
+    throw new PostgresError('clone-unverified', 'the manifest does not say which WAL the backup needs');
+  return { timeline: last.Timeline, startLsn: parseLsn(first['Start-LSN']), endLsn: parseLsn(last['End-LSN']) };
+}
+
+/**
+ * Splits the tar stream into chunks and uploads them. It also parses the stream as a restore would, to compute the
+ * files' checksums.
+ */
+class ChunkSink implements BackupSink {
+  bytes = 0;
+  /** The offsets at which the tablespaces' tar archives end. They precede that of the data directory. */
+  readonly tablespaces: { readonly oid: string; readonly endBytes: number }[] = [];
+  readonly manifest: Buffer[] = [];
+  readonly #archive: Archive;
+  readonly #id: string;
+  readonly #digests = new ArchiveDigests(() => this.#resumeIfPossible());
+  readonly #chunks: Promise<{ readonly name: string; readonly bytes: number }>[] = [];
+  /** Buffers of uploaded chunks are reused, because allocating one costs more than filling it. */
+  readonly #freeBuffers: Buffer[] = [];
+  #tablespace: Tablespace | null = null;
+  #chunk: Buffer | null = null;
+  #chunkBytes = 0;
+  #pendingChunks = 0;
+  #manifestBytes = 0;
+  #failure: unknown = null;
+  #resume: () => void = () => undefined;
+
+  constructor(archive: Archive, id: string) {
+    this.#archive = archive;
+    this.#id = id;
+  }
+
+  begin(): void {}
+
+  beginArchive(tablespace: Tablespace | null): void {
+    if (this.#tablespace !== null) this.tablespaces.push({ oid: this.#tablespace.oid, endBytes: this.bytes });
+    this.#tablespace = tablespace;
+    this.#digests.begin(tablespace);
+  }
+
+  writeArchive(data: Buffer): boolean {
+    if (this.#failure !== null) throw this.#failure;
+    this.bytes += data.length;
+    for (let offset = 0; offset < data.length; ) {
+      this.#chunk ??= this.#freeBuffers.pop() ?? Buffer.allocUnsafeSlow(CHUNK_BYTES);
+      const bytes = data.copy(this.#chunk, this.#chunkBytes, offset);
+      offset += bytes;
+      this.#chunkBytes += bytes;
+      if (this.#chunkBytes === CHUNK_BYTES) this.#uploadChunk(this.#chunk);
+    }
+    this.#digests.write(markDisposable(data));
+    return this.#hasCapacity;
+  }
+
+  writeManifest(data: Buffer): void {
+    this.#manifestBytes += data.length;
+    if (this.#manifestBytes > MANIFEST_LIMIT_BYTES)
+      throw new PostgresError('clone-failed', 'the manifest is too large');
+    this.manifest.push(data);
+  }
+
+  onDrain(resume: () => void): void {
+    this.#resume = resume;
+  }
+
+  /** Uploads the last chunk and waits for all uploads. */
+  async end(): Promise<{ digests: ReadonlyMap<string, FileDigest>; pieces: readonly string[]; storedBytes: number }> {
+    if (this.#chunk !== null) this.#uploadChunk(this.#chunk);
+    const [digests, pieces] = await Promise.all([this.#digests.end(), Promise.all(this.#chunks)]);
+    return {
+      digests,
+      pieces: pieces.map(({ name }) => name),
+      storedBytes: pieces.reduce((sum, { bytes }) => sum + bytes, 0),
+    };
+  }
+
+  /** Resolves when no upload is in progress any more. */
+  async abandon(): Promise<void> {
+    this.#digests.abandon();
+    await Promise.allSettled(this.#chunks);
+  }
+
+  get #hasCapacity(): boolean {
+    return this.#pendingChunks < MAX_PENDING_CHUNKS && !this.#digests.isFull;
+  }
+
+  #resumeIfPossible(): void {
+    if (this.#hasCapacity) this.#resume();
+  }
+
+  #uploadChunk(buffer: Buffer): void {
+    const chunk = this.#archive.putChunk(this.#id, this.#chunks.length, buffer.subarray(0, this.#chunkBytes));
+    this.#chunk = null;
+    this.#chunkBytes = 0;
+    this.#pendingChunks += 1;
+    this.#chunks.push(chunk);
+    const settle = (): void => {
+      this.#freeBuffers.push(buffer);
+      this.#pendingChunks -= 1;
+      this.#resumeIfPossible();
+    };
+    chunk.then(settle, (error: unknown) => {
+      this.#failure ??= error;
+      settle();
+    });
+  }
+}

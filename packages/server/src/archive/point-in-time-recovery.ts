@@ -1,0 +1,149 @@
+// Point-in-time recovery: executes a recovery plan to build a data directory.
+//
+// The base backup is unpacked into a temporary directory. PostgreSQL then replays the WAL in single-user mode, so that
+// no client can connect, while a `WalFeeder` fetches segments from the archive. At the target the server is promoted
+// onto a new timeline, and the directory is renamed into place.
+
+import { rm, writeFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import { formatRecoveryTargetTime, type RecoveryPlan, type RecoveryTarget } from '@understudy/core/archive';
+import { formatLsn, type Lsn } from '@understudy/core/cluster';
+import { computeRecoverySettings } from '../postgres/config/recovery-settings.ts';
+import type { ServerSpec } from '../postgres/config/spec.ts';
+import { makeDataDirectory, writeIsolatedSettings } from '../postgres/datadir/create.ts';
+import { newClusterStatements } from '../postgres/datadir/restore.ts';
+import { listHistoryFiles, readTimelineHistory, reserveTimeline } from '../postgres/formats/timeline-files.ts';
+import { runSingleUser } from '../postgres/instance/single-user.ts';
+import { chownToAccount } from '../postgres/os/account.ts';
+import { PostgresError } from '../postgres/os/errors.ts';
+import { makePrivateDirectory, writeFileAtomically } from '../postgres/os/files.ts';
+import type { Archive } from './archive.ts';
+import { formatWalGap } from './recovery-plan.ts';
+import { ArchiveError } from './storage/storage.ts';
+import { unpackBackup } from './unpack-backup.ts';
+import { WalFeeder } from './wal-feeder.ts';
+
+export interface PointInTimeRestoreOptions {
+  readonly plan: RecoveryPlan;
+  readonly recoveryTarget: RecoveryTarget;
+  /** The lowest timeline on which the restored cluster may continue, or null for any. */
+  readonly timeline: number | null;
+  readonly onProgress: (bytesDone: number, bytesTotal: number) => void;
+  /**
+   * SQL to run before any client can connect. By default, the statements that turn the data into that of a new cluster.
+   */
+  readonly statements?: readonly string[];
+  readonly signal?: AbortSignal;
+}
+
+/** Where a recovery ended, as PostgreSQL reported it. */
+export interface RecoveryOutcome {
+  /** The LSN at which the new timeline begins. */
+  readonly lsn: Lsn;
+  readonly timeline: number;
+  /**
+   * Commit time of the last replayed transaction, as PostgreSQL prints it. Null if none was replayed after the base
+   * backup.
+   */
+  readonly lastCommit: string | null;
+  /** The first transaction that was not replayed, with its commit time. Null if there was none. */
+  readonly stoppedBefore: { readonly transaction: string; readonly committed: string } | null;
+}
+
+/**
+ * Builds a member's data directory as of the recovery target, from a base backup that is checked against its manifest
+ * and from the WAL after it. The result has the passwords of the cluster that it now belongs to.
+ *
+ * @throws `data-directory-foreign`, `clone-unverified`, `initdb-failed`, `ArchiveError`
+ */
+export async function restoreToTarget(
+  spec: ServerSpec,
+  archive: Archive,
+  options: PointInTimeRestoreOptions,
+): Promise<RecoveryOutcome> {
+  const { account, credentials, paths, provider } = spec;
+  const { plan, recoveryTarget, statements = newClusterStatements(credentials), onProgress, signal } = options;
+  const fill = async (tempPath: string): Promise<RecoveryOutcome> => {
+    await makePrivateDirectory(account, tempPath);
+    await unpackBackup(archive, plan.backup, { tempPath, account, onProgress, signal });
+    for (const name of plan.histories) {
+      const path = join(tempPath, 'pg_wal', name);
+      await writeFile(path, await archive.readHistory(name), { mode: 0o600 });
+      await chownToAccount(account, path);
+    }
+    if (options.timeline !== null && options.timeline > plan.timeline + 1)
+      await reserveTimeline(account, tempPath, plan.timeline, options.timeline);
+    // A backup that was taken from a replica contains this file.
+    await rm(join(tempPath, 'standby.signal'), { force: true });
+    await writeIsolatedSettings(spec, tempPath);
+    await writeFileAtomically(account, join(tempPath, 'recovery.signal'), '');
+    const feeder = new WalFeeder(archive, plan.segments, paths.memberDirectory, account);
+    const requiredSettings = await computeRecoverySettings(spec, tempPath);
+    const recover = async (targetSettings: readonly string[]): Promise<string> => {
+      const { log: output } = await runSingleUser({
+        account,
+        provider,
+        directory: tempPath,
+        statements,
+        ...(signal && { signal }),
+        settings: [
+          `restore_command=${feeder.restoreCommand}`,
+          `recovery_target_timeline=${plan.timeline}`,
+          'recovery_target_action=promote',
+          // With hot standby on, PostgreSQL would require limits such as max_connections to be as high as in the old
+          // cluster.
+          'hot_standby=off',
+          'archive_mode=off',
+          'log_timezone=UTC',
+          ...requiredSettings,
+          ...targetSettings,
+        ],
+      });
+      return output;
+    };
+    const recoverAll = async (): Promise<string> => {
+      const output = await recover([]);
+      await feeder.assertAllReplayed();
+      return output;
+    };
+    const log = await feeder.feedDuring(async () => {
+      if (recoveryTarget.kind === 'newest') return await recoverAll();
+      try {
+        return await recover(recoveryTargetSettings(recoveryTarget));
+      } catch (error) {
+        if (!endedBeforeTarget(error)) throw error;
+        if (plan.endsAtGap) throw new ArchiveError('archive-gap', formatWalGap(plan), { cause: error });
+        // Nothing was committed between the target and the end of the archived WAL, so replaying everything gives the
+        // requested state.
+        return await recoverAll();
+      }
+    });
+    const { newest } = await listHistoryFiles(tempPath);
+    const lsn = (await readTimelineHistory(tempPath, newest)).at(-1)?.endLsn ?? 0n;
+    return { lsn, timeline: newest, ...parseRecoveryLog(log) };
+  };
+  return await makeDataDirectory(spec, fill, signal);
+}
+
+function recoveryTargetSettings(recoveryTarget: Exclude<RecoveryTarget, { kind: 'newest' }>): readonly string[] {
+  return recoveryTarget.kind === 'time'
+    ? [`recovery_target_time=${formatRecoveryTargetTime(recoveryTarget)}`]
+    : [`recovery_target_lsn=${formatLsn(recoveryTarget.lsn)}`, 'recovery_target_inclusive=off'];
+}
+
+function endedBeforeTarget(error: unknown): boolean {
+  return (
+    error instanceof PostgresError &&
+    (error.detail ?? '').includes('recovery ended before configured recovery target was reached')
+  );
+}
+
+/** Parses the log messages of xlogrecovery.c. The server is started with English messages. */
+export function parseRecoveryLog(log: string): Pick<RecoveryOutcome, 'lastCommit' | 'stoppedBefore'> {
+  const stop = /recovery stopping before (?:commit|abort) of transaction (\d+), time ([^\n]+)/.exec(log);
+  const last = /last completed transaction was at log time ([^\n]+)/.exec(log);
+  return {
+    lastCommit: last?.[1]?.trim() ?? null,
+    stoppedBefore: stop ? { transaction: stop[1]!, committed: stop[2]!.trim() } : null,
+  };
+}

@@ -1,0 +1,115 @@
+// Archive storage in a local or network file system.
+
+import { randomBytes } from 'node:crypto';
+import { link, mkdir, open, readdir, readFile, rename, rm } from 'node:fs/promises';
+import { dirname, join, relative, sep } from 'node:path';
+import { errnoOf } from '../../postgres/os/errors.ts';
+import { exists, syncDirectory } from '../../postgres/os/files.ts';
+import { ArchiveError, type ArchiveStorage } from './storage.ts';
+
+const TEMP_SUFFIX = '.unfinished';
+
+/** Stores an archive in a directory, typically on another disk or on a share that other machines also use. */
+export class DirectoryStorage implements ArchiveStorage {
+  readonly displayName: string;
+  readonly flushIntervalMs = 2000;
+  readonly #root: string;
+
+  constructor(root: string) {
+    this.displayName = root;
+    this.#root = root;
+  }
+
+  async list(prefix: string): Promise<readonly string[]> {
+    return await this.#withArchiveErrors(`${this.#root}/${prefix}`, async () => {
+      const folder = join(this.#root, prefix);
+      if (!(await exists(folder))) return [];
+      const entries = await readdir(folder, { recursive: true, withFileTypes: true });
+      return entries
+        .filter(entry => entry.isFile() && !entry.name.endsWith(TEMP_SUFFIX))
+        .map(entry => relative(this.#root, join(entry.parentPath, entry.name)).replaceAll(sep, '/'));
+    });
+  }
+
+  async read(name: string): Promise<Buffer | null> {
+    return await this.#withArchiveErrors(name, () => readFile(join(this.#root, name)).catch(nullIfMissing));
+  }
+
+  /**
+   * Uses a hard link, which only one of several concurrent writers can create. Without hard links, the name is claimed
+   * by an exclusive open instead.
+   */
+  async create(name: string, content: Buffer): Promise<boolean> {
+    return await this.#withArchiveErrors(name, async () => {
+      const path = join(this.#root, name);
+      const tempPath = await this.#writeTempFile(path, content);
+      try {
+        await link(tempPath, path).catch((error: unknown) => renameExclusively(error, tempPath, path));
+        await syncDirectory(dirname(path));
+        return true;
+      } catch (error) {
+        if (errnoOf(error) === 'EEXIST') return false;
+        throw error;
+      } finally {
+        await rm(tempPath, { force: true });
+      }
+    });
+  }
+
+  async replace(name: string, content: Buffer): Promise<void> {
+    await this.#withArchiveErrors(name, async () => {
+      const path = join(this.#root, name);
+      await rename(await this.#writeTempFile(path, content), path);
+      await syncDirectory(dirname(path));
+    });
+  }
+
+  async remove(name: string): Promise<void> {
+    await this.#withArchiveErrors(name, () => rm(join(this.#root, name), { force: true }));
+  }
+
+  /** Writes a temporary file, syncs it, and reads it back to verify it. Returns its path. */
+  async #writeTempFile(path: string, content: Buffer): Promise<string> {
+    const tempPath = `${path}.${randomBytes(4).toString('hex')}${TEMP_SUFFIX}`;
+    await mkdir(dirname(path), { recursive: true, mode: 0o700 });
+    try {
+      const file = await open(tempPath, 'wx', 0o600);
+      try {
+        await file.writeFile(content);
+        await file.sync();
+      } finally {
+        await file.close();
+      }
+      if (!content.equals(await readFile(tempPath)))
+        throw new ArchiveError('archive-damaged', `${tempPath} does not hold what was written to it`);
+      return tempPath;
+    } catch (error) {
+      await rm(tempPath, { force: true }).catch(() => undefined);
+      throw error;
+    }
+  }
+
+  async #withArchiveErrors<T>(name: string, work: () => Promise<T>): Promise<T> {
+    try {
+      return await work();
+    } catch (error) {
+      if (error instanceof ArchiveError) throw error;
+      const isFull = errnoOf(error) === 'ENOSPC' || errnoOf(error) === 'EDQUOT';
+      throw new ArchiveError(isFull ? 'archive-full' : 'archive-unreachable', `${name}: ${(error as Error).message}`, {
+        cause: error,
+      });
+    }
+  }
+}
+
+function nullIfMissing(error: unknown): null {
+  if (errnoOf(error) === 'ENOENT') return null;
+  throw error;
+}
+
+/** Fallback for file systems without hard links, such as exFAT and some network shares. */
+async function renameExclusively(error: unknown, tempPath: string, path: string): Promise<void> {
+  if (!['EPERM', 'ENOTSUP', 'EOPNOTSUPP', 'ENOSYS'].includes(errnoOf(error) ?? '')) throw error;
+  await (await open(path, 'wx', 0o600)).close();
+  await rename(tempPath, path);
+}

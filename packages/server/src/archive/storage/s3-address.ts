@@ -1,0 +1,58 @@
+// Parses the `s3://` URL of an archive.
+
+import { ArchiveError } from './storage.ts';
+
+/**
+ * The location and connection options of a bucket. Credentials are not included; they are looked up the same way as by
+ * the AWS tools.
+ */
+export interface S3Address {
+  readonly bucket: string;
+  /** Empty, or ending with a slash. */
+  readonly prefix: string;
+  /** Endpoint of an S3-compatible service. If null, the AWS environment variables and configuration files apply. */
+  readonly endpoint: string | null;
+  readonly region: string | null;
+  /** True if the bucket name goes into the path instead of the host name. */
+  readonly pathStyle: boolean;
+  /** Server-side encryption: with `AES256` or `aws:kms`, or with a customer-provided key from a file (SSE-C). */
+  readonly encryption:
+    | { readonly kind: 'none' }
+    | { readonly kind: 'store'; readonly algorithm: 'AES256' | 'aws:kms'; readonly kmsKey: string | null }
+    | { readonly kind: 'own-key'; readonly file: string };
+}
+
+const OPTIONS: ReadonlySet<string> = new Set(['endpoint', 'region', 'path-style', 'sse', 'kms-key', 'key-file']);
+
+/**
+ * Parses `s3://bucket/prefix?endpoint=…&region=…&path-style=true&sse=AES256`. Throws `archive-unreachable` with the
+ * reason if it is invalid.
+ */
+export function parseS3Address(text: string): S3Address {
+  const invalid = (why: string): ArchiveError =>
+    new ArchiveError('archive-unreachable', `${text.split('?')[0]} ${why}`);
+  if (!URL.canParse(text)) throw invalid('is not an address such as s3://bucket/prefix');
+  const { host, pathname, searchParams } = new URL(text);
+  const unknown = [...searchParams.keys()].find(name => !OPTIONS.has(name));
+  if (unknown !== undefined)
+    throw invalid(`has the unknown option ${JSON.stringify(unknown)}; the options are ${[...OPTIONS].join(', ')}`);
+  if (host === '') throw invalid('names no bucket');
+  const path = decodeURIComponent(pathname).replaceAll(/^\/+|\/+$/g, '');
+  const [sse, file] = [searchParams.get('sse'), searchParams.get('key-file')];
+  if (sse !== null && sse !== 'AES256' && sse !== 'aws:kms')
+    throw invalid('has an sse that is neither AES256 nor aws:kms');
+  if (sse !== null && file !== null) throw invalid('has both sse and key-file: use only one of them');
+  return {
+    bucket: host,
+    prefix: path === '' ? '' : `${path}/`,
+    endpoint: searchParams.get('endpoint'),
+    region: searchParams.get('region'),
+    pathStyle: searchParams.get('path-style') === 'true',
+    encryption:
+      file !== null
+        ? { kind: 'own-key', file }
+        : sse === null
+          ? { kind: 'none' }
+          : { kind: 'store', algorithm: sse, kmsKey: searchParams.get('kms-key') },
+  };
+}

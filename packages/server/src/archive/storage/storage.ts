@@ -1,0 +1,49 @@
+// The object store interface on which an archive is built, and the archive's errors.
+
+/**
+ * A store of named objects of up to a few tens of megabytes, most of which are written once. Methods have no timeout of
+ * their own, and throw `ArchiveError` on failure.
+ */
+export interface ArchiveStorage {
+  /** A path or URL for messages, without secrets. */
+  readonly displayName: string;
+  /** How long new WAL is buffered before it is written. This is longer for storage that charges per request. */
+  readonly flushIntervalMs: number;
+  /** Lists the names that start with `prefix`, in no particular order. The prefix is empty or ends with a slash. */
+  list(prefix: string): Promise<readonly string[]>;
+  /** Returns null if the object does not exist. */
+  read(name: string): Promise<Buffer | null>;
+  /**
+   * Durably writes a new object and verifies it by reading it back. Returns false, and changes nothing, if the name
+   * exists. Of two concurrent writers of one name, one gets false.
+   */
+  create(name: string, content: Buffer): Promise<boolean>;
+  /** Atomically creates or overwrites an object, so that a reader gets either the old or the new content. */
+  replace(name: string, content: Buffer): Promise<void>;
+  /** Does nothing if the object does not exist. */
+  remove(name: string): Promise<void>;
+}
+
+export type ArchiveErrorCode =
+  /** The storage is unreachable or denies access. */
+  | 'archive-unreachable'
+  /** The storage is out of space. */
+  | 'archive-full'
+  /** An object differs from what was written, or two different contents claim one name. */
+  | 'archive-damaged'
+  /** An object that existed has disappeared. */
+  | 'archive-missing'
+  /** The archive belongs to another cluster. */
+  | 'archive-foreign'
+  /** The servers have removed WAL that was not archived yet. */
+  | 'archive-gap';
+
+export class ArchiveError extends Error {
+  override readonly name = 'ArchiveError';
+  readonly code: ArchiveErrorCode;
+
+  constructor(code: ArchiveErrorCode, message: string, options?: ErrorOptions) {
+    super(message, options);
+    this.code = code;
+  }
+}

@@ -1,0 +1,79 @@
+// Verifies an archive by a test restore.
+
+import { rm, statfs } from 'node:fs/promises';
+import { join } from 'node:path';
+import { formatBytes } from '@understudy/core/cluster';
+import type { Credentials } from '../postgres/client/credentials.ts';
+import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
+import { memberPaths } from '../postgres/formats/layout.ts';
+import { embeddedProvider, type PostgresProvider, systemProvider } from '../postgres/install/provider.ts';
+import { removeMemberDirectory } from '../postgres/instance/fence.ts';
+import { chooseAccount, chownToAccount } from '../postgres/os/account.ts';
+import { makePrivateDirectory } from '../postgres/os/files.ts';
+import type { Archive } from './archive.ts';
+import { restoreToTarget } from './point-in-time-recovery.ts';
+import { estimateRestoreBytes, formatWalGap } from './recovery-plan.ts';
+
+/** Options for a test restore. */
+export interface VerifyRestoreOptions {
+  /** A local directory that is created for each test restore and removed afterwards. */
+  readonly directory: string;
+  readonly provider: { readonly kind: 'embedded' } | { readonly kind: 'system'; readonly binDirectory: string };
+  /** Directory for copies of the embedded binaries that PostgreSQL's system account can access. */
+  readonly binaryCopies: string;
+}
+
+/** A test restore needs this multiple of its size in free space. It runs unrequested, so it must not fill the disk. */
+const DISK_SPACE_FACTOR = 1.5;
+
+/**
+ * Restores the latest state of the archive into a temporary directory and deletes it again. Every file is checked
+ * against the manifest, and PostgreSQL replays all WAL, opens the database and writes to it. Throws the error that
+ * prevented the restore.
+ */
+export async function verifyRestore(
+  archive: Archive,
+  credentials: Credentials,
+  options: VerifyRestoreOptions,
+): Promise<void> {
+  const result = await archive.plan({ kind: 'newest' });
+  if (!result.ok) throw new Error('the archive does not have a complete base backup yet');
+  const { plan } = result;
+  if (plan.endsAtGap) throw new Error(formatWalGap(plan));
+  const requiredBytes = (await estimateRestoreBytes(archive, plan)) * DISK_SPACE_FACTOR;
+  const account = await chooseAccount();
+  const member = join(options.directory, 'member');
+  // Remove what a killed archiver may have left behind.
+  await removeMemberDirectory(member);
+  await rm(options.directory, { recursive: true, force: true });
+  await makePrivateDirectory(account, options.directory);
+  try {
+    const { bavail, bsize } = await statfs(options.directory);
+    if (bavail * bsize < requiredBytes)
+      throw new Error(
+        `${options.directory} does not have enough space for a copy: ${formatBytes(requiredBytes)} needed`,
+      );
+    const provider = await resolveProvider(options, account);
+    await makePrivateDirectory(account, member);
+    await chownToAccount(account, member);
+    const settings = { ...DEFAULT_SETTINGS, port: 1 };
+    const spec = { provider, account, paths: memberPaths(member), settings, credentials };
+    await restoreToTarget(spec, archive, {
+      plan,
+      recoveryTarget: { kind: 'newest' },
+      timeline: null,
+      onProgress: () => undefined,
+    });
+  } finally {
+    await rm(options.directory, { recursive: true, force: true });
+  }
+}
+
+async function resolveProvider(
+  { provider, binaryCopies }: VerifyRestoreOptions,
+  account: Awaited<ReturnType<typeof chooseAccount>>,
+): Promise<PostgresProvider> {
+  return provider.kind === 'embedded'
+    ? await embeddedProvider({ account, copyDirectory: binaryCopies })
+    : await systemProvider(provider.binDirectory, account);
+}

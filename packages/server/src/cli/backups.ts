@@ -1,9 +1,0 @@
-// Options and defaults that the `backup` subcommands share.
-
-import type { TargetOptions } from './context.ts';
-
-export const DEFAULT_BACKUP_DIRECTORY = './understudy-backups';
-
-export interface BackupCommandOptions extends TargetOptions {
-  readonly into?: string;
-}

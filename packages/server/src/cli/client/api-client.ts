@@ -1,0 +1,147 @@
+// The CLI's client for a cluster's HTTP API. Translates transport failures and error responses into UnderstudyError.
+
+import { type ClusterEvent, ERROR_CATALOG, type ErrorCode, UnderstudyError } from '@understudy/core/cluster';
+import type { OperationResult } from '../../api/facade.ts';
+import type {
+  ErrorResponse,
+  EventsResponse,
+  LoadResponse,
+  PlanResponse,
+  StatusDocument,
+  TourChapter,
+  TourDocument,
+  UrlResponse,
+} from '../../api/types.ts';
+import { errorMessage } from '../output/failure.ts';
+import { createFetch, type Fetch, type FetchInit } from './https-fetch.ts';
+
+export type UrlRole = 'router' | 'primary' | 'replica';
+
+/** The API serves queries from memory, so a query that takes longer than this has hung. */
+const QUERY_TIMEOUT_MS = 5000;
+/** GET /load queries the PostgreSQL servers. The timeout is short so that a hung server does not delay `status`. */
+const LOAD_TIMEOUT_MS = 1000;
+/** How long after an operation's own timeout the client still waits for the response. */
+const OPERATION_GRACE_MS = 5000;
+
+/** Client of one HTTP API, with or without a token. Every failure is thrown as an UnderstudyError. */
+export class ApiClient {
+  readonly url: string;
+  readonly #token: string | null;
+
+  readonly #fetch: Fetch;
+
+  /**
+   * `ca` is the PEM certificate of the authority that must have signed the API's certificate; null uses the system's
+   * trust store.
+   */
+  constructor(url: string, token: string | null, ca: string | null = null) {
+    this.url = url.replace(/\/+$/, '');
+    this.#token = token;
+    this.#fetch = createFetch(ca);
+  }
+
+  async status(): Promise<StatusDocument> {
+    return (await this.#getJson('/status')) as StatusDocument;
+  }
+
+  async connectionUrl(role: UrlRole | 'agent'): Promise<string> {
+    return ((await this.#getJson(`/url?role=${role}`)) as UrlResponse).url;
+  }
+
+  async events(afterId: number, limit: number): Promise<readonly ClusterEvent[]> {
+    return ((await this.#getJson(`/events?after=${afterId}&limit=${limit}`)) as EventsResponse).events;
+  }
+
+  /** Returns null if the API does not respond in time (a server hangs) or runs a release without this endpoint. */
+  async load(): Promise<LoadResponse | null> {
+    const response = await this.#request('/load', { signal: AbortSignal.timeout(LOAD_TIMEOUT_MS) }).catch(() => null);
+    return response === null ? null : ((await response.json()) as LoadResponse);
+  }
+
+  /** Fetches the dry-run plan of an operation. Undefined parameters are omitted. */
+  async plan(query: Readonly<Record<string, string | undefined>>): Promise<PlanResponse> {
+    const params = new URLSearchParams();
+    for (const [name, value] of Object.entries(query)) if (value !== undefined) params.set(name, value);
+    return (await this.#getJson(`/plan?${params}`)) as PlanResponse;
+  }
+
+  async tour(): Promise<TourDocument> {
+    return (await this.#getJson('/tour')) as TourDocument;
+  }
+
+  /** Runs a chapter of the tour and waits until it has finished. */
+  async playChapter(id: string, timeoutMs: number): Promise<TourChapter> {
+    const path = `/tour/chapters/${encodeURIComponent(id)}`;
+    const response = await this.#request(path, { method: 'POST', signal: AbortSignal.timeout(timeoutMs) });
+    return (await response.json()) as TourChapter;
+  }
+
+  /** Performs an operation and waits for its outcome. */
+  async operate(
+    method: 'POST' | 'DELETE',
+    path: string,
+    body: Readonly<Record<string, unknown>>,
+    timeoutMs: number,
+  ): Promise<OperationResult> {
+    return (await this.#request(path, {
+      method,
+      body: JSON.stringify({ ...body, timeoutMs }),
+      headers: { 'content-type': 'application/json' },
+      signal: AbortSignal.timeout(timeoutMs + OPERATION_GRACE_MS),
+    }).then(response => response.json())) as OperationResult;
+  }
+
+  /** Opens the stream of events after `afterId`. The stream ends when the connection closes. */
+  async eventStream(afterId: number, signal: AbortSignal): Promise<ReadableStream<Uint8Array>> {
+    const response = await this.#request(`/events?after=${afterId}`, {
+      headers: { accept: 'text/event-stream' },
+      signal,
+    });
+    return response.body!;
+  }
+
+  async #getJson(path: string): Promise<unknown> {
+    const response = await this.#request(path, { signal: AbortSignal.timeout(QUERY_TIMEOUT_MS) });
+    return await response.json();
+  }
+
+  async #request(path: string, init: Omit<FetchInit, 'headers'> & Partial<FetchInit>): Promise<Response> {
+    const authorization: Record<string, string> =
+      this.#token === null ? {} : { authorization: `Bearer ${this.#token}` };
+    let response: Response;
+    try {
+      response = await this.#fetch(`${this.url}${path}`, { ...init, headers: { ...init.headers, ...authorization } });
+    } catch (error) {
+      if (isCertificateError(error))
+        throw new UnderstudyError('api-untrusted', { url: this.url, why: describeFetchError(error) }, { cause: error });
+      throw new UnderstudyError('api-unreachable', { url: this.url, why: describeFetchError(error) }, { cause: error });
+    }
+    if (response.ok) return response;
+    throw await parseErrorResponse(response);
+  }
+}
+
+/** Node.js error codes for OpenSSL's certificate verification failures. */
+const CERTIFICATE_ERROR =
+  /^(DEPTH_ZERO_SELF_SIGNED_CERT|SELF_SIGNED_CERT_IN_CHAIN|UNABLE_TO_.*|CERT_.*|ERR_TLS_CERT_ALTNAME_INVALID)$/;
+
+function isCertificateError(error: unknown): boolean {
+  const cause = error instanceof Error && error.cause instanceof Error ? error.cause : error;
+  return CERTIFICATE_ERROR.test((cause as NodeJS.ErrnoException).code ?? '');
+}
+
+/** fetch only reports "fetch failed"; the real reason is in the error's `cause`. */
+function describeFetchError(error: unknown): string {
+  if (error instanceof Error && error.name === 'TimeoutError') return 'no answer in time';
+  const cause = error instanceof Error && error.cause instanceof Error ? error.cause : error;
+  return errorMessage(cause) || (cause as NodeJS.ErrnoException).code || 'no connection';
+}
+
+async function parseErrorResponse(response: Response): Promise<UnderstudyError> {
+  const body = (await response.json().catch(() => null)) as Partial<ErrorResponse> | null;
+  const error = body?.error;
+  if (error && Object.hasOwn(ERROR_CATALOG, error.code))
+    return new UnderstudyError(error.code as ErrorCode, error.details);
+  return new UnderstudyError('api-refused', { why: `HTTP status ${response.status}` });
+}

@@ -1,0 +1,50 @@
+// Prints how to connect to a cluster once it is ready, at the end of `up`, `switch` and `restore`.
+
+import { removeUrlPassword } from '../../api/redact.ts';
+import type { StatusDocument } from '../../api/types.ts';
+import type { CommandContext } from '../context/command-context.ts';
+import { formatCommand } from '../context/command-hints.ts';
+import type { ApiClient } from './api-client.ts';
+
+export interface ConnectionInfo {
+  readonly status: StatusDocument;
+  /** The router's connection string, including the password. */
+  readonly url: string;
+  readonly token: string;
+  /** A foreground cluster is stopped with Ctrl-C, a detached one with `understudy down`. */
+  readonly mode: 'foreground' | 'detached';
+}
+
+/** Prints usage hints to stdout, or the status document if `json` is set. */
+export function printConnectionInfo(info: ConnectionInfo, context: CommandContext, json: boolean): void {
+  const { terminal } = context;
+  terminal.out(json ? `${JSON.stringify(info.status, null, 2)}\n` : formatWelcome(info, context));
+}
+
+/** Includes secrets only on a terminal, because any other output may end up in a log. */
+function formatWelcome({ status, url, token, mode }: ConnectionInfo, { terminal, caller }: CommandContext): string {
+  const command = (text: string): string => formatCommand(caller, text);
+  const { bold, dim, green } = terminal.outColors;
+  const shown = terminal.outIsTty ? url : removeUrlPassword(url);
+  const dashboard = terminal.outIsTty ? `${status.endpoints.http}/#token=${token}` : status.endpoints.http;
+  const stop = mode === 'foreground' ? 'Ctrl-C' : command('down');
+  return `${[
+    `${green('●')} ${status.summary}`,
+    '',
+    `  connect    ${bold(shown)}${terminal.outIsTty ? '' : dim(`   (with the password: ${command('url')})`)}`,
+    `  dashboard  ${dashboard}`,
+    `  try it     ${command('psql -- -c "select pg_is_in_recovery()"')}`,
+    `  watch it   ${command('status --watch')}`,
+    `  stop it    ${stop}`,
+  ].join('\n')}\n`;
+}
+
+/** Fetches the status and the connection string from a running cluster. */
+export async function fetchConnectionInfo(
+  client: ApiClient,
+  token: string,
+  mode: ConnectionInfo['mode'],
+): Promise<ConnectionInfo> {
+  const [status, url] = await Promise.all([client.status(), client.connectionUrl('router')]);
+  return { status, url, token, mode };
+}

@@ -1,0 +1,77 @@
+// Runs an operation through a cluster's API, with the dry run, confirmation and output that all such commands share.
+
+import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import type { PlanResponse } from '../../api/types.ts';
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import { connectToApi } from './target.ts';
+
+export interface CliOperation {
+  /** The command's name, for messages. */
+  readonly command: string;
+  /** The HTTP method. Defaults to POST. */
+  readonly method?: 'DELETE';
+  /** The API path. Defaults to the command's name. */
+  readonly path?: string;
+  readonly body?: Readonly<Record<string, unknown>>;
+  /** Printed to stderr while the command waits for the result. */
+  readonly progressText: string;
+  /** Defaults to {@link DEFAULT_TIMEOUT_MS}. */
+  readonly timeoutMs?: number;
+  /** The question that an interactive user must confirm first; null for a harmless operation. */
+  readonly confirmation: string | null;
+  /** The query parameters of GET /plan, for --dry-run. */
+  readonly plan: Readonly<Record<string, string | undefined>>;
+}
+
+const DEFAULT_TIMEOUT_MS = 60_000;
+
+export interface OperationOptions extends TargetOptions {
+  readonly yes?: boolean;
+  readonly dryRun?: boolean;
+}
+
+/** Operations that may change the primary. The user is first shown what a new primary would not have. */
+const CHANGES_PRIMARY: ReadonlySet<string> = new Set(['switchover', 'restart', 'upgrade', 'move']);
+
+/** Requests the operation, waits for its result and prints it. With --dry-run it only prints the plan. */
+export async function runOperation(
+  context: CommandContext,
+  options: OperationOptions,
+  operation: CliOperation,
+): Promise<ExitCode> {
+  const { command, method = 'POST', path = `/${command}`, body = {}, timeoutMs = DEFAULT_TIMEOUT_MS } = operation;
+  const client = await connectToApi(context, options, command);
+  // printPlan throws the refusal, so a dry run exits with the same code as the operation would.
+  if (options.dryRun) return printPlan(context, options, await client.plan(operation.plan));
+  const { terminal } = context;
+  const { losses = [] } = CHANGES_PRIMARY.has(operation.plan['kind'] ?? '') ? await client.plan(operation.plan) : {};
+  if (!options.json) for (const loss of losses) terminal.err(`${loss}\n`);
+  await requireConfirmation(context, options, operation);
+  if (!options.json) terminal.err(`${operation.progressText}…\n`);
+  const result = await client.operate(method, path, body, timeoutMs);
+  terminal.out(options.json ? `${JSON.stringify(result)}\n` : `${result.message}\n`);
+  return EXIT_CODES.ok;
+}
+
+/** Asks an interactive user to confirm. Scripts are not asked. Throws `not-confirmed`. */
+async function requireConfirmation(
+  context: CommandContext,
+  options: OperationOptions,
+  { confirmation, command }: CliOperation,
+): Promise<void> {
+  if (confirmation === null || options.yes || options.json || context.confirm === null) return;
+  if (!(await context.confirm(confirmation)))
+    throw new UnderstudyError('not-confirmed', { what: `\`understudy ${command}\`` });
+}
+
+/** Prints the steps of a dry run. If the plan is refused, throws the refusal, or with --json returns its exit code. */
+export function printPlan(context: CommandContext, options: TargetOptions, plan: PlanResponse): ExitCode {
+  if (plan.refusal && !options.json) throw new UnderstudyError(plan.refusal.code, plan.refusal.details);
+  if (options.json) {
+    context.terminal.out(`${JSON.stringify(plan)}\n`);
+    return plan.refusal ? new UnderstudyError(plan.refusal.code, plan.refusal.details).exit : EXIT_CODES.ok;
+  }
+  context.terminal.out(`${plan.steps.map((step, i) => `${i + 1}. ${step}`).join('\n')}\n`);
+  context.terminal.err('nothing was done (--dry-run)\n');
+  return EXIT_CODES.ok;
+}

@@ -1,0 +1,90 @@
+// Stops a local cluster, for `down`, `destroy` and `restore`.
+
+import { UnderstudyError } from '@understudy/core/cluster';
+import type { PlanResponse } from '../../api/types.ts';
+import { findLockHolder } from '../../cluster-dir/lock.ts';
+import { clearRestartRequest, requestRestart } from '../../cluster-dir/restart-request.ts';
+import { poll } from '../../waiting.ts';
+import { createLocalClient, type LocalCluster } from './target.ts';
+
+/** Generous, because PostgreSQL's shutdown checkpoint writes out all dirty buffers. */
+const STOP_TIMEOUT_MS = 60_000;
+const POLL_INTERVAL_MS = 50;
+
+export interface StopOutcome {
+  readonly message: string;
+  readonly stopped: boolean;
+}
+
+/**
+ * Stops the supervisor (through its API, or with SIGTERM if it does not respond), or the servers that a killed
+ * supervisor left running. Throws `timed-out`.
+ */
+export async function stopCluster(cluster: LocalCluster, print: (text: string) => void): Promise<StopOutcome> {
+  // A restore that was killed before it stopped the cluster may have left a restart request.
+  clearRestartRequest(cluster.paths);
+  return await stop(cluster, print);
+}
+
+/**
+ * Like `stopCluster`, but a running cluster restarts by itself once the restore releases its data. Throws `timed-out`.
+ */
+export async function stopForRestore(cluster: LocalCluster, print: (text: string) => void): Promise<void> {
+  if (cluster.supervisorPid !== null) requestRestart(cluster.paths);
+  await stop(cluster, print);
+}
+
+async function stop(cluster: LocalCluster, print: (text: string) => void): Promise<StopOutcome> {
+  const { paths, supervisorPid } = cluster;
+  if (supervisorPid === null) return await stopOrphanedServers(paths.root);
+  print(`Stopping the cluster in ${paths.root}…`);
+  await requestShutdown(cluster, supervisorPid);
+  // Check the lock rather than the process ID alone, which could have been reused.
+  const exited = await poll(
+    () => (findLockHolder(paths.lock) === supervisorPid ? null : true),
+    STOP_TIMEOUT_MS,
+    POLL_INTERVAL_MS,
+  );
+  if (!exited)
+    throw new UnderstudyError('timed-out', {
+      what: `The end of the supervisor (process ${supervisorPid})`,
+      limitMs: STOP_TIMEOUT_MS,
+    });
+  return { message: `The cluster in ${paths.root} is stopped.`, stopped: true };
+}
+
+/** Returns the dry-run plan for stopping the cluster. An unresponsive supervisor would be stopped by a signal. */
+export async function planStop(cluster: LocalCluster): Promise<PlanResponse> {
+  const planWith = (...steps: string[]): PlanResponse => ({ allowed: true, member: null, steps, refusal: null });
+  const { paths, supervisorPid } = cluster;
+  if (supervisorPid === null)
+    return planWith(
+      `No supervisor is running. PostgreSQL servers that are still running in ${paths.root} are stopped.`,
+    );
+  return await createLocalClient(cluster)
+    .plan({ kind: 'shutdown' })
+    .catch(() =>
+      planWith(
+        `The supervisor (process ${supervisorPid}) does not answer. It gets a signal, and then stops everything.`,
+      ),
+    );
+}
+
+async function requestShutdown(cluster: LocalCluster, pid: number): Promise<void> {
+  try {
+    await createLocalClient(cluster).operate('POST', '/shutdown', {}, STOP_TIMEOUT_MS);
+  } catch {
+    // The lock proves that this process is the cluster's supervisor, which treats SIGTERM as a shutdown request.
+    if (findLockHolder(cluster.paths.lock) === pid) process.kill(pid, 'SIGTERM');
+  }
+}
+
+async function stopOrphanedServers(directory: string): Promise<StopOutcome> {
+  const { stopOrphans } = await import('../../cluster-dir/orphans.ts');
+  const servers = await stopOrphans(directory);
+  if (servers === 0) return { message: `Nothing is running in ${directory}.`, stopped: false };
+  return {
+    message: `No supervisor was running. ${servers} PostgreSQL servers that were still running in ${directory} are stopped.`,
+    stopped: true,
+  };
+}

@@ -1,0 +1,117 @@
+// Finds the cluster that a command addresses, through --data or --url, and creates a client for its API.
+
+import { existsSync, readFileSync } from 'node:fs';
+import { resolve } from 'node:path';
+import { type SourceTls, UnderstudyError } from '@understudy/core/cluster';
+import { findLockHolder } from '../../cluster-dir/lock.ts';
+import { type ClusterPaths, clusterPaths } from '../../cluster-dir/paths.ts';
+import { type RuntimeInfo, readRuntimeFile } from '../../cluster-dir/runtime-file.ts';
+import type { LoadedSettings } from '../../settings/load.ts';
+import { loadSettings } from '../../settings/load.ts';
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import { findClusterDirectory } from '../options/data-dir.ts';
+import { ApiClient } from './api-client.ts';
+
+/** A cluster in a directory of this machine. */
+export interface LocalCluster {
+  readonly paths: ClusterPaths;
+  /** Null if no supervisor is running, or it has not yet written its runtime file. */
+  readonly runtime: RuntimeInfo | null;
+  /** The PID of the running supervisor, known even before it writes its runtime file. Null if none is running. */
+  readonly supervisorPid: number | null;
+}
+
+export function inspectLocalCluster(directory: string): LocalCluster {
+  const paths = clusterPaths(directory);
+  const supervisorPid = findLockHolder(paths.lock);
+  const runtime = supervisorPid === null ? null : readRuntimeFile(paths.runtime);
+  return { paths, supervisorPid, runtime: runtime?.pid === supervisorPid ? runtime : null };
+}
+
+/** Inspects the directory named by --data, the environment or the configuration file, or else the default directory. */
+export async function findLocalCluster(
+  context: CommandContext,
+  options: TargetOptions,
+  command: string,
+): Promise<LocalCluster> {
+  return inspectLocalCluster(await findClusterDirectory(targetSettings(context, options, command), context.cwd));
+}
+
+function targetSettings(context: CommandContext, options: TargetOptions, command: string): LoadedSettings {
+  return loadSettings({ flags: { data: options.data }, env: context.env, cwd: context.cwd, command, configPath: null });
+}
+
+/**
+ * Returns the TLS options for connecting directly to the cluster's servers, or null if they do not use TLS. Servers
+ * with machine certificates refuse unencrypted remote connections, and their certificates have the same authority as
+ * the API's.
+ */
+export async function resolveServerTls(
+  context: CommandContext,
+  options: TargetOptions,
+  command: string,
+): Promise<SourceTls | null> {
+  const isRemote = options.url !== undefined || (options.data === undefined && context.env['UNDERSTUDY_URL']);
+  const caPath = options.ca ?? context.env['UNDERSTUDY_CA'];
+  const local = isRemote ? null : (await findLocalCluster(context, options, command)).runtime;
+  const rootCert = isRemote ? (caPath ? resolve(context.cwd, caPath) : null) : (local?.http.ca ?? null);
+  return rootCert === null ? null : { mode: 'verify-ca', rootCert, cert: null, key: null };
+}
+
+/**
+ * Returns a client for the API of the target cluster. Throws `no-cluster` or `not-running` if a local cluster has no
+ * API to connect to.
+ */
+export async function connectToApi(
+  context: CommandContext,
+  options: TargetOptions,
+  command: string,
+): Promise<ApiClient> {
+  const url = options.url ?? (options.data === undefined ? context.env['UNDERSTUDY_URL'] : undefined);
+  if (url) {
+    const ca = options.ca ?? context.env['UNDERSTUDY_CA'];
+    const authority = ca ? readCaCertificate(resolve(context.cwd, ca), command) : null;
+    return new ApiClient(validateUrl(url, command), context.env['UNDERSTUDY_TOKEN'] ?? null, authority);
+  }
+  const cluster = await findLocalCluster(context, options, command);
+  return createLocalClient(cluster);
+}
+
+/** Returns a client for a local cluster's API. Throws `no-cluster` or `not-running`. */
+export function createLocalClient(cluster: LocalCluster): ApiClient {
+  const { paths, runtime } = cluster;
+  if (runtime) {
+    const { ca } = runtime.http;
+    return new ApiClient(apiUrl(runtime), runtime.token, ca === undefined ? null : readCaCertificate(ca, 'status'));
+  }
+  throw new UnderstudyError(existsSync(paths.marker) ? 'not-running' : 'no-cluster', { path: paths.root });
+}
+
+/** Returns the URL of a local cluster's API. A wildcard listen address is replaced by loopback. */
+export function apiUrl({ http }: RuntimeInfo): string {
+  const host = http.host === '0.0.0.0' ? '127.0.0.1' : http.host === '::' ? '::1' : http.host;
+  return `${http.ca === undefined ? 'http' : 'https'}://${host.includes(':') ? `[${host}]` : host}:${http.port}`;
+}
+
+/** Reads the certificate of the authority that must have signed the API's certificate. */
+function readCaCertificate(path: string, command: string): string {
+  try {
+    return readFileSync(path, 'utf8');
+  } catch (error) {
+    throw new UnderstudyError(
+      'bad-option',
+      { option: '--ca', why: (error as Error).message, command },
+      { cause: error },
+    );
+  }
+}
+
+function validateUrl(text: string, command: string): string {
+  const url = URL.canParse(text) ? new URL(text) : null;
+  if (url?.protocol === 'http:' || url?.protocol === 'https:') return text;
+  throw new UnderstudyError('bad-option', {
+    option: '--url',
+    why: `${text} is not a URL such as http://127.0.0.1:8008`,
+    command,
+  });
+}

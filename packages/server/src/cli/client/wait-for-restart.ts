@@ -1,0 +1,44 @@
+// Waits for a cluster to restart after `understudy restore` has swapped its data.
+
+import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { isProcessAlive } from '../../cluster-dir/lock.ts';
+import { createNotHealthyError, STALL_TIMEOUT_MS, StallTimeout } from '../../node/stall-timeout.ts';
+import { sleep } from '../../waiting.ts';
+import type { CommandContext } from '../context/command-context.ts';
+import { fetchConnectionInfo, printConnectionInfo } from './connection-info.ts';
+import { createLocalClient, inspectLocalCluster, type LocalCluster } from './target.ts';
+
+const POLL_INTERVAL_MS = 100;
+
+/**
+ * Waits until the restarting cluster is healthy, then prints how to connect. A cluster that was not running stays
+ * stopped, because only its operator knows how it should be started. An interrupt ends the wait. Throws
+ * `not-healthy-yet`, or `not-running` if the supervisor has exited.
+ */
+export async function waitForRestart(
+  { paths, supervisorPid }: LocalCluster,
+  context: CommandContext,
+  json: boolean,
+  signal: AbortSignal,
+): Promise<ExitCode> {
+  if (supervisorPid === null) {
+    if (!json)
+      context.terminal.err('The cluster was not running, and was not started. Start it with `understudy up`.\n');
+    return EXIT_CODES.ok;
+  }
+  const stallTimeout = new StallTimeout(performance.now());
+  for (;;) {
+    if (signal.aborted) return EXIT_CODES.ok;
+    const cluster = inspectLocalCluster(paths.root);
+    const client = cluster.runtime === null ? null : createLocalClient(cluster);
+    const status = (await client?.status().catch(() => null)) ?? null;
+    if (client !== null && status?.verdict === 'healthy') {
+      printConnectionInfo(await fetchConnectionInfo(client, cluster.runtime?.token ?? '', 'detached'), context, json);
+      return EXIT_CODES.ok;
+    }
+    if (!isProcessAlive(supervisorPid)) throw new UnderstudyError('not-running', { path: paths.root });
+    if (stallTimeout.hasStalled(status ?? { members: [] }, performance.now()))
+      throw createNotHealthyError(status, STALL_TIMEOUT_MS);
+    await sleep(POLL_INTERVAL_MS);
+  }
+}

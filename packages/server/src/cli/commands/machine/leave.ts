@@ -1,0 +1,59 @@
+// `understudy machine leave`: removes this machine from its cluster.
+
+import { existsSync } from 'node:fs';
+import { join } from 'node:path';
+import type { ExitCode } from '@understudy/core/cluster';
+import { clusterPaths, memberDirectory } from '../../../cluster-dir/paths.ts';
+import { formatHostPort } from '../../../cluster-dir/ports.ts';
+import { readSecrets } from '../../../cluster-dir/secrets.ts';
+import type { Machine } from '../../../machine/files.ts';
+import { planLeave, type RemoveMember } from '../../../machine/leave.ts';
+import { loadServiceSettings } from '../../../settings/service.ts';
+import { ApiClient } from '../../client/api-client.ts';
+import type { CommandContext } from '../../context/command-context.ts';
+import { loadMachine, type MachineCommandOptions, requireConfirmation, runSteps } from './steps.ts';
+
+const OPERATION_TIMEOUT_MS = 60_000;
+
+export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
+  const machine = loadMachine(context, options);
+  const steps = await planLeave(machine, await planMemberRemoval(context, machine));
+  if (steps.length > 0)
+    await requireConfirmation(
+      context,
+      options,
+      '`understudy machine leave`',
+      'This machine leaves its cluster, and its data is deleted. Go on?',
+    );
+  return await runSteps(context, options, steps);
+}
+
+/**
+ * Returns a function that removes this machine's member, or null if it has none or the member was already removed. The
+ * request goes to another member's API, because the member's own service exits during the removal.
+ */
+async function planMemberRemoval(
+  { env }: CommandContext,
+  { directory, components, tls }: Machine,
+): Promise<RemoveMember | null> {
+  if (!components.includes('member')) return null;
+  const { name, httpTls, secrets, settings } = loadServiceSettings(directory, join(directory, 'member.yaml'), env);
+  const { token } = readSecrets(secrets);
+  const apiAt = (host: string): ApiClient =>
+    new ApiClient(
+      `${httpTls === 'machine' ? 'https' : 'http'}://${formatHostPort(host, settings.httpPort)}`,
+      token,
+      tls.ca,
+    );
+  // Removal deletes the member's directory, so a missing directory means that it was already removed and its API is
+  // down.
+  if (!existsSync(memberDirectory(clusterPaths(settings.data), name))) return null;
+  const { members } = await apiAt(settings.host).status();
+  if (!members.some(({ id }) => id === name)) return null;
+  const other = members.find(({ id, state }) => id !== name && state === 'running');
+  return async () => {
+    const api = apiAt(other?.host ?? settings.host);
+    if ((await api.status()).primary === name) await api.operate('POST', '/switchover', {}, OPERATION_TIMEOUT_MS);
+    await api.operate('DELETE', `/replicas/${encodeURIComponent(name)}`, {}, OPERATION_TIMEOUT_MS);
+  };
+}

@@ -1,0 +1,54 @@
+// `understudy machine recover`: refills an etcd that lost its data from this member's copy of the cluster state.
+
+import { join } from 'node:path';
+import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { createRecoveredState } from '@understudy/core/failover';
+import { clusterPaths } from '../../../cluster-dir/paths.ts';
+import { readPersistedState } from '../../../cluster-dir/state-copy.ts';
+import { loadServiceSettings, type ServiceSettings } from '../../../settings/service.ts';
+import { EtcdError } from '../../../store/etcd/gateway.ts';
+import { EtcdStore } from '../../../store/etcd/store.ts';
+import { sleep } from '../../../waiting.ts';
+import type { CommandContext } from '../../context/command-context.ts';
+import { loadMachine, type MachineCommandOptions, runSteps } from './steps.ts';
+
+/** A newly started etcd elects a leader within this time. */
+const ETCD_TIMEOUT_MS = 30_000;
+const RETRY_MS = 250;
+
+/** Writes the saved state into an empty etcd. An etcd that already has a state is not changed. */
+export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
+  const { directory } = loadMachine(context, options);
+  const { name, etcd, settings } = loadServiceSettings(directory, join(directory, 'member.yaml'), context.env);
+  if (await hasState(etcd, null))
+    return await runSteps(context, options, [], ['etcd already has the state of the cluster.']);
+  const { copy } = readPersistedState(clusterPaths(settings.data), name);
+  if (!copy?.rule) throw new UnderstudyError('no-state-copy', { name });
+  const step = {
+    description: `Write the state of the cluster ${copy.name} into etcd, from the copy of ${name} (term ${copy.rule.term}).`,
+    run: async () => void (await hasState(etcd, () => createRecoveredState(copy, name, Date.now()))),
+  };
+  const next = `A primary is elected when all members answer: ${Object.keys(copy.members).join(', ')}. \`understudy status\` shows who is missing.`;
+  return await runSteps(context, options, [step], copy.standby ? [] : [next]);
+}
+
+/**
+ * Returns whether etcd has a cluster state, after writing `initial` (if given) into an empty one. Throws
+ * `store-unreachable`.
+ */
+async function hasState(
+  etcd: ServiceSettings['etcd'],
+  initial: Parameters<typeof EtcdStore.open>[1],
+): Promise<boolean> {
+  for (const endMs = performance.now() + ETCD_TIMEOUT_MS; ; await sleep(RETRY_MS)) {
+    try {
+      const store = await EtcdStore.open(etcd, initial);
+      await store?.close();
+      return store !== null;
+    } catch (error) {
+      if (!(error instanceof EtcdError)) throw error;
+      if (performance.now() > endMs)
+        throw new UnderstudyError('store-unreachable', { why: error.message }, { cause: error });
+    }
+  }
+}

@@ -1,0 +1,50 @@
+// Helpers that the `machine` subcommands share: loading the machine's files, confirmation, and running planned steps.
+
+import { resolve } from 'node:path';
+import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { type Machine, readMachine } from '../../../machine/files.ts';
+import type { MachineStep } from '../../../machine/join.ts';
+import type { CommandContext, TargetOptions } from '../../context/command-context.ts';
+
+export interface MachineCommandOptions extends TargetOptions {
+  readonly files: string;
+  readonly dryRun?: boolean;
+  readonly yes?: boolean;
+}
+
+/** Reads this machine's description from the --files directory. Throws `no-machine-files` or `bad-config`. */
+export function loadMachine(context: CommandContext, { files }: MachineCommandOptions): Machine {
+  return readMachine(resolve(context.cwd, files));
+}
+
+/** Asks an interactive user to confirm, unless --yes, --dry-run or --json was given. Throws `not-confirmed`. */
+export async function requireConfirmation(
+  context: CommandContext,
+  options: MachineCommandOptions,
+  what: string,
+  question: string,
+): Promise<void> {
+  if (options.yes || options.dryRun || options.json || context.confirm === null) return;
+  if (!(await context.confirm(question))) throw new UnderstudyError('not-confirmed', { what });
+}
+
+/** Prints and runs the steps in order. With --dry-run it only prints them. */
+export async function runSteps(
+  { terminal }: CommandContext,
+  { dryRun = false, json = false }: MachineCommandOptions,
+  steps: readonly MachineStep[],
+  remarks: readonly string[] = [],
+): Promise<ExitCode> {
+  for (const step of steps) {
+    if (!json) terminal.out(`${step.description}\n`);
+    if (!dryRun) await step.run();
+  }
+  if (json)
+    terminal.out(`${JSON.stringify({ done: !dryRun, steps: steps.map(({ description }) => description), remarks })}\n`);
+  else {
+    if (steps.length === 0) terminal.out('Nothing had to be done.\n');
+    for (const remark of remarks) terminal.out(`${remark}\n`);
+    if (dryRun) terminal.err('nothing was done (--dry-run)\n');
+  }
+  return EXIT_CODES.ok;
+}

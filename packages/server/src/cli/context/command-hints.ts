@@ -1,0 +1,54 @@
+// Rewrites the commands that messages suggest, so that the user can copy and run them: with the program name and the
+// --data flag that the user typed.
+
+import { sep } from 'node:path';
+
+/** How the user invoked this program. */
+export interface Invocation {
+  /** `understudy`, or the npx command that runs it. */
+  readonly program: string;
+  /** The value of --data, or null if it was not given. */
+  readonly data: string | null;
+}
+
+/**
+ * Derives the program name from the script path and the working directory. A package that npx fetched for a single
+ * command is not on PATH, and `npx understudy` would fetch an unrelated package, so that case yields `npx
+ * pg-understudy`.
+ */
+export function detectProgramName(path: string, cwd: string): string {
+  if (/[/\\]_npx[/\\]/.test(path)) return 'npx pg-understudy';
+  const [project] = path.split(/[/\\](?:node_modules|packages[/\\]server)[/\\]/);
+  const isProjectLocal = project !== path && (cwd === project || cwd.startsWith(`${project}${sep}`));
+  return isProjectLocal ? 'npx understudy' : 'understudy';
+}
+
+/** Returns the value of --data in a command line, or null. */
+export function findDataFlag(argv: readonly string[]): string | null {
+  const end = argv.indexOf('--');
+  const ownArgs = end === -1 ? argv : argv.slice(0, end);
+  const at = ownArgs.indexOf('--data');
+  return (
+    ownArgs.find(each => each.startsWith('--data='))?.slice('--data='.length) ??
+    (at === -1 ? null : (ownArgs[at + 1] ?? null))
+  );
+}
+
+/** Commands that do not operate on a cluster directory. */
+const COMMANDS_WITHOUT_DATA = /^(init|member|proxy|machine|config|completion|backup (list|verify))\b/;
+
+/**
+ * Formats a command as the user would type it: `status --watch` becomes `npx understudy status --data ./west --watch`.
+ */
+export function formatCommand({ program, data }: Invocation, command: string): string {
+  if (data === null || COMMANDS_WITHOUT_DATA.test(command) || /--(data|url|help)\b/.test(command))
+    return `${program} ${command}`;
+  const [, name = '', rest = ''] = /^((?:[a-z]+(?: |$))+)(.*)$/s.exec(command) ?? [];
+  const quoted = /^[\w./~:@%+-]+$/.test(data) ? data : `'${data.replaceAll("'", `'\\''`)}'`;
+  return `${program} ${[name.trim(), `--data ${quoted}`, rest].filter(part => part !== '').join(' ')}`;
+}
+
+/** Applies `formatCommand` to every `understudy …` command that appears in backticks in the text. */
+export function rewriteCommandHints(caller: Invocation, text: string): string {
+  return text.replace(/`understudy ([a-z][^`]*)`/g, (_, command: string) => `\`${formatCommand(caller, command)}\``);
+}

@@ -1,0 +1,40 @@
+// The output streams of a command, behind an interface that tests can replace.
+
+import pc from 'picocolors';
+
+type Colors = ReturnType<typeof pc.createColors>;
+
+/** A command writes data to `out`, and progress and messages to `err`. */
+export interface Terminal {
+  out(text: string): void;
+  err(text: string): void;
+  readonly outIsTty: boolean;
+  readonly errIsTty: boolean;
+  /** Width of `out` in characters. */
+  columns(): number;
+  /** Colours for `out`. They are disabled if it is not a TTY or NO_COLOR is set. */
+  readonly outColors: Colors;
+  readonly errColors: Colors;
+}
+
+/** The width to use when the output is not a terminal. */
+const COLUMNS_DEFAULT = 100;
+
+/** Returns the Terminal for this process's stdout and stderr, which may be files or pipes. */
+export function processTerminal(): Terminal {
+  const { stdout, stderr, env } = process;
+  const colors = (stream: NodeJS.WriteStream): Colors =>
+    pc.createColors(stream.isTTY && !env['NO_COLOR'] && env['TERM'] !== 'dumb');
+  return {
+    out: text => void stdout.write(text),
+    err: text => void stderr.write(text),
+    outIsTty: stdout.isTTY,
+    errIsTty: stderr.isTTY,
+    // A terminal of unknown size reports 0 columns.
+    columns: () => stdout.columns || COLUMNS_DEFAULT,
+    outColors: colors(stdout),
+    errColors: colors(stderr),
+  };
+}
+
+export type { Colors };

@@ -1,0 +1,43 @@
+// Resolves the directory of a local cluster from --data, the settings and the defaults.
+
+import { resolve } from 'node:path';
+import { UnderstudyError } from '@understudy/core/cluster';
+import { type ClusterDirectory, chooseClusterDirectory } from '../../postgres/formats/layout.ts';
+import { chooseAccount } from '../../postgres/os/account.ts';
+import { PostgresError } from '../../postgres/os/errors.ts';
+import type { LoadedSettings } from '../../settings/load.ts';
+
+/** Returns the directory of an existing cluster. An explicitly configured directory is used without an access check. */
+export async function findClusterDirectory(loaded: LoadedSettings, cwd: string): Promise<string> {
+  if (loaded.sources.has('data')) return resolve(cwd, loaded.settings.data);
+  return (await resolveClusterDirectory(loaded, cwd)).path;
+}
+
+/**
+ * Chooses the directory in which `up` creates the cluster. If PostgreSQL's account cannot reach the default,
+ * /var/lib/understudy is used instead. Throws `data-unreachable` if it cannot reach an explicitly configured directory.
+ */
+export async function resolveClusterDirectory(
+  { settings, sources }: LoadedSettings,
+  cwd: string,
+): Promise<ClusterDirectory> {
+  const path = resolve(cwd, settings.data);
+  const account = await chooseAccount().catch((error: unknown) => {
+    throw new UnderstudyError('no-account', {}, { cause: error });
+  });
+  try {
+    return await chooseClusterDirectory({
+      explicit: sources.has('data') ? path : null,
+      defaultDirectory: path,
+      cluster: settings.cluster,
+      account,
+    });
+  } catch (error) {
+    if (!(error instanceof PostgresError)) throw error;
+    throw new UnderstudyError(
+      'data-unreachable',
+      { account: account?.name ?? 'of this process', path },
+      { cause: error },
+    );
+  }
+}

@@ -1,0 +1,100 @@
+// Parses the flags of `understudy proxy` for external servers (--servers, --patroni).
+
+import { resolve } from 'node:path';
+import { UnderstudyError } from '@understudy/core/cluster';
+import { PATRONI_PORT, parseAddresses } from '@understudy/core/routing';
+import type { ServerSource } from '@understudy/router';
+import { type ExternalProxyConfig } from '../../node/external-proxy.ts';
+import { ROUTER_ROLE } from '../../postgres/client/credentials.ts';
+import { type LoadedSettings, loadSettings } from '../../settings/load.ts';
+import { readUsersFile } from '../../settings/users-file.ts';
+import type { CommandContext } from '../context/command-context.ts';
+import type { ServiceOptions } from './service.ts';
+
+/** Flags of `proxy`. All except --config apply only to external servers. */
+export interface ProxyCommandOptions extends ServiceOptions {
+  readonly servers?: string;
+  readonly patroni?: string;
+  readonly routerUser?: string;
+  readonly routerDatabase?: string;
+  readonly users?: string;
+  readonly port?: string;
+  readonly host?: string;
+  readonly consistency?: string;
+  readonly tlsMode?: string;
+  readonly tlsCert?: string;
+  readonly tlsKey?: string;
+  readonly tlsClientCa?: string;
+  readonly setupSql?: boolean;
+}
+
+/**
+ * Returns the external servers named by the flags or the environment, or null if there are none. Throws `bad-option` or
+ * `bad-usage`.
+ */
+export function parseServerSource({ env }: CommandContext, options: ProxyCommandOptions): ServerSource | null {
+  const { servers, patroni, config } = options;
+  if (servers !== undefined && patroni !== undefined)
+    throw new UnderstudyError('bad-usage', {
+      why: '--servers and --patroni cannot be used together',
+      help: 'understudy proxy --help',
+    });
+  if (patroni !== undefined) return { kind: 'patroni', apis: addresses('--patroni', patroni, PATRONI_PORT) };
+  if (servers !== undefined) return { kind: 'addresses', addresses: addresses('--servers', servers) };
+  // With --config the proxy may belong to an Understudy cluster, so the variable is ignored.
+  const fromEnv = config === undefined ? env['UNDERSTUDY_SERVERS'] : undefined;
+  return fromEnv ? { kind: 'addresses', addresses: addresses('UNDERSTUDY_SERVERS', fromEnv) } : null;
+}
+
+function addresses(option: string, text: string, defaultPort?: number): ReturnType<typeof parseAddresses> {
+  try {
+    return parseAddresses(text, defaultPort);
+  } catch (error) {
+    throw new UnderstudyError(
+      'bad-option',
+      { option, why: (error as Error).message, command: 'proxy' },
+      { cause: error },
+    );
+  }
+}
+
+/**
+ * Loads the configuration of a proxy for external servers. Throws `bad-option`, `bad-config`, `unknown-key` or
+ * `bad-usage`.
+ */
+export function loadExternalProxyConfig(
+  context: CommandContext,
+  options: ProxyCommandOptions,
+  source: ServerSource,
+): { readonly config: ExternalProxyConfig; readonly loaded: LoadedSettings } {
+  const { port, host, consistency, tlsMode, tlsCert, tlsKey, tlsClientCa } = options;
+  const loaded = loadSettings({
+    flags: {
+      port,
+      host,
+      consistency,
+      'tls.mode': tlsMode,
+      'tls.cert': tlsCert,
+      'tls.key': tlsKey,
+      'tls.clientCa': tlsClientCa,
+    },
+    env: context.env,
+    cwd: context.cwd,
+    command: 'proxy',
+    configPath: options.config ?? null,
+  });
+  const password = context.env['UNDERSTUDY_ROUTER_PASSWORD'];
+  if (!password) {
+    const why = 'UNDERSTUDY_ROUTER_PASSWORD is not set: the proxy needs the password of its own role';
+    throw new UnderstudyError('bad-usage', { why, help: 'understudy proxy --help' });
+  }
+  const config = {
+    source,
+    router: { user: options.routerUser ?? ROUTER_ROLE, password, database: options.routerDatabase ?? 'postgres' },
+    passwords: options.users === undefined ? null : readUsersFile(resolve(context.cwd, options.users)),
+    settings: { ...loaded.settings, data: resolve(context.cwd, loaded.settings.data) },
+    listenFd: null,
+    file: loaded.configPath,
+  };
+  return { config, loaded };
+}

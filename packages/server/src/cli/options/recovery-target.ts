@@ -1,0 +1,18 @@
+// Parses the command-line options of point-in-time restore: the recovery target and the archive location.
+
+import { resolve } from 'node:path';
+import { parseRecoveryTarget, type RecoveryTarget } from '@understudy/core/archive';
+import { UnderstudyError } from '@understudy/core/cluster';
+
+/** Parses a recovery target such as `10m-ago`, using this machine's clock and time zone. Throws `bad-option`. */
+export function parseTargetOption(text: string, option: string, command: string): RecoveryTarget {
+  const result = parseRecoveryTarget(text, Date.now(), atMs => -new Date(atMs).getTimezoneOffset() * 60_000);
+  if (!result.ok)
+    throw new UnderstudyError('bad-option', { option, why: `${JSON.stringify(text)} ${result.why}`, command });
+  return result.target;
+}
+
+/** Returns a URL unchanged, and resolves a directory against the working directory. */
+export function resolveArchiveLocation(address: string, cwd: string): string {
+  return /^[a-z0-9]+:\/\//.test(address) ? address : resolve(cwd, address);
+}

@@ -1,0 +1,52 @@
+// Parses the postgres:// URL that `up --from` accepts for importing a running server.
+
+import { resolve } from 'node:path';
+import { UnderstudyError } from '@understudy/core/cluster';
+import type { Endpoint } from '../../postgres/client/connection.ts';
+
+const TLS_MODES = ['disable', 'require', 'verify-ca', 'verify-full'] as const;
+
+/** Returns true if the value of `--from` names a running server rather than an archive. */
+export function isServerUrl(text: string): boolean {
+  return /^postgres(ql)?:\/\//.test(text);
+}
+
+/**
+ * Parses a single-host URL such as `postgres://user@host:port/database?sslmode=require`. `password` is used if the URL
+ * has none. Certificate paths are resolved against `cwd`. Throws `bad-option`.
+ */
+export function parseServerUrl(url: string, password: string = '', cwd: string = process.cwd()): Endpoint {
+  const refuse = (why: string): UnderstudyError =>
+    new UnderstudyError('bad-option', { option: '--from', why, command: 'up' });
+  const parsed = URL.canParse(url) ? new URL(url) : null;
+  if (parsed === null || /^$|,/.test(parsed.hostname))
+    throw refuse('must name one server, as in postgres://postgres@127.0.0.1:5432/postgres');
+  const { hostname, pathname, port, searchParams, username } = parsed;
+  const sslmode = searchParams.get('sslmode');
+  const mode = TLS_MODES.find(each => each === sslmode);
+  if (sslmode !== null && mode === undefined)
+    throw refuse(`may set sslmode to ${TLS_MODES.join(', ')}, not to ${sslmode}`);
+  if (mode?.startsWith('verify') && !searchParams.has('sslrootcert'))
+    throw refuse(`needs sslrootcert=FILE for sslmode=${mode}`);
+  const file = (name: string): string | null => {
+    const path = searchParams.get(name);
+    return path === null ? null : resolve(cwd, path);
+  };
+  const database = decodeURIComponent(pathname.slice(1));
+  return {
+    host: decodeURIComponent(hostname.replace(/^\[|\]$/g, '')),
+    port: Number(port || 5432),
+    user: decodeURIComponent(username) || 'postgres',
+    password: decodeURIComponent(parsed.password) || password,
+    database: database || 'postgres',
+    tls:
+      mode === undefined
+        ? null
+        : {
+            mode,
+            rootCert: file('sslrootcert'),
+            cert: file('sslcert'),
+            key: file('sslkey'),
+          },
+  };
+}

@@ -1,0 +1,41 @@
+// Builds the settings and the context of the `member` and `proxy` services from the command line.
+
+import { UnderstudyError } from '@understudy/core/cluster';
+import { type ServiceContext } from '../../node/member-service.ts';
+import { loadServiceSettings, type ServiceSettings } from '../../settings/service.ts';
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import { createTerminalLog } from '../output/terminal-log.ts';
+import { packageVersion } from '../package-version.ts';
+
+export interface ServiceOptions extends TargetOptions {
+  readonly config?: string;
+}
+
+/** Loads the file named by --config or UNDERSTUDY_CONFIG. Throws `bad-usage`, `bad-config` or `unknown-key`. */
+export function loadServiceConfig(
+  context: CommandContext,
+  options: ServiceOptions,
+  command: 'member' | 'proxy' | 'adopt',
+): ServiceSettings {
+  const file = options.config ?? context.env['UNDERSTUDY_CONFIG'];
+  if (!file)
+    throw new UnderstudyError('bad-usage', {
+      why: 'A configuration file is missing',
+      help: `understudy ${command} --help`,
+    });
+  return loadServiceSettings(context.cwd, file, context.env);
+}
+
+/** Creates the context of a service, which logs to stderr and stops on SIGINT or SIGTERM. */
+export function createServiceContext(
+  context: CommandContext,
+  { settings, name }: Pick<ServiceSettings, 'settings' | 'name'>,
+  role: 'member' | 'proxy',
+): ServiceContext {
+  const log = createTerminalLog(context.terminal, {
+    level: settings.logLevel,
+    format: settings.logFormat,
+    name: `${role} ${name}`,
+  });
+  return { version: packageVersion(), stop: context.trapInterrupts(), log, info: message => log.info(message) };
+}

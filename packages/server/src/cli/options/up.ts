@@ -1,0 +1,68 @@
+// The flags of `understudy up`, and their mapping to settings.
+
+import { type LoadedSettings, loadSettings } from '../../settings/load.ts';
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+
+export interface UpOptions extends TargetOptions {
+  readonly port?: string;
+  readonly httpPort?: string;
+  readonly host?: string;
+  readonly httpHost?: string;
+  readonly replicas?: string;
+  readonly durability?: string;
+  readonly consistency?: string;
+  readonly provider?: string;
+  readonly postgres?: string;
+  readonly binDir?: string;
+  readonly tlsMode?: string;
+  readonly tlsCert?: string;
+  readonly tlsKey?: string;
+  readonly tlsClientCa?: string;
+  readonly backupsTo?: string;
+  readonly standbyOf?: string;
+  readonly standbySecrets?: string;
+  readonly standbyPasswordFile?: string;
+  readonly config?: string;
+  /** The directory of a backup to create the cluster from. */
+  readonly fromBackup?: string;
+  /** The URL of a running server, or an archive. For an archive, `at` is the recovery target. */
+  readonly from?: string;
+  readonly at?: string;
+  readonly follow?: boolean;
+  readonly detach?: boolean;
+  /** True if this process was started by `up --detach` and reports its progress over IPC. */
+  readonly background?: boolean;
+}
+
+/** Loads the settings of `up`. --bin-dir without --provider implies the `system` provider. */
+export function loadUpSettings(context: CommandContext, options: UpOptions): LoadedSettings {
+  const { data, port, httpPort, host, httpHost, replicas, durability, consistency, binDir } = options;
+  const provider = options.provider ?? (binDir === undefined ? undefined : 'system');
+  return loadSettings({
+    flags: {
+      data,
+      port,
+      httpPort,
+      host,
+      httpHost,
+      replicas,
+      durability,
+      consistency,
+      provider,
+      postgresMajor: options.postgres,
+      binDir,
+      'backups.to': options.backupsTo,
+      'standby.of': options.standbyOf,
+      'standby.secrets': options.standbySecrets,
+      'standby.passwordFile': options.standbyPasswordFile,
+      'tls.mode': options.tlsMode,
+      'tls.cert': options.tlsCert,
+      'tls.key': options.tlsKey,
+      'tls.clientCa': options.tlsClientCa,
+    },
+    env: context.env,
+    cwd: context.cwd,
+    command: 'up',
+    configPath: options.config ?? null,
+  });
+}

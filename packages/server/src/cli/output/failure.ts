@@ -1,0 +1,24 @@
+// Prints the error that ended a command.
+
+import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { toErrorResponse } from '../../api/errors.ts';
+import type { Terminal } from '../context/terminal.ts';
+
+/** Prints an error to stderr, as one JSON line or as a message with a suggested action. Returns the exit code. */
+export function reportFailure(error: unknown, terminal: Terminal, json: boolean): ExitCode {
+  const known =
+    error instanceof UnderstudyError
+      ? error
+      : new UnderstudyError('internal-error', { why: errorMessage(error) }, { cause: error });
+  if (json) terminal.err(`${JSON.stringify(toErrorResponse(known))}\n`);
+  else {
+    const { red, dim } = terminal.errColors;
+    terminal.err(`${red('error:')} ${known.message}\n${dim('what to do:')} ${known.action}\n`);
+    if (known.code === 'internal-error' && error instanceof Error && error.stack) terminal.err(`${dim(error.stack)}\n`);
+  }
+  return known.exit;
+}
+
+export function errorMessage(error: unknown): string {
+  return error instanceof Error ? error.message : String(error);
+}

@@ -1,0 +1,260 @@
+// Renders the status document as text for `understudy status`.
+
+import type { ArchiveStatus } from '@understudy/core/archive';
+import { EXIT_CODES, type ExitCode, formatBytes, formatDuration } from '@understudy/core/cluster';
+import type { MemberStatus, ResourceWarning, StatusDocument } from '../../api/types.ts';
+import type { Colors } from '../context/terminal.ts';
+import { formatTable, type TableColumn, wrapText } from './table.ts';
+
+export interface StatusViewOptions {
+  readonly columns: number;
+  readonly colors: Colors;
+  /** Conditions that need an operator's attention. */
+  readonly warnings?: readonly ResourceWarning[];
+}
+
+/** Returns the exit code of `status` for a verdict. */
+export function verdictExitCode(verdict: StatusDocument['verdict']): ExitCode {
+  switch (verdict) {
+    case 'healthy':
+      return EXIT_CODES.ok;
+    case 'degraded':
+      return EXIT_CODES.degraded;
+    case 'no-primary':
+      return EXIT_CODES.noPrimary;
+    default:
+      return verdict satisfies never;
+  }
+}
+
+/** Renders the verdict, the replication tree and the connection details. The text ends with a line break. */
+export function renderStatus(status: StatusDocument, { columns, colors, warnings = [] }: StatusViewOptions): string {
+  const members = formatTable(buildTree(status), memberColumns(status, colors), columns);
+  const [titles = '', ...rows] = members;
+  const withLabel = (
+    label: string,
+    { member, message }: { readonly member: string | null; readonly message: string },
+  ): readonly string[] =>
+    wrapText(member === null ? message : `${member}: ${message}`, columns - label.length).map(
+      (line, i) => `${i === 0 ? label : ' '.repeat(label.length)}${line}`,
+    );
+  const lines = [
+    ...verdictLines(status, { columns, colors }),
+    ...restartLines(status, columns).map(line => colors.yellow(line)),
+    ...status.alarms.flatMap(alarm => withLabel('  alarm ', alarm)).map(line => colors.red(line)),
+    ...warnings.flatMap(warning => withLabel('  warning ', warning)).map(line => colors.yellow(line)),
+    '',
+    colors.dim(titles),
+    ...rows,
+    '',
+    ...factLines(status, columns),
+    ...locationRows(status).map(([name, location]) => `${colors.dim(name.padEnd(10))}${location}`),
+  ];
+  return `${lines.join('\n')}\n`;
+}
+
+function verdictLines(status: StatusDocument, { columns, colors }: StatusViewOptions): readonly string[] {
+  const word = status.verdict === 'no-primary' ? 'NO PRIMARY' : status.verdict.toUpperCase();
+  const paint = { healthy: colors.green, degraded: colors.yellow, 'no-primary': colors.red }[status.verdict];
+  const [first = '', ...more] = wrapText(`${status.cluster} ${word} ${status.summary}`, columns);
+  return [first.replace(word, colors.bold(paint(word))), ...more];
+}
+
+/** Lists the pending changes that need `understudy restart` or `understudy upgrade`. */
+function restartLines({ members }: StatusDocument, columns: number): readonly string[] {
+  const pending = members.flatMap(({ id, pendingRestart }) =>
+    pendingRestart ? [`${id}: ${pendingRestart.join(', ')}`] : [],
+  );
+  const outdated = members.flatMap(({ id, version, installedVersion }) =>
+    installedVersion ? [`${id}: ${version} is running, ${installedVersion} is installed`] : [],
+  );
+  return [
+    ...(pending.length > 0
+      ? wrapText(`Some settings need \`understudy restart\` (${pending.join('; ')}).`, columns)
+      : []),
+    ...(outdated.length > 0
+      ? wrapText(`A new version is installed. To use it, run \`understudy upgrade\` (${outdated.join('; ')}).`, columns)
+      : []),
+  ];
+}
+
+interface TreeRow {
+  readonly member: MemberStatus;
+  readonly branch: string;
+}
+
+/** Orders the members as a replication tree with the primary at the root. Without a primary the list is flat. */
+function buildTree(status: StatusDocument): readonly TreeRow[] {
+  const primary = status.members.find(member => member.id === status.primary || member.standbyLeader);
+  const others = status.members.filter(member => member !== primary);
+  if (!primary) return others.map(member => ({ member, branch: '' }));
+  return [{ member: primary, branch: '' }, ...rowsBelow(primary.id, others, '')];
+}
+
+/** Returns the rows of the members that stream from `parent`, each followed by its own downstream replicas. */
+function rowsBelow(parent: string, members: readonly MemberStatus[], indent: string): readonly TreeRow[] {
+  const children = members.filter(
+    member =>
+      findUpstreamReplica(member, members) === parent ||
+      (indent === '' && findUpstreamReplica(member, members) === null),
+  );
+  return children.flatMap((member, i) => {
+    const [branch, more] = i === children.length - 1 ? ['└─ ', '   '] : ['├─ ', '│  '];
+    return [{ member, branch: indent + branch }, ...rowsBelow(member.id, members, indent + more)];
+  });
+}
+
+/**
+ * Returns the replica that the member streams from. Returns null if it streams from the primary or not at all, or if
+ * reports of different ages form a cycle.
+ */
+function findUpstreamReplica(member: MemberStatus, members: readonly MemberStatus[]): string | null {
+  const upstreamId = (id: string | null | undefined): string | null =>
+    members.find(each => each.id === id)?.cascade?.from ?? null;
+  const visited = new Set<string>();
+  for (let from = upstreamId(member.id); from !== null; from = upstreamId(from)) {
+    if (from === member.id || visited.has(from)) return null;
+    visited.add(from);
+  }
+  const from = upstreamId(member.id);
+  return members.some(({ id }) => id === from) ? from : null;
+}
+
+function memberColumns(status: StatusDocument, colors: Colors): readonly TableColumn<TreeRow>[] {
+  const allReads = Object.values(status.router.reads).reduce((sum, count) => sum + count, 0);
+  const share = (id: string): string =>
+    allReads === 0 ? '-' : `${Math.round(((status.router.reads[id] ?? 0) / allReads) * 100)} %`;
+  const column = (
+    title: string,
+    align: 'left' | 'right',
+    rank: number,
+    cell: (member: MemberStatus) => string,
+  ): TableColumn<TreeRow> => ({
+    title,
+    align,
+    rank,
+    cell: ({ member }) => cell(member),
+  });
+  return [
+    {
+      title: 'MEMBER',
+      align: 'left',
+      rank: 0,
+      cell: ({ member, branch }) => branch + member.id,
+      paint: (_, text) => colors.bold(text),
+    },
+    {
+      ...column('ROLE', 'left', 0, member =>
+        member.standbyLeader ? 'standby leader' : member.role === 'none' ? '-' : member.role,
+      ),
+      paint: ({ member }, text) => (member.role === 'primary' || member.standbyLeader ? colors.cyan(text) : text),
+    },
+    { ...column('STATE', 'left', 0, stateText), paint: ({ member }, text) => paintState(member, colors)(text) },
+    column('ADDRESS', 'left', 6, member => `${member.host}:${member.port}`),
+    ...(status.members.some(({ zone }) => zone !== undefined)
+      ? [column('ZONE', 'left', 2, member => member.zone ?? '-')]
+      : []),
+    column('PID', 'right', 7, member => String(member.postmasterPid ?? '-')),
+    column('TL', 'right', 3, member => String(member.timeline ?? '-')),
+    column('RECEIVED', 'right', 5, member => member.receiveLsn ?? '-'),
+    column('REPLAYED', 'right', 4, member => member.replayLsn ?? '-'),
+    column('LAG', 'right', 0, member => lagText(status, member, member.lagBytes, formatBytes)),
+    column('LAG MS', 'right', 0, member => lagText(status, member, member.lagMs, ms => String(Math.round(ms)))),
+    column('ACKS', 'left', 2, member => (member.inCohort ? 'yes' : member.id === status.primary ? '-' : 'no')),
+    column('READS', 'right', 1, member => share(member.id)),
+  ];
+}
+
+function lagText(
+  status: StatusDocument,
+  member: MemberStatus,
+  value: number | null,
+  format: (value: number) => string,
+): string {
+  return value === null || member.id === status.primary ? '-' : format(value);
+}
+
+function stateText({ state, detail, applyDelayMs, cascade }: MemberStatus): string {
+  const delay = applyDelayMs === undefined ? '' : `, ${formatDuration(applyDelayMs)} delayed`;
+  const upstreamNote =
+    cascade?.from != null && cascade.from !== cascade.upstream
+      ? `, from ${cascade.from} instead of ${cascade.upstream}`
+      : '';
+  return `${plainState(state, detail)}${delay}${upstreamNote}`;
+}
+
+function plainState(state: string, detail: string | null): string {
+  return detail === null || detail === state ? state : detail.startsWith(state) ? detail : `${state} (${detail})`;
+}
+
+function paintState(member: MemberStatus, colors: Colors): (text: string) => string {
+  switch (member.state) {
+    case 'running':
+      return colors.green;
+    case 'starting':
+    case 'cloning':
+    case 'rewinding':
+      return colors.yellow;
+    case 'stopped':
+    case 'unreachable':
+    case 'failed':
+      return colors.red;
+    default:
+      return member.state satisfies never;
+  }
+}
+
+/** Formats the summary facts, wrapping lines only between facts. */
+function factLines({ router, durability, paused, term, standby }: StatusDocument, columns: number): readonly string[] {
+  const reads = Object.values(router.reads).reduce((sum, count) => sum + count, 0);
+  const parts = [
+    `term ${term}`,
+    ...(standby
+      ? standbyFacts(standby)
+      : [formatDurability(durability), durability.protected ? 'protected' : 'NOT PROTECTED']),
+    ...(paused ? ['PAUSED'] : []),
+    `${router.clients} clients`,
+    `${reads} reads`,
+    `${router.writes} writes`,
+    `${router.held} held`,
+  ];
+  const unbroken = parts.map(part => part.replaceAll(' ', '\u00a0')).join(' · ');
+  return wrapText(unbroken, columns).map(line => line.replaceAll('\u00a0', ' '));
+}
+
+function standbyFacts({
+  source,
+  sourceSeenMs,
+  lastCommitAtMs,
+}: NonNullable<StatusDocument['standby']>): readonly string[] {
+  return [
+    `standby of ${source}`,
+    sourceSeenMs === null
+      ? 'source never seen'
+      : `source seen ${formatDuration(Math.round(sourceSeenMs / 1000) * 1000)} ago`,
+    ...(lastCommitAtMs === null ? [] : [`last commit ${new Date(lastCommitAtMs).toISOString()}`]),
+  ];
+}
+
+function formatDurability({ mode, acks, cohort }: StatusDocument['durability']): string {
+  if (mode === 'async') return 'async';
+  return acks === 0 ? 'no replica must acknowledge' : `${acks} of ${cohort.join(', ')} must acknowledge`;
+}
+
+function locationRows({ endpoints, dataDirectory, archive }: StatusDocument): readonly (readonly [string, string])[] {
+  return [
+    ['connect', endpoints.router],
+    ['dashboard', endpoints.http],
+    ['data', dataDirectory],
+    ...(archive ? [['archive', archiveText(archive)] as const] : []),
+  ];
+}
+
+function archiveText({ to, state, why, oldestAtMs, newestAtMs }: ArchiveStatus): string {
+  const time = (ms: number): string => `${new Date(ms).toISOString().replace('T', ' ').slice(0, 19)} UTC`;
+  const range =
+    oldestAtMs === null || newestAtMs === null || newestAtMs < oldestAtMs
+      ? 'you cannot go back to any moment yet'
+      : `you can go back to any moment from ${time(oldestAtMs)} to ${time(newestAtMs)}`;
+  return `${to}: ${range}${state === 'failing' ? `; FAILING: ${why}` : ''}`;
+}

@@ -1,0 +1,88 @@
+// Defines the read-only commands (`status`, `url`, `psql`, `events`, `explain`) and the helper commands (`demo`,
+// `report`, `doctor`, `completion`).
+
+import { didYouMean, UnderstudyError } from '@understudy/core/cluster';
+import { type Command, InvalidArgumentError, Option } from 'commander';
+import type { DefineCommand } from './define.ts';
+
+export function addInspectionCommands(program: Command, define: DefineCommand): void {
+  define(
+    program,
+    'status',
+    'Show the state of the cluster. Exit code: 0 healthy, 3 degraded, 4 no primary.',
+    () => import('../commands/status.ts'),
+  ).option('--watch', 'refresh every second until Ctrl-C');
+  define(
+    program,
+    'url',
+    'Print the connection string, with the password.',
+    () => import('../commands/url.ts'),
+  ).addOption(
+    new Option('--role <role>', 'who to connect to').choices(['router', 'primary', 'replica']).default('router'),
+  );
+  define(
+    program,
+    'psql',
+    'Open psql on the router. Arguments after -- go to psql.',
+    () => import('../commands/psql.ts'),
+  )
+    .addOption(
+      new Option('--role <role>', 'who to connect to').choices(['router', 'primary', 'replica']).default('router'),
+    )
+    .argument('[args...]', "psql's own arguments")
+    .allowUnknownOption();
+  define(program, 'events', 'Show the events of the cluster, oldest first.', () => import('../commands/events.ts'))
+    .option('--follow', 'keep showing new events until Ctrl-C')
+    .option('--limit <count>', 'show only the newest events', integerParser(1, 2000), 50);
+  define(
+    program,
+    'explain',
+    'Show where a statement would run, and why. It is not run.',
+    () => import('../commands/explain.ts'),
+  )
+    .argument('<sql>', 'the statement')
+    .option('--database <name>', 'database of the statement (default: postgres)');
+}
+
+export function addHelperCommands(program: Command, define: DefineCommand): void {
+  define(program, 'demo', 'Take a guided tour on the running cluster.', () => import('../commands/demo.ts'))
+    .option('--chapter <id...>', 'only these chapters')
+    .option('--yes', 'play without asking; one chapter kills the primary');
+  define(
+    program,
+    'report',
+    'Write one file with everything needed to diagnose a problem, without secrets.',
+    () => import('../commands/report.ts'),
+  ).option('--to <file>', 'the file (default: ./understudy-report-TIME.json)');
+  define(
+    program,
+    'doctor',
+    'Check whether this machine can run a cluster, and say what to do if not.',
+    () => import('../commands/doctor.ts'),
+  );
+  program
+    .command('completion')
+    .description('Print a script that completes commands and flags.')
+    .addOption(new Option('--json').hideHelp())
+    .argument('<shell>', 'bash, zsh or fish')
+    .action(async (shell: string) => {
+      const { SHELLS, completionScript } = await import('../commands/completion.ts');
+      const known = SHELLS.find((name: string) => name === shell);
+      if (!known) {
+        throw new UnderstudyError('bad-usage', {
+          why: `${shell} is not one of ${SHELLS.join(', ')}.${didYouMean(shell, SHELLS)}`,
+          help: 'understudy completion --help',
+        });
+      }
+      program.configureOutput().writeOut?.(completionScript(known, program));
+    });
+}
+
+function integerParser(min: number, max: number): (text: string) => number {
+  return text => {
+    const value = Number(text);
+    if (!/^\d+$/.test(text) || value < min || value > max)
+      throw new InvalidArgumentError(`It must be a whole number from ${min} to ${max}.`);
+    return value;
+  };
+}

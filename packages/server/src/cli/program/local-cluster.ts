@@ -1,0 +1,116 @@
+// Defines the commands for a cluster in a local directory: starting, stopping, destroying and point-in-time restore.
+
+import { CONSISTENCY_LEVELS, REPLICAS_MAX, REPLICAS_MIN, TLS_MODES } from '@understudy/core/cluster';
+import { type Command, Option } from 'commander';
+import { type DefineCommand, DRY_RUN_OPTION, hideRemoteOptions } from './define.ts';
+
+/** Adds `up`, `switch`, `down` and `destroy`. */
+
+export function addLifecycleCommands(program: Command, define: DefineCommand): void {
+  const up = define(program, 'up', 'Create a cluster, or start the existing one.', () => import('../commands/up.ts'))
+    .option('--port <port>', 'port of the router (default: 5432, or the next free one)')
+    .option('--http-port <port>', 'port of the HTTP API and the dashboard (default: 8008, or the next free one)')
+    .option('--host <address>', 'address on which the router listens (default: 127.0.0.1)')
+    .option('--http-host <address>', 'address on which the HTTP API listens (default: 127.0.0.1)')
+    .option('--replicas <count>', `number of replicas, ${REPLICAS_MIN} to ${REPLICAS_MAX} (default: 2)`)
+    .option('--durability <mode>', 'quorum or async (default: quorum)')
+    .option('--consistency <level>', `${CONSISTENCY_LEVELS.join(', ')} (default: strong)`)
+    .option('--postgres <major>', 'major version of PostgreSQL, 14 to 19 (default: 18, or the newest of your system)')
+    .option('--provider <name>', 'where PostgreSQL comes from: embedded, system or conda (default: embedded)')
+    .option('--bin-dir <dir>', 'directory of the PostgreSQL programs, for the provider system')
+    .option('--tls-mode <mode>', `${TLS_MODES.join(', ')} (default: auto, TLS where clients come from other machines)`)
+    .option('--tls-cert <file>', 'certificate of the router in PEM format (default: generated)')
+    .option('--tls-key <file>', 'its private key in PEM format')
+    .option(
+      '--tls-client-ca <file>',
+      'certificate authorities in PEM format; clients must have a certificate from one of them',
+    )
+    .option('--config <file>', 'configuration file (default: understudy.yaml, if there is one)')
+    .option(
+      '--standby-of <conninfo>',
+      'create a standby cluster that follows this cluster, e.g. "host=10.1.0.1,10.1.0.2 port=5433"',
+    )
+    .option('--standby-secrets <file>', '`secrets.json` of the cluster to follow')
+    .option(
+      '--standby-password-file <file>',
+      'file with the password of the role that streams from it (default: the password of its replication role)',
+    )
+    .option(
+      '--backups-to <place>',
+      'keep an archive there, to go back to any moment: a directory, preferably on another disk, or s3://bucket/prefix',
+    )
+    .option('--from-backup <dir>', 'create the cluster from this backup (see `understudy backup`)')
+    .option(
+      '--from <place>',
+      'create the cluster as a copy of a running server (postgres://user@host:port/database), or from an archive (the --backups-to of another cluster)',
+    )
+    .option('--follow', 'with --from postgres://…: keep following that server until `understudy switch`')
+    .option('--at <time>', "the moment in the archive: '2026-12-17 15:04:05', 10m-ago, an LSN (default: the newest)")
+    .option('--detach', 'return when the cluster is healthy, and leave it running')
+    .addOption(new Option('--background').hideHelp());
+  hideRemoteOptions(up);
+  hideRemoteOptions(
+    define(
+      program,
+      'switch',
+      'Finish `up --from postgres://… --follow`: take over the last writes of that server, and start the cluster.',
+      () => import('../commands/switch.ts'),
+    )
+      .option('--accept-data-loss', 'if that server is lost: continue with the data received so far')
+      .option(...DRY_RUN_OPTION),
+  );
+  hideRemoteOptions(
+    define(program, 'down', 'Stop the cluster cleanly.', () => import('../commands/down.ts')).option(...DRY_RUN_OPTION),
+  );
+  hideRemoteOptions(
+    define(program, 'destroy', 'Stop the cluster and delete all its data.', () => import('../commands/destroy.ts'))
+      .option('--yes', 'really delete')
+      .option(...DRY_RUN_OPTION),
+  );
+}
+
+/** Adds `restore` and `fork`, which need a cluster with an archive. */
+export function addRestoreCommands(program: Command, define: DefineCommand): void {
+  const timeHelp = `
+TIME is one of
+  '2026-12-17 15:04:05'    local time; add Z for UTC, or an offset such as +01:00
+  10m-ago                  also 30s-ago, 2h-ago, 1d-ago
+  0/3000060                a position in the WAL
+  latest                   everything in the archive
+
+The result has everything that was committed by then, and nothing that was committed later.`;
+  const restore = define(
+    program,
+    'restore',
+    'Restore the cluster to an earlier point in time. Asks before it changes anything, and keeps the current data.',
+    () => import('../commands/restore.ts'),
+  )
+    .option('--to <time>', 'the moment to go back to')
+    .option('--before <statement>', "the moment before a table was dropped: --before 'drop table orders'")
+    .option('--yes', 'do not ask')
+    .option(...DRY_RUN_OPTION)
+    .addHelpText(
+      'after',
+      `${timeHelp}
+
+Not sure when it happened? Look first. This does not touch the cluster:
+  understudy fork --at 10m-ago
+
+The command restores the earlier data next to the cluster, which keeps running. Then it tells you what
+would be undone, and asks. Only if you say yes does the cluster stop, switch to the earlier data and start
+again. The current data is kept, and the command says where.`,
+    );
+  const fork = define(
+    program,
+    'fork',
+    'Make a copy of the cluster as it was at an earlier moment, to look at it or to try things.',
+    () => import('../commands/fork.ts'),
+  )
+    .option('--at <time>', 'the moment (default: the newest)', 'latest')
+    .option('--into <dir>', 'directory of the copy (default: next to the cluster)')
+    .addHelpText(
+      'after',
+      `${timeHelp}\n\nThe copy has its own ports and passwords. Nothing that you do there affects the cluster.`,
+    );
+  for (const command of [restore, fork]) hideRemoteOptions(command);
+}

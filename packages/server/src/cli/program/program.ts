@@ -1,0 +1,61 @@
+// Builds the commander program with all commands and flags.
+
+import type { ExitCode } from '@understudy/core/cluster';
+import { Command } from 'commander';
+import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import { addBackupCommands } from './backups.ts';
+import type { CommandLoader } from './define.ts';
+import { addHelperCommands, addInspectionCommands } from './inspection.ts';
+import { addLifecycleCommands, addRestoreCommands } from './local-cluster.ts';
+import { addMultiMachineCommands } from './machines.ts';
+import { addOperationCommands } from './operations.ts';
+
+/** Receives the exit code of the command that ran. */
+export type OnExit = (code: ExitCode) => void;
+
+/** Creates the command tree. The CLI reference and shell completion are generated from it too. */
+export function createProgram(context: CommandContext, onExit: OnExit, version: string): Command {
+  const program = new Command('understudy')
+    .description(
+      'Run PostgreSQL as a primary with replicas: one address for your application, reads on the replicas, automatic failover.',
+    )
+    .version(version)
+    .enablePositionalOptions(false)
+    .helpCommand(true);
+  const define = <O extends TargetOptions>(
+    parent: Command,
+    name: string,
+    description: string,
+    load: CommandLoader<O>,
+  ): Command =>
+    addTargetOptions(parent.command(name).description(description)).action(async (...args: unknown[]) => {
+      const command = args.at(-1) as Command;
+      onExit(await (await load()).run(context, { ...command.opts(), ...operands(command) } as unknown as O));
+    });
+  addLifecycleCommands(program, define);
+  addRestoreCommands(program, define);
+  addInspectionCommands(program, define);
+  addOperationCommands(program, define);
+  addMultiMachineCommands(program, define);
+  addBackupCommands(program, define);
+  addHelperCommands(program, define);
+  return program;
+}
+
+/** Returns the positional arguments by name, so that commands receive them like flags. */
+function operands(command: Command): Record<string, unknown> {
+  return Object.fromEntries(
+    command.registeredArguments.map((argument, i) => [argument.name(), command.processedArgs[i]]),
+  );
+}
+
+function addTargetOptions(command: Command): Command {
+  return command
+    .option('--data <dir>', 'directory of the cluster (default: ./understudy-data)')
+    .option(
+      '--url <url>',
+      'HTTP API of a cluster on other machines, e.g. https://10.0.0.1:8008; commands that change it need UNDERSTUDY_TOKEN',
+    )
+    .option('--ca <file>', 'PEM file of the certificate authority for the API at --url (default: UNDERSTUDY_CA)')
+    .option('--json', 'machine-readable output on stdout; errors as one JSON line on stderr');
+}

@@ -1,0 +1,107 @@
+// Handles `up` for a cluster that is already running.
+
+import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { durabilityFromSettings } from '../../cluster-dir/members.ts';
+import { clusterPaths } from '../../cluster-dir/paths.ts';
+import type { RuntimeInfo } from '../../cluster-dir/runtime-file.ts';
+import { StallTimeout } from '../../node/stall-timeout.ts';
+import { resolveArchiveSpec } from '../../provision/archive-config.ts';
+import type { LoadedSettings } from '../../settings/load.ts';
+import { readStateFile } from '../../store/embedded.ts';
+import { poll, sleep } from '../../waiting.ts';
+import { ApiClient } from '../client/api-client.ts';
+import { fetchConnectionInfo, printConnectionInfo } from '../client/connection-info.ts';
+import { apiUrl, inspectLocalCluster } from '../client/target.ts';
+import type { CommandContext } from '../context/command-context.ts';
+import type { UpOptions } from '../options/up.ts';
+import { verdictExitCode } from '../output/status-view.ts';
+
+/** How long to wait for a supervisor that another command has just started to listen. */
+const LISTEN_TIMEOUT_MS = 120_000;
+const POLL_INTERVAL_MS = 100;
+const ADD_REPLICA_TIMEOUT_MS = 3_600_000;
+
+/**
+ * Adds replicas if --replicas asks for more than exist, and prints the status. With --detach it first waits for the
+ * cluster to be healthy. Throws `needs-restart` or `timed-out`.
+ */
+export async function attachToRunning(
+  directory: string,
+  loaded: LoadedSettings,
+  context: CommandContext,
+  options: UpOptions,
+): Promise<ExitCode> {
+  const runtime = await poll(() => inspectLocalCluster(directory).runtime, LISTEN_TIMEOUT_MS, 100);
+  if (!runtime)
+    throw new UnderstudyError('timed-out', {
+      what: `An answer of the supervisor of ${directory}`,
+      limitMs: LISTEN_TIMEOUT_MS,
+    });
+  const client = new ApiClient(apiUrl(runtime), runtime.token);
+  context.terminal.err(`This cluster is already running (supervisor process ${runtime.pid}).\n`);
+  requireNoRestartNeeded(loaded, directory, runtime);
+  warnAboutIgnoredPorts(loaded, runtime, context);
+  if (loaded.sources.get('replicas') === 'flag') await addMissingReplicas(client, loaded.settings.replicas, context);
+  if (options.detach) await waitUntilHealthyOrStalled(client);
+  const info = await fetchConnectionInfo(client, runtime.token, 'detached');
+  printConnectionInfo(info, context, options.json ?? false);
+  return options.detach ? verdictExitCode(info.status.verdict) : EXIT_CODES.ok;
+}
+
+/** Waits until the cluster is healthy or stops making progress. The caller prints the status in either case. */
+async function waitUntilHealthyOrStalled(client: ApiClient): Promise<void> {
+  const stallTimeout = new StallTimeout(performance.now());
+  for (;;) {
+    const status = await client.status();
+    if (status.verdict === 'healthy' || stallTimeout.hasStalled(status, performance.now())) return;
+    await sleep(POLL_INTERVAL_MS);
+  }
+}
+
+/**
+ * Throws `needs-restart` if a flag changes a setting that a running cluster cannot apply, rather than ignoring the
+ * flag.
+ */
+function requireNoRestartNeeded(
+  { settings, sources }: LoadedSettings,
+  directory: string,
+  { router }: RuntimeInfo,
+): void {
+  const { archive, durability } = readStateFile(clusterPaths(directory).state).state;
+  const options = [
+    {
+      option: '--backups-to',
+      key: 'backups.to',
+      isSame: (resolveArchiveSpec(archive, settings)?.to ?? null) === (archive?.to ?? null),
+    },
+    { option: '--durability', key: 'durability', isSame: durabilityFromSettings(settings).mode === durability.mode },
+    { option: '--host', key: 'host', isSame: settings.host === router.host },
+  ];
+  const changed = options.find(({ key, isSame }) => sources.get(key) === 'flag' && !isSame);
+  if (changed) throw new UnderstudyError('needs-restart', { path: directory, option: changed.option });
+}
+
+function warnAboutIgnoredPorts(
+  { settings, sources }: LoadedSettings,
+  runtime: RuntimeInfo,
+  context: CommandContext,
+): void {
+  const differs = (key: 'port' | 'httpPort', now: number): boolean =>
+    sources.get(key) === 'flag' && settings[key] !== now;
+  if (differs('port', runtime.router.port) || differs('httpPort', runtime.http.port)) {
+    context.terminal.err(
+      `It keeps its ports ${runtime.router.port} and ${runtime.http.port}. To change them, stop the cluster first.\n`,
+    );
+  }
+}
+
+async function addMissingReplicas(client: ApiClient, wanted: number, context: CommandContext): Promise<void> {
+  const existing = (await client.status()).members.length - 1;
+  if (wanted < existing) {
+    context.terminal.err(`It keeps its ${existing} replicas. To remove one, use \`understudy replica remove\`.\n`);
+  }
+  for (let i = existing; i < wanted; i++) {
+    context.terminal.err(`Adding replica ${i + 1} of ${wanted}…\n`);
+    await client.operate('POST', '/replicas', {}, ADD_REPLICA_TIMEOUT_MS);
+  }
+}

@@ -1,0 +1,161 @@
+// `up --detach`: starts the supervisor as a background process, under a shell loop that restarts it if it is killed,
+// and waits until the cluster is healthy.
+
+import { type ChildProcess, fork, spawn } from 'node:child_process';
+import { closeSync, existsSync, openSync, readdirSync, readFileSync, rmdirSync, rmSync } from 'node:fs';
+import { join } from 'node:path';
+import { EXIT_CODES, type ExitCode, formatDuration, UnderstudyError } from '@understudy/core/cluster';
+import { ensureDirectory, inspectDirectory } from '../../cluster-dir/directory.ts';
+import { type ClusterPaths, clusterPaths } from '../../cluster-dir/paths.ts';
+import { fetchConnectionInfo, printConnectionInfo } from '../client/connection-info.ts';
+import { createLocalClient, inspectLocalCluster } from '../client/target.ts';
+import type { CommandContext } from '../context/command-context.ts';
+import { createProgressView, type ProgressView } from '../output/progress-view.ts';
+import { type BackgroundMessage, deserializeError } from './background-messages.ts';
+
+/**
+ * Applies only to a supervisor that sends no message at all. A live supervisor reports its progress and applies its own
+ * timeout.
+ */
+const INACTIVITY_TIMEOUT_MS = 180_000;
+/** Number of log lines shown when the supervisor dies. */
+const LOG_TAIL_LINES = 15;
+
+/**
+ * Starts a supervisor in a separate process and returns when the cluster is healthy. `args` is its command line, by
+ * default that of this process. Throws the error that the child reports, or `supervisor-failed`.
+ */
+export async function startDetached(
+  directory: string,
+  context: CommandContext,
+  json: boolean,
+  args: readonly string[] = process.argv.slice(2),
+): Promise<ExitCode> {
+  const paths = clusterPaths(directory);
+  inspectDirectory(paths);
+  ensureDirectory(paths.log);
+  const logFile = join(paths.log, 'supervisor.log');
+  const view = createProgressView(context.terminal);
+  const child = spawnSupervisor(args, logFile);
+  try {
+    await waitUntilHealthy(child, view, logFile);
+  } catch (error) {
+    if (error instanceof UnderstudyError && error.code !== 'supervisor-failed') removeUnusedLog(paths);
+    throw error;
+  } finally {
+    view.end();
+    if (child.connected) child.disconnect();
+    child.unref();
+  }
+  const cluster = inspectLocalCluster(directory);
+  const client = createLocalClient(cluster);
+  printConnectionInfo(await fetchConnectionInfo(client, cluster.runtime?.token ?? '', 'detached'), context, json);
+  return EXIT_CODES.ok;
+}
+
+/**
+ * Runs the supervisor and restarts it after it was killed, for example by the OOM killer. A supervisor that exits by
+ * itself or on request is not restarted. After a kill, a few attempts are made, because resources of the old process,
+ * such as a port, may still be in use.
+ *
+ * A shell is used because it needs almost no memory and is unlikely to die. Restarted supervisors have no IPC channel
+ * to the original command.
+ */
+const RESTART_SCRIPT = `"$@"; code=$?; tries=0
+while :; do
+  case "$code" in 0|130|143) break;; esac
+  wait=2; if [ "$code" -gt 128 ]; then tries=5; wait=0.2; fi
+  [ "$tries" -gt 0 ] || break
+  tries=$((tries - 1)); echo "The supervisor exited with $code and is started again."; sleep "$wait"
+  unset NODE_CHANNEL_FD NODE_CHANNEL_SERIALIZATION_MODE; exec 3>&-
+  "$@"; code=$?
+done
+exit "$code"`;
+
+/**
+ * Spawns the same command line without --detach, in a new session, so that closing the terminal does not terminate it.
+ */
+function spawnSupervisor(commandLine: readonly string[], logFile: string): ChildProcess {
+  const args = commandLine.filter(argument => argument !== '--detach' && argument !== '--json');
+  const program = [process.argv[1]!, ...args, '--background'];
+  const log = openSync(logFile, 'a', 0o600);
+  try {
+    if (process.platform === 'win32')
+      return fork(program[0]!, program.slice(1), { detached: true, stdio: ['ignore', log, log, 'ipc'] });
+    const command = ['-c', RESTART_SCRIPT, 'understudy', process.execPath, ...process.execArgv, ...program];
+    return spawn('/bin/sh', command, { detached: true, stdio: ['ignore', log, log, 'ipc'] });
+  } finally {
+    closeSync(log);
+  }
+}
+
+function waitUntilHealthy(child: ChildProcess, view: ProgressView, logFile: string): Promise<void> {
+  return new Promise((resolve, reject) => {
+    const timer = setTimeout(
+      () =>
+        reject(
+          new UnderstudyError('supervisor-failed', {
+            why: `it has said nothing for ${formatDuration(INACTIVITY_TIMEOUT_MS)}`,
+            log: logFile,
+          }),
+        ),
+      INACTIVITY_TIMEOUT_MS,
+    );
+    const settle = (settled: () => void): void => {
+      clearTimeout(timer);
+      child.removeAllListeners();
+      settled();
+    };
+    child.on('message', (message: BackgroundMessage) => {
+      switch (message.kind) {
+        case 'progress':
+          timer.refresh();
+          return view.show(message.event);
+        case 'healthy':
+          return settle(resolve);
+        case 'failed':
+          return settle(() => reject(deserializeError(message.error)));
+        default:
+          return message satisfies never;
+      }
+    });
+    child.once('exit', (code, signal) => {
+      const died = (): void => settle(() => reject(createExitError(code, signal, logFile)));
+      // The child's last message may still be in the IPC channel.
+      if (child.connected) child.once('disconnect', died);
+      else died();
+    });
+    child.once('error', error => settle(() => reject(error)));
+  });
+}
+
+function createExitError(code: number | null, signal: string | null, logFile: string): UnderstudyError {
+  const how = signal === null ? `it exited with code ${code}` : `it was killed by ${signal}`;
+  const tail = readLogTail(logFile);
+  return new UnderstudyError('supervisor-failed', {
+    why: tail === '' ? how : `${how}; its last messages were:\n${tail}\n`,
+    log: logFile,
+  });
+}
+
+/**
+ * Removes the log directory that this command created if no cluster was created. The error has already been reported.
+ */
+function removeUnusedLog(paths: ClusterPaths): void {
+  if (existsSync(paths.marker)) return;
+  rmSync(paths.log, { recursive: true, force: true });
+  if (readdirSync(paths.root).length === 0) rmdirSync(paths.root);
+}
+
+function readLogTail(file: string): string {
+  try {
+    return readFileSync(file, 'utf8')
+      .trimEnd()
+      .split('\n')
+      .slice(-LOG_TAIL_LINES)
+      .map(line => `  ${line}`)
+      .join('\n');
+  } catch {
+    return '';
+  }
+}

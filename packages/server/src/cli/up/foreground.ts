@@ -1,0 +1,170 @@
+// Runs the supervisor in the current process, for plain `up` and for the background process of `up --detach`.
+
+import type { Settings } from '@understudy/core/cluster';
+import { removeUrlPassword } from '../../api/redact.ts';
+import { clusterPaths } from '../../cluster-dir/paths.ts';
+import { type ProgressListener } from '../../cluster-dir/progress.ts';
+import { waitForRequestedRestart } from '../../cluster-dir/restart-request.ts';
+import { startSupervisor } from '../../node/start-supervisor.ts';
+import { type Supervisor } from '../../node/supervisor.ts';
+import { type DataOrigin } from '../../provision/origin.ts';
+import type { LoadedSettings } from '../../settings/load.ts';
+import { watchForReload } from '../../settings/reloads.ts';
+import { readTraceSettings } from '../../telemetry/settings.ts';
+import { printConnectionInfo } from '../client/connection-info.ts';
+import type { CommandContext } from '../context/command-context.ts';
+import { createProgressView } from '../output/progress-view.ts';
+import { createTerminalLog } from '../output/terminal-log.ts';
+import { packageVersion } from '../package-version.ts';
+import { sendToParent } from './background-messages.ts';
+
+export interface ForegroundOptions {
+  readonly json: boolean;
+  /**
+   * True if started by `up --detach`. Progress and the result are then sent over IPC, and other output goes to the log.
+   */
+  readonly background: boolean;
+  /** The source of a new cluster's initial data; null for an empty cluster. */
+  readonly origin: DataOrigin | null;
+  /** Reads the settings again. */
+  readonly reload: () => LoadedSettings;
+}
+
+/** Runs the cluster until it is stopped, and restarts it after a restore. Throws if it cannot start. */
+export async function runForeground(
+  loaded: LoadedSettings,
+  directory: string,
+  context: CommandContext,
+  options: ForegroundOptions,
+): Promise<void> {
+  const stop = context.trapInterrupts();
+  await runOnce({ loaded, directory, context, options, stop });
+  while (await waitForRequestedRestart(clusterPaths(directory), stop))
+    await runOnce({
+      loaded: reloadOrKeep(loaded, options),
+      directory,
+      context,
+      options: { ...options, origin: null },
+      stop,
+    });
+}
+
+/**
+ * Reloads the settings. If the file has become unreadable, the previous settings are used so that the cluster still
+ * restarts.
+ */
+function reloadOrKeep(before: LoadedSettings, { reload }: ForegroundOptions): LoadedSettings {
+  try {
+    return reload();
+  } catch {
+    return before;
+  }
+}
+
+interface RunContext {
+  readonly loaded: LoadedSettings;
+  readonly directory: string;
+  readonly context: CommandContext;
+  readonly options: ForegroundOptions;
+  readonly stop: AbortSignal;
+}
+
+async function runOnce({ loaded, directory, context, options, stop }: RunContext): Promise<void> {
+  const { terminal } = context;
+  const view = createProgressView(terminal);
+  const progress: ProgressListener = event =>
+    options.background ? void sendToParent({ kind: 'progress', event }) : view.show(event);
+  const ended = new AbortController();
+  try {
+    const startOptions = { progress, origin: options.origin, signal: stop };
+    const supervisor = await startSupervisor(loaded, directory, packageVersion(), startOptions).catch(
+      (error: unknown) => {
+        if (stop.aborted) return null;
+        throw error;
+      },
+    );
+    if (supervisor === null) return terminal.err('Stopped before the cluster was ready.\n');
+    const stopping = (): void => {
+      if (!options.json) terminal.err('Stopping…\n');
+      void supervisor.stop();
+    };
+    if (stop.aborted) stopping();
+    else stop.addEventListener('abort', stopping, { once: true, signal: ended.signal });
+    const endTraces = await startTracing(supervisor, loaded.settings, context);
+    watchForReload(
+      loaded.configPath,
+      ended.signal,
+      cause => void supervisor.reload(() => options.reload().settings, cause),
+    );
+    await Promise.race([
+      announceWhenHealthy(supervisor, loaded.settings, context, options, () => view.end()),
+      supervisor.whenStopped,
+    ]);
+    await supervisor.whenStopped;
+    await endTraces();
+  } catch (error) {
+    if (options.background) await sendToParent({ kind: 'failed', error });
+    throw error;
+  } finally {
+    ended.abort();
+    view.end();
+  }
+}
+
+/**
+ * Starts tracing if the OpenTelemetry environment variables enable it; otherwise the library is not loaded. Returns a
+ * function that stops tracing.
+ */
+async function startTracing(
+  { facade }: Supervisor,
+  { logLevel, logFormat }: Settings,
+  { env, terminal }: CommandContext,
+): Promise<() => Promise<void>> {
+  const settings = readTraceSettings(env);
+  if (settings === null) return async () => undefined;
+  const log = createTerminalLog(terminal, { level: logLevel, format: logFormat, name: 'supervisor' });
+  const { startTracing: startTraces } = await import('../../telemetry/traces.ts');
+  return startTraces(facade, { settings, version: packageVersion(), member: null, warn: message => log.warn(message) });
+}
+
+/** Waits until the cluster is healthy, reports that, and then logs the cluster's events. */
+async function announceWhenHealthy(
+  supervisor: Supervisor,
+  settings: Settings,
+  context: CommandContext,
+  options: ForegroundOptions,
+  endProgress: () => void,
+): Promise<void> {
+  const { facade } = supervisor;
+  const { terminal } = context;
+  let healthy = true;
+  try {
+    await supervisor.whenHealthy();
+  } catch (error) {
+    if (options.background) await sendToParent({ kind: 'failed', error });
+    healthy = false;
+  }
+  endProgress();
+  const document = facade.status();
+  const status = {
+    ...document,
+    endpoints: { ...document.endpoints, router: removeUrlPassword(document.endpoints.router) },
+  };
+  if (options.background) {
+    if (healthy) await sendToParent({ kind: 'healthy', status });
+  } else
+    printConnectionInfo(
+      { status, url: facade.url('router'), token: facade.token, mode: 'foreground' },
+      context,
+      options.json,
+    );
+  if (options.json) return;
+  // In the foreground a person reads the log, even through a pipe.
+  const { logLevel: level, logFormat } = settings;
+  const log = createTerminalLog(terminal, {
+    level,
+    format: logFormat === 'auto' && !options.background ? 'pretty' : logFormat,
+    name: 'supervisor',
+  });
+  facade.subscribe(event => log.event(event));
+}

@@ -1,0 +1,39 @@
+// Makes a member's directory reachable for the account that runs PostgreSQL.
+
+import { chmodSync, readdirSync, statSync } from 'node:fs';
+import { dirname } from 'node:path';
+import { UnderstudyError } from '@understudy/core/cluster';
+import { type Account, canAccess } from '../postgres/os/account.ts';
+
+/**
+ * The entries of a directory that only Understudy uses: data directories as `understudy init` names them, the binaries,
+ * and a file system's lost+found.
+ */
+const MANAGED_ENTRY = /^([enp]\d+|bin|lost\+found)$/;
+/** Execute permission for all: the directory can be traversed but not listed. */
+const TRAVERSE_BITS = 0o111;
+
+/**
+ * Lets PostgreSQL's account traverse to the cluster directory `root`; etcd may have created the parent directory with
+ * private permissions. Returns the directories whose mode was changed. Throws `data-unreachable` if a directory that
+ * Understudy does not own blocks the path.
+ */
+export async function ensureTraversable(account: Account | null, root: string): Promise<readonly string[]> {
+  if (account === null) return [];
+  const opened: string[] = [];
+  for (const directory of listAncestors(root)) {
+    if (await canAccess(account, directory, 'enter')) continue;
+    const isManaged =
+      directory === root ||
+      (directory === dirname(root) && readdirSync(directory).every(name => MANAGED_ENTRY.test(name)));
+    if (!isManaged) throw new UnderstudyError('data-unreachable', { account: account.name, path: directory });
+    chmodSync(directory, (statSync(directory).mode & 0o7777) | TRAVERSE_BITS);
+    opened.push(directory);
+  }
+  return opened;
+}
+
+/** Returns the path and all its ancestors, starting at the file system root. */
+function listAncestors(path: string): readonly string[] {
+  return dirname(path) === path ? [path] : [...listAncestors(dirname(path)), path];
+}

@@ -1,0 +1,144 @@
+// Inspects and creates a cluster's directory. A marker file identifies the directory as Understudy's, so that no
+// command modifies or deletes foreign data.
+
+import { chmodSync, existsSync, mkdirSync, readdirSync, readFileSync, statfsSync } from 'node:fs';
+import { dirname, join } from 'node:path';
+import { type Settings, UnderstudyError } from '@understudy/core/cluster';
+import * as z from 'zod';
+import type { PostgresProvider } from '../postgres/install/provider.ts';
+import { writeFileDurably } from '../store/durable-file.ts';
+import type { ClusterPaths } from './paths.ts';
+
+/** The content of the marker file, whose presence identifies a directory as Understudy's. */
+export interface DirectoryMarker {
+  readonly schema: 1;
+  readonly cluster: string;
+  readonly createdAtMs: number;
+  readonly provider: Settings['provider'];
+  /** The directory of the system's PostgreSQL binaries. Absent for the default location. */
+  readonly binDir?: string | undefined;
+  /** PostgreSQL's major version. */
+  readonly major: number;
+  /** The ports used last time, which are reused if they are free. */
+  readonly port: number;
+  readonly httpPort: number;
+}
+
+const schema: z.ZodType<DirectoryMarker> = z.strictObject({
+  schema: z.literal(1),
+  cluster: z.string(),
+  createdAtMs: z.number(),
+  provider: z.enum(['embedded', 'system', 'conda']),
+  binDir: z.string().optional(),
+  major: z.number().int(),
+  port: z.number().int(),
+  httpPort: z.number().int(),
+});
+
+/** The disk space of a new member, including its first WAL segments. */
+const MEMBER_BYTES = 150 * 1024 * 1024;
+
+export type DirectoryContent = { readonly kind: 'new' } | { readonly kind: 'ours'; readonly marker: DirectoryMarker };
+
+/**
+ * Classifies a directory without modifying it. Throws `not-our-directory`, `plain-data-directory`, `state-corrupt` or
+ * `state-newer`.
+ */
+export function inspectDirectory(paths: ClusterPaths): DirectoryContent {
+  if (!existsSync(paths.root)) return { kind: 'new' };
+  let entries: string[];
+  try {
+    entries = readdirSync(paths.root);
+  } catch (error) {
+    throw new UnderstudyError('not-our-directory', { path: paths.root }, { cause: error });
+  }
+  // These two are created before the lock is taken and the marker is written.
+  if (entries.every(name => name === 'log' || name === 'run')) return { kind: 'new' };
+  if (entries.includes('PG_VERSION')) throw new UnderstudyError('plain-data-directory', { path: paths.root });
+  if (!existsSync(paths.marker)) throw new UnderstudyError('not-our-directory', { path: paths.root });
+  return { kind: 'ours', marker: readMarker(paths.marker) };
+}
+
+function readMarker(path: string): DirectoryMarker {
+  try {
+    const value = JSON.parse(readFileSync(path, 'utf8')) as { schema?: unknown };
+    if (typeof value.schema === 'number' && value.schema > 1)
+      throw new UnderstudyError('state-newer', { path, found: value.schema });
+    return schema.parse(value);
+  } catch (error) {
+    if (error instanceof UnderstudyError) throw error;
+    throw new UnderstudyError('state-corrupt', { path, why: (error as Error).message }, { cause: error });
+  }
+}
+
+/** Throws `disk-full` if this many new members, each with `dataBytes` of data, would not fit. */
+export function requireDiskSpace(root: string, members: number, dataBytes: number = 0): void {
+  let existing = root;
+  while (!existsSync(existing)) existing = dirname(existing);
+  const { bavail, bsize } = statfsSync(existing);
+  const free = bavail * bsize;
+  const needed = members * (MEMBER_BYTES + dataBytes);
+  if (free < needed)
+    throw new UnderstudyError('disk-full', { path: root, free: megabytes(free), needed: megabytes(needed) });
+}
+
+function megabytes(bytes: number): string {
+  return `${Math.round(bytes / 1_048_576)} MB`;
+}
+
+/**
+ * Creates a directory and its missing parents with mode 0711, regardless of the umask, so that PostgreSQL's account can
+ * traverse but not list them.
+ */
+export function ensureDirectory(path: string): void {
+  if (existsSync(path)) return;
+  ensureDirectory(dirname(path));
+  mkdirSync(path, { recursive: true });
+  chmodSync(path, 0o711);
+}
+
+export function writeMarker(paths: ClusterPaths, marker: DirectoryMarker): void {
+  writeFileDurably(paths.marker, `${JSON.stringify(marker, null, 2)}\n`, 0o644);
+}
+
+/**
+ * Returns true if any member has a complete data directory. A missing state file then means that the state was lost,
+ * not that the cluster is new.
+ */
+export function hasMemberData(paths: ClusterPaths): boolean {
+  return (
+    existsSync(paths.members) &&
+    readdirSync(paths.members).some(id => existsSync(join(paths.members, id, 'data', 'PG_VERSION')))
+  );
+}
+
+/** Returns true if the directory holds a cluster with data. The leftovers of an interrupted copy do not count. */
+export function hasCluster(paths: ClusterPaths): boolean {
+  if (existsSync(paths.adopted)) return true;
+  return hasMemberData(paths) && (existsSync(paths.state) || !existsSync(paths.copyMarker));
+}
+
+/** Throws `wrong-pg-version` if a member's data directory has a different major version than the binaries. */
+export function requireMajorVersion(paths: ClusterPaths, major: number, offered: string): void {
+  if (!existsSync(paths.members)) return;
+  for (const id of readdirSync(paths.members)) {
+    const file = join(paths.members, id, 'data', 'PG_VERSION');
+    if (!existsSync(file)) continue;
+    const found = readFileSync(file, 'utf8').trim();
+    if (found !== String(major))
+      throw new UnderstudyError('wrong-pg-version', { path: join(paths.members, id, 'data'), found, offered });
+  }
+}
+
+/** Builds the marker for the directory of a member of a multi-machine cluster. */
+export function createMemberMarker(settings: Settings, provider: PostgresProvider): Parameters<typeof writeMarker>[1] {
+  return {
+    schema: 1,
+    cluster: settings.cluster,
+    createdAtMs: Date.now(),
+    provider: provider.kind,
+    major: provider.version.major,
+    port: settings.memberPort,
+    httpPort: settings.httpPort,
+  };
+}

@@ -1,0 +1,44 @@
+// The file through which `understudy switch` communicates with an import that follows its source server. The import has
+// no API yet, so the command removes or renames the file to request the switch.
+
+import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import type { FollowCommand } from '../postgres/datadir/follow-source.ts';
+import type { ClusterPaths } from './paths.ts';
+
+export type FollowFilePaths = Pick<ClusterPaths, 'following'>;
+
+const forcedSwitchPath = ({ following }: FollowFilePaths): string => `${following}.as-it-is`;
+
+/**
+ * Returns the current request: keep following if the file exists, switch with possible data loss if it was renamed, and
+ * switch normally if it was removed.
+ */
+export function readFollowRequest(paths: FollowFilePaths): FollowCommand {
+  if (existsSync(paths.following)) return 'follow';
+  return existsSync(forcedSwitchPath(paths)) ? 'force-switch' : 'switch';
+}
+
+/**
+ * Records the followed server and why the last switch was refused. The write is atomic, because `switch` polls this
+ * file.
+ */
+export function writeFollowFile({ following }: FollowFilePaths, server: string, why: string): void {
+  writeFileSync(`${following}.new`, `${server}\n${why}\n`, { mode: 0o600 });
+  renameSync(`${following}.new`, following);
+}
+
+export function readFollowFile({ following }: FollowFilePaths): { readonly server: string; readonly why: string } {
+  const [server = '', why = ''] = readFileSync(following, 'utf8').split('\n');
+  return { server, why };
+}
+
+export function requestSwitch(paths: FollowFilePaths, request: Exclude<FollowCommand, 'follow'>): void {
+  if (request === 'switch') rmSync(paths.following);
+  else renameSync(paths.following, forcedSwitchPath(paths));
+}
+
+/** Removes both files once the import no longer follows. */
+export function removeFollowFiles(paths: FollowFilePaths): void {
+  rmSync(paths.following, { force: true });
+  rmSync(forcedSwitchPath(paths), { force: true });
+}

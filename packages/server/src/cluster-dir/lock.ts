@@ -1,0 +1,123 @@
+// A PID-file lock that gives one process exclusive use of a cluster directory. The file records the holder's PID and
+// start time, so that a lock left by a dead process can be taken over safely.
+
+import { linkSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { UnderstudyError } from '@understudy/core/cluster';
+
+/** A held lock on a cluster directory. */
+export interface DirectoryLock {
+  release(): void;
+}
+
+const MAX_ATTEMPTS = 5;
+
+/** Takes the lock, or throws `already-running`. A lock whose process has exited is taken over. */
+export function lockDirectory(path: string): DirectoryLock {
+  const content = `${process.pid} ${readProcStat(process.pid)?.startTicks ?? ''}\n`;
+  const tempPath = `${path}.${process.pid}`;
+  writeFileSync(tempPath, content, { mode: 0o600 });
+  try {
+    for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
+      // A hard link appears atomically with its content, so no process ever reads an empty lock file.
+      if (tryLink(tempPath, path) || takeOverStaleLock(path, tempPath))
+        return { release: () => release(path, content) };
+      const holder = findLockHolder(path);
+      if (holder !== null) throw new UnderstudyError('already-running', { pid: holder });
+    }
+  } finally {
+    rmSync(tempPath, { force: true });
+  }
+  throw new UnderstudyError('already-running', { pid: findLockHolder(path) ?? 0 });
+}
+
+/**
+ * Takes over the lock of a dead holder. Several processes may find the same stale lock, so each first tries to create a
+ * claim file named after the dead holder, which only one can do. If a claimant died midway, its claim is claimed in
+ * turn.
+ *
+ * The winner then reads the lock again and replaces it only if it is still the stale one, which proves that no other
+ * process took over first.
+ */
+function takeOverStaleLock(path: string, tempPath: string): boolean {
+  const stale = readOrNull(path);
+  if (stale === null || livePid(stale) !== null) return false;
+  const claims: string[] = [];
+  for (let dead = stale; claims.length < MAX_ATTEMPTS; ) {
+    const claim = `${path}.after.${dead.trim().replace(/\D+/g, '-')}`;
+    claims.push(claim);
+    if (tryLink(tempPath, claim)) return replaceIfStale(path, stale, tempPath, claims);
+    const claimant = readOrNull(claim);
+    if (claimant === null || livePid(claimant) !== null) return false;
+    dead = claimant;
+  }
+  return false;
+}
+
+function replaceIfStale(path: string, stale: string, tempPath: string, claims: readonly string[]): boolean {
+  const isStale = readOrNull(path) === stale;
+  if (isStale) {
+    const next = `${tempPath}.next`;
+    linkSync(tempPath, next);
+    renameSync(next, path);
+  }
+  for (const claim of isStale ? claims : claims.slice(-1)) rmSync(claim, { force: true });
+  return isStale;
+}
+
+/**
+ * Returns the PID of the live process that holds the lock, or null. The recorded start time guards against PID reuse.
+ */
+export function findLockHolder(path: string): number | null {
+  return livePid(readOrNull(path) ?? '');
+}
+
+function livePid(text: string): number | null {
+  const [pidText, ticks] = text.trim().split(' ');
+  const pid = Number(pidText);
+  if (!Number.isInteger(pid) || pid <= 0 || !isProcessAlive(pid)) return null;
+  const now = readProcStat(pid)?.startTicks;
+  return ticks && now && now !== ticks ? null : pid;
+}
+
+/** Returns true if the process exists. A zombie counts as dead, because in a container it may never be reaped. */
+export function isProcessAlive(pid: number): boolean {
+  try {
+    process.kill(pid, 0);
+  } catch (error) {
+    return (error as NodeJS.ErrnoException).code === 'EPERM';
+  }
+  return readProcStat(pid)?.state !== 'Z';
+}
+
+function tryLink(from: string, to: string): boolean {
+  try {
+    linkSync(from, to);
+    return true;
+  } catch (error) {
+    if ((error as NodeJS.ErrnoException).code !== 'EEXIST') throw error;
+    return false;
+  }
+}
+
+function release(path: string, content: string): void {
+  if (readOrNull(path) === content) rmSync(path, { force: true });
+}
+
+function readOrNull(path: string): string | null {
+  try {
+    return readFileSync(path, 'utf8');
+  } catch {
+    return null;
+  }
+}
+
+/**
+ * Reads fields 3 (state) and 22 (start time in ticks) of /proc/PID/stat; see proc_pid_stat(5). The command name before
+ * them may contain any character. Returns null if the file cannot be read, as on systems without /proc.
+ */
+function readProcStat(pid: number): { state: string; startTicks: string } | null {
+  const stat = readOrNull(`/proc/${pid}/stat`);
+  if (stat === null) return null;
+  const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ');
+  return { state: fields[0]!, startTicks: fields[19]! };
+}

@@ -1,0 +1,65 @@
+// Constructors for member specs and for the state of a new cluster.
+
+import type { ClusterState, Durability, MemberId, MemberSpec, Settings } from '@understudy/core/cluster';
+
+/** The options that an operator can set when adding a member. */
+export type NewMemberOptions = Pick<MemberSpec, 'applyDelayMs' | 'follows'>;
+
+const DEFAULT_MEMBER_OPTIONS: NewMemberOptions = { applyDelayMs: 0, follows: null };
+
+/** A delayed replica exists to recover from mistakes, so it serves reads only if configured to. */
+export function defaultReadWeight(applyDelayMs: number): number {
+  return applyDelayMs > 0 ? 0 : 100;
+}
+
+/** Creates the spec of a member with the defaults of `up` and `replica add`. */
+export function createMemberSpec(
+  id: MemberId,
+  host: string,
+  port: number,
+  options: NewMemberOptions = DEFAULT_MEMBER_OPTIONS,
+): MemberSpec {
+  const readWeight = defaultReadWeight(options.applyDelayMs);
+  return {
+    id,
+    host,
+    port,
+    priority: 100,
+    nofailover: false,
+    nosync: false,
+    ...options,
+    zone: null,
+    readWeight,
+    lifecycle: 'member',
+  };
+}
+
+/**
+ * Returns the next ID (n1, n2, …): one above the highest among the current members, so that gaps left by removed
+ * members are not refilled.
+ */
+export function nextMemberId(state: ClusterState): MemberId {
+  const numbers = Object.keys(state.members).map(id => Number(/^n(\d+)$/.exec(id)?.[1] ?? 0));
+  return `n${Math.max(0, ...numbers) + 1}`;
+}
+
+export function durabilityFromSettings(settings: Settings): Durability {
+  const { durability: mode, acks, whenAlone, acksFrom, maxLossBytes } = settings;
+  return { mode, acks, whenAlone, acksFrom, maxLossBytes };
+}
+
+/** Returns the state of a cluster that has no data and no primary yet. */
+export function createInitialState(name: string, members: readonly MemberSpec[], durability: Durability): ClusterState {
+  return {
+    schema: 1,
+    name,
+    systemId: null,
+    proposal: null,
+    rule: null,
+    members: Object.fromEntries(members.map(member => [member.id, member])),
+    intent: null,
+    paused: null,
+    durability,
+    history: [],
+  };
+}

@@ -1,0 +1,53 @@
+// Stops PostgreSQL servers that are still running without their supervisor or agent.
+
+import { existsSync, readdirSync } from 'node:fs';
+import { join } from 'node:path';
+import { resolveDataDirectory } from '../postgres/config/adoption-record.ts';
+import { memberPaths, stagingDirectoryPath } from '../postgres/formats/layout.ts';
+import { listServerProcesses } from '../postgres/index.ts';
+import { sleep } from '../waiting.ts';
+import { isProcessAlive } from './lock.ts';
+import { clusterPaths } from './paths.ts';
+
+const POLL_MS = 20;
+
+/**
+ * Stops this cluster's orphaned servers with a fast shutdown and one timeout for all. Returns the number of postmasters
+ * found. A server that does not stop in time is adopted by the next `up`.
+ */
+export async function stopOrphans(directory: string, timeoutMs = 30_000): Promise<number> {
+  const { members } = clusterPaths(directory);
+  return existsSync(members)
+    ? await stopServers(
+        readdirSync(members).map(id => join(members, id)),
+        timeoutMs,
+      )
+    : 0;
+}
+
+/** Like `stopOrphans`, for the members in the given directories. */
+export async function stopServers(memberDirectories: readonly string[], timeoutMs: number): Promise<number> {
+  const postmasters: number[] = [];
+  for (const directory of memberDirectories) {
+    const paths = { ...memberPaths(directory), dataDirectory: await resolveDataDirectory(directory) };
+    // An import that follows its source runs a server in the unfinished data directory.
+    const processes = (
+      await Promise.all([paths.dataDirectory, stagingDirectoryPath(paths)].map(listServerProcesses))
+    ).flat();
+    const pids = new Set(processes.map(p => p.pid));
+    for (const { pid, parentPid } of processes) if (!pids.has(parentPid)) postmasters.push(pid);
+  }
+  for (const pid of postmasters) requestFastShutdown(pid);
+  const end = performance.now() + timeoutMs;
+  while (postmasters.some(isProcessAlive) && performance.now() < end) await sleep(POLL_MS);
+  return postmasters.length;
+}
+
+function requestFastShutdown(pid: number): void {
+  try {
+    process.kill(pid, 'SIGINT');
+  } catch (error) {
+    // ESRCH: the process has already exited.
+    if ((error as NodeJS.ErrnoException).code !== 'ESRCH') throw error;
+  }
+}

@@ -1,0 +1,58 @@
+// Chooses free TCP ports for the router, the API and the members.
+
+import { createServer } from 'node:net';
+import { UnderstudyError } from '@understudy/core/cluster';
+
+/** How many ports above the requested one are tried. */
+const MAX_PORT_SEARCH = 200;
+
+/** A requested port. If it is in use, an explicit port is an error, while a default moves to the next free one. */
+export interface PortRequest {
+  readonly port: number;
+  readonly explicit: boolean;
+  /** The flag that sets the port, for error messages. */
+  readonly flag: string;
+}
+
+/** Formats `host:port` for a URL, with brackets around an IPv6 address. */
+export function formatHostPort(host: string, port: number): string {
+  return `${host.includes(':') ? `[${host}]` : host}:${port}`;
+}
+
+/** Returns true if the port can be bound now. Rejects on any error other than EADDRINUSE. */
+export function isPortFree(host: string, port: number): Promise<boolean> {
+  return new Promise((resolve, reject) => {
+    const probe = createServer();
+    probe.once('error', (error: NodeJS.ErrnoException) =>
+      error.code === 'EADDRINUSE' ? resolve(false) : reject(error),
+    );
+    probe.listen({ host, port, exclusive: true }, () => probe.close(() => resolve(true)));
+  });
+}
+
+/**
+ * Returns the requested port or, for a default, the next free one. Throws `port-taken`, `no-free-port`, or `bad-option`
+ * if the address cannot be bound.
+ */
+export async function choosePort(host: string, request: PortRequest, taken: ReadonlySet<number>): Promise<number> {
+  if (request.explicit) {
+    if (taken.has(request.port) || !(await canListen(host, request.port, request.flag))) {
+      throw new UnderstudyError('port-taken', { port: request.port, host, flag: request.flag });
+    }
+    return request.port;
+  }
+  const last = Math.min(request.port + MAX_PORT_SEARCH, 65_535);
+  for (let port = request.port; port <= last; port++) {
+    if (!taken.has(port) && (await canListen(host, port, request.flag))) return port;
+  }
+  throw new UnderstudyError('no-free-port', { port: request.port, last });
+}
+
+async function canListen(host: string, port: number, flag: string): Promise<boolean> {
+  try {
+    return await isPortFree(host, port);
+  } catch (error) {
+    const why = `nothing can listen on ${host}, port ${port} (${(error as NodeJS.ErrnoException).code ?? (error as Error).message})`;
+    throw new UnderstudyError('bad-option', { option: flag, why, command: 'up' }, { cause: error });
+  }
+}

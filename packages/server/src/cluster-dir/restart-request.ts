@@ -1,0 +1,35 @@
+// The file through which `restore` asks the supervisor to restart the cluster after stopping it. The restart happens in
+// the same process, so it keeps its options, environment and service manager.
+
+import { existsSync, rmSync, writeFileSync } from 'node:fs';
+import { sleep } from '../waiting.ts';
+import { findLockHolder } from './lock.ts';
+import type { ClusterPaths } from './paths.ts';
+
+/** Ample, since swapping the data only takes a few renames. */
+const SWAP_TIMEOUT_MS = 60_000;
+const POLL_MS = 20;
+
+type Paths = Pick<ClusterPaths, 'restoreLock' | 'restartRequest'>;
+
+/** Requests that the cluster restart after its next stop, once the restore has finished or failed. */
+export function requestRestart({ restartRequest }: Paths): void {
+  writeFileSync(restartRequest, '', { mode: 0o600 });
+}
+
+/** Removes a restart request, such as one left by a supervisor that was killed before it could restart. */
+export function clearRestartRequest({ restartRequest }: Paths): void {
+  rmSync(restartRequest, { force: true });
+}
+
+/**
+ * Returns true if the cluster that has just stopped should restart. In that case it first waits for the restore to
+ * release the data.
+ */
+export async function waitForRequestedRestart(paths: Paths, signal: AbortSignal): Promise<boolean> {
+  if (!existsSync(paths.restartRequest)) return false;
+  const end = performance.now() + SWAP_TIMEOUT_MS;
+  while (findLockHolder(paths.restoreLock) !== null && !signal.aborted && performance.now() < end) await sleep(POLL_MS);
+  clearRestartRequest(paths);
+  return !signal.aborted;
+}

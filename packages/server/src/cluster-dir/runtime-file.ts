@@ -1,0 +1,37 @@
+// The runtime file, through which CLI commands find the address and the token of the running supervisor or member
+// service.
+
+import { existsSync, readFileSync, rmSync } from 'node:fs';
+import { writeFileDurably } from '../store/durable-file.ts';
+
+/** What a command needs to reach the running supervisor. */
+export interface RuntimeInfo {
+  readonly pid: number;
+  readonly http: {
+    readonly host: string;
+    readonly port: number;
+    /** The path of the CA certificate for HTTPS. Absent for plain HTTP. */
+    readonly ca?: string;
+  };
+  readonly router: { readonly host: string; readonly port: number };
+  readonly token: string;
+  readonly startedAtMs: number;
+}
+
+export function writeRuntimeFile(path: string, info: RuntimeInfo): void {
+  writeFileDurably(path, `${JSON.stringify(info, null, 2)}\n`, 0o600);
+}
+
+/** Returns null if the file is missing or unreadable. */
+export function readRuntimeFile(path: string): RuntimeInfo | null {
+  if (!existsSync(path)) return null;
+  try {
+    return JSON.parse(readFileSync(path, 'utf8')) as RuntimeInfo;
+  } catch {
+    return null;
+  }
+}
+
+export function removeRuntimeFile(path: string): void {
+  rmSync(path, { force: true });
+}

@@ -1,0 +1,127 @@
+// Generates, reads and rotates secrets.json, which holds the passwords of Understudy's roles and the API token.
+
+import { randomBytes } from 'node:crypto';
+import { existsSync, readFileSync } from 'node:fs';
+import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
+import * as z from 'zod';
+import { SUPERUSER } from '../postgres/client/credentials.ts';
+import { writeFileDurably } from '../store/durable-file.ts';
+
+/**
+ * The generated passwords of the three roles, the superuser's name and the API token. Stored in one file with mode
+ * 0600.
+ */
+export interface ClusterSecrets {
+  readonly superuser: string;
+  readonly superuserRole: string;
+  readonly replication: string;
+  readonly router: string;
+  readonly token: string;
+}
+
+/** Matches role names that need no quoting in SQL, pg_hba.conf or a URL. */
+export const ROLE_NAME_PATTERN: RegExp = /^[a-z_][a-z0-9_]{0,62}$/;
+
+/** The content of a secrets file, which may have been rotated. */
+export interface SecretGenerations {
+  /** The generation number of `newest`, which equals the number of rotations. */
+  readonly generation: number;
+  readonly newest: ClusterSecrets;
+  /** Previous generations, newest first. The cluster may still be using one of them. */
+  readonly earlier: readonly ClusterSecrets[];
+}
+
+const MAX_EARLIER_GENERATIONS = 4;
+
+const generationSchema = z.strictObject({
+  superuser: z.string().min(1),
+  superuserRole: z.string().regex(ROLE_NAME_PATTERN).default(SUPERUSER),
+  replication: z.string().min(1),
+  router: z.string().min(1),
+  token: z.string().min(1),
+});
+const schema = generationSchema.extend({
+  generation: z.number().int().nonnegative().default(0),
+  earlier: z.array(generationSchema).max(MAX_EARLIER_GENERATIONS).default([]),
+});
+
+/** Generates 144 random bits as letters and digits, so that a URL needs no escaping. */
+function generatePassword(): string {
+  return randomBytes(18).toString('base64url').replaceAll('-', 'x').replaceAll('_', 'y');
+}
+
+/**
+ * Creates the secrets file. `roles` supplies the passwords of the cluster whose data this one will have; the token is
+ * always new.
+ */
+export function createSecrets(
+  path: string,
+  superuserRole: string = SUPERUSER,
+  roles: Omit<ClusterSecrets, 'token'> | null = null,
+): ClusterSecrets {
+  const passwords = roles ?? {
+    superuser: generatePassword(),
+    superuserRole,
+    replication: generatePassword(),
+    router: generatePassword(),
+  };
+  const secrets: ClusterSecrets = {
+    superuser: passwords.superuser,
+    superuserRole: passwords.superuserRole,
+    replication: passwords.replication,
+    router: passwords.router,
+    token: generatePassword(),
+  };
+  writeFileDurably(path, `${JSON.stringify(secrets, null, 2)}\n`, 0o600);
+  return secrets;
+}
+
+/**
+ * Adds a new generation to the file. `own` keeps the superuser's password, which applications may be using. Throws
+ * `state-corrupt`.
+ */
+export function rotateSecrets(path: string, which: 'own' | 'all' = 'own'): void {
+  const { generation, newest, earlier } = readSecretGenerations(path);
+  const superuser = which === 'all' ? generatePassword() : newest.superuser;
+  const next = {
+    ...newest,
+    superuser,
+    replication: generatePassword(),
+    router: generatePassword(),
+    token: generatePassword(),
+  };
+  const content = {
+    ...next,
+    generation: generation + 1,
+    earlier: [newest, ...earlier].slice(0, MAX_EARLIER_GENERATIONS),
+  };
+  writeFileDurably(path, `${JSON.stringify(content, null, 2)}\n`, 0o600);
+}
+
+/** Returns the generation that the cluster uses, or the newest if the file does not have that generation. */
+export function selectActiveSecrets(
+  { generation, newest, earlier }: SecretGenerations,
+  { secretsGeneration = 0 }: Pick<ClusterState, 'secretsGeneration'>,
+): ClusterSecrets {
+  return earlier[generation - secretsGeneration - 1] ?? newest;
+}
+
+/** Returns the newest generation. Throws like `readSecretGenerations`. */
+export function readSecrets(path: string): ClusterSecrets {
+  return readSecretGenerations(path).newest;
+}
+
+/** Reads all generations. Throws `state-corrupt` if the file is missing or unreadable. */
+export function readSecretGenerations(path: string): SecretGenerations {
+  try {
+    if (!existsSync(path)) throw new Error('it is missing');
+    const { generation, earlier, ...newest } = schema.parse(JSON.parse(readFileSync(path, 'utf8')));
+    return { generation, newest, earlier };
+  } catch (error) {
+    // JSON.parse's error message quotes the file, which would leak secrets.
+    throw new UnderstudyError('state-corrupt', {
+      path,
+      why: error instanceof SyntaxError ? 'it is not valid JSON' : (error as Error).message,
+    });
+  }
+}

@@ -1,0 +1,46 @@
+// Keeps a copy of the cluster state on each member's disk, from which `understudy machine recover` can refill a lost
+// etcd.
+
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import type { ClusterState, MemberId } from '@understudy/core/cluster';
+import type { PersistedMemberState } from '@understudy/core/failover';
+import { parseClusterState } from '@understudy/core/schemas';
+import { PromiseFile } from '../agent/state/promise-file.ts';
+import type { Logger } from '../log/log.ts';
+import { writeFileAtomically } from '../postgres/os/files.ts';
+import { CoalescingWriter } from '../store/etcd/coalescing-writer.ts';
+import type { EtcdStore } from '../store/etcd/store.ts';
+import { type ClusterPaths, memberDirectory } from './paths.ts';
+
+const stateCopyPath = ({ root }: ClusterPaths): string => join(root, 'state-copy.json');
+
+/**
+ * Writes every new state to disk in the background; nothing waits for the write. Returns a function that stops
+ * watching.
+ */
+export function keepStateCopy(paths: ClusterPaths, store: EtcdStore, log: Logger): () => void {
+  const outbox = new CoalescingWriter<ClusterState>(state =>
+    writeFileAtomically(null, stateCopyPath(paths), `${JSON.stringify(state)}\n`),
+  );
+  return store.watch({
+    state: ({ state }) =>
+      void outbox
+        .put(state)
+        .catch((error: Error) => log.warn(`The copy of the cluster's state is not up to date: ${error.message}`)),
+    report: () => undefined,
+  });
+}
+
+/**
+ * Reads the member's copy of the state and its promised term. An unreadable copy counts as missing, since other members
+ * have their own. Throws `state-corrupt` if the promise file is unreadable.
+ */
+export function readPersistedState(paths: ClusterPaths, id: MemberId): PersistedMemberState {
+  const promisedTerm = new PromiseFile(memberDirectory(paths, id)).term;
+  try {
+    return { copy: parseClusterState(JSON.parse(readFileSync(stateCopyPath(paths), 'utf8'))), promisedTerm };
+  } catch {
+    return { copy: null, promisedTerm };
+  }
+}

@@ -1,0 +1,59 @@
+// The crash-safe swap of the members' data at the end of a point-in-time restore. A marker file is written before the
+// swap and removed after it; if the marker exists at the next start, the swap is rolled back.
+
+import { existsSync, readFileSync, renameSync, rmSync } from 'node:fs';
+import { join } from 'node:path';
+import type { MemberId } from '@understudy/core/cluster';
+import { syncDirectory } from '../postgres/os/files.ts';
+import { writeFileDurably } from '../store/durable-file.ts';
+import { ensureDirectory } from './directory.ts';
+import type { ClusterPaths } from './paths.ts';
+
+type SwapPaths = Pick<ClusterPaths, 'swapMarker' | 'members' | 'state'>;
+
+/** The member directory that replaces all existing ones. */
+export interface ReplacementMember {
+  readonly id: MemberId;
+  readonly directory: string;
+}
+
+/**
+ * Moves all member directories and a copy of the state to `backupDirectory`, and moves `next` into their place. The
+ * cluster directory must be locked. Until `commitSwap`, `rollBackSwap` can undo this, even after a crash.
+ */
+export function beginSwap(
+  { swapMarker, members, state }: SwapPaths,
+  next: ReplacementMember,
+  backupDirectory: string,
+): void {
+  ensureDirectory(backupDirectory);
+  writeFileDurably(join(backupDirectory, 'state.json'), readFileSync(state, 'utf8'));
+  writeFileDurably(swapMarker, backupDirectory);
+  renameSync(members, join(backupDirectory, 'members'));
+  ensureDirectory(members);
+  renameSync(next.directory, join(members, next.id));
+}
+
+/** Makes the swap permanent. */
+export async function commitSwap({ swapMarker }: Pick<ClusterPaths, 'swapMarker'>): Promise<void> {
+  rmSync(swapMarker);
+  // If the marker reappeared after a power failure, the rollback would discard everything written since.
+  await syncDirectory(join(swapMarker, '..'));
+}
+
+/**
+ * Restores the members and the state from before an uncommitted swap, and deletes the swapped-in data. Does nothing if
+ * there is no such swap. The cluster directory must be locked.
+ */
+export function rollBackSwap({ swapMarker, members, state }: SwapPaths): void {
+  if (!existsSync(swapMarker)) return;
+  const backupDirectory = readFileSync(swapMarker, 'utf8');
+  const before = join(backupDirectory, 'members');
+  if (existsSync(before)) {
+    rmSync(members, { recursive: true, force: true });
+    renameSync(before, members);
+  }
+  writeFileDurably(state, readFileSync(join(backupDirectory, 'state.json'), 'utf8'));
+  rmSync(swapMarker);
+  rmSync(backupDirectory, { recursive: true, force: true });
+}

@@ -1,0 +1,131 @@
+// Loads or generates the TLS certificate that the router presents to clients.
+
+import { chmodSync, existsSync, mkdirSync, readFileSync } from 'node:fs';
+import { hostname, networkInterfaces } from 'node:os';
+import { join } from 'node:path';
+import { createSecureContext } from 'node:tls';
+import { type Settings, UnderstudyError } from '@understudy/core/cluster';
+import type { CertificateWithKey } from '../certificates/authority.ts';
+import type { ClientTlsOptions } from '../proxy/auth/client-tls.ts';
+import { writeFileDurably } from '../store/durable-file.ts';
+
+const LOOPBACK = /^(localhost|127\.\d+\.\d+\.\d+|::1)$/;
+
+/** Returns true if only this machine can connect to the address. */
+export function isLoopback(host: string): boolean {
+  return LOOPBACK.test(host);
+}
+
+const WILDCARD: ReadonlySet<string> = new Set(['0.0.0.0', '::', '*']);
+
+/** Returns true if the address stands for all interfaces. */
+export function isWildcard(host: string): boolean {
+  return WILDCARD.has(host);
+}
+
+/** Returns the router's certificate, key and client CA, or null if it offers no TLS. Throws `bad-certificate`. */
+export async function loadRouterTls(
+  { tls, host, cluster }: Settings,
+  directory: string,
+  nowMs: number,
+): Promise<ClientTlsOptions | null> {
+  const { mode, cert, key, clientCa } = tls;
+  const wanted = mode !== 'off' && (mode !== 'auto' || cert !== null || clientCa !== null || !isLoopback(host));
+  if (!wanted) return null;
+  const keyPair: CertificateWithKey =
+    cert !== null && key !== null
+      ? { cert: readPem(cert), key: readPem(key) }
+      : await ensureGeneratedCertificate(directory, cluster, host, nowMs);
+  const material = { ...keyPair, clientCa: clientCa === null ? null : readPem(clientCa), required: mode === 'require' };
+  try {
+    createSecureContext({
+      cert: material.cert,
+      key: material.key,
+      ...(material.clientCa === null ? {} : { ca: material.clientCa }),
+    });
+  } catch (error) {
+    throw new UnderstudyError(
+      'bad-certificate',
+      { path: cert ?? directory, why: (error as Error).message },
+      { cause: error },
+    );
+  }
+  return material;
+}
+
+/** Returns the certificate files that `loadRouterTls` uses. They may not exist if TLS is off. */
+export function listRouterCertificates({ tls }: Settings, directory: string): readonly string[] {
+  return [tls.cert ?? join(directory, 'server.crt'), ...(tls.clientCa === null ? [] : [tls.clientCa])];
+}
+
+function readPem(path: string): string {
+  try {
+    return readFileSync(path, 'utf8');
+  } catch (error) {
+    throw new UnderstudyError('bad-certificate', { path, why: (error as Error).message }, { cause: error });
+  }
+}
+
+/**
+ * Returns a certificate signed by the cluster's own authority. It is generated once, and again when the machine gets a
+ * new name or address.
+ */
+async function ensureGeneratedCertificate(
+  directory: string,
+  cluster: string,
+  host: string,
+  nowMs: number,
+): Promise<CertificateWithKey> {
+  const { createAuthority, issueCertificate, getSubjectAltNames } = await import('../certificates/authority.ts');
+  if (!existsSync(directory)) mkdirSync(directory, { recursive: true });
+  // Clients need to copy the authority's certificate. The keys next to it have mode 0600.
+  chmodSync(directory, 0o755);
+  const authority = await loadOrCreate(
+    directory,
+    'ca',
+    () => true,
+    () => createAuthority(cluster, nowMs),
+  );
+  const names = listLocalNames(host);
+  return loadOrCreate(
+    directory,
+    'server',
+    cert => isSubset(names, getSubjectAltNames(cert)),
+    () => issueCertificate(authority, names, nowMs),
+  );
+}
+
+async function loadOrCreate(
+  directory: string,
+  name: string,
+  isValid: (cert: string) => boolean,
+  create: () => Promise<CertificateWithKey>,
+): Promise<CertificateWithKey> {
+  const [certPath, keyPath] = [join(directory, `${name}.crt`), join(directory, `${name}.key`)];
+  if (existsSync(certPath) && existsSync(keyPath)) {
+    const found = { cert: readPem(certPath), key: readPem(keyPath) };
+    try {
+      if (isValid(found.cert)) return found;
+    } catch (error) {
+      throw new UnderstudyError('bad-certificate', { path: certPath, why: (error as Error).message }, { cause: error });
+    }
+  }
+  const created = await create();
+  writeFileDurably(keyPath, created.key, 0o600);
+  writeFileDurably(certPath, created.cert, 0o644);
+  return created;
+}
+
+function isSubset(wanted: readonly string[], found: ReadonlySet<string>): boolean {
+  return wanted.every(name => found.has(name));
+}
+
+/** Returns the names and addresses by which clients may reach this machine. */
+function listLocalNames(host: string): readonly string[] {
+  const addresses = Object.values(networkInterfaces()).flatMap(list =>
+    (list ?? []).filter(a => a.scopeid === undefined || a.scopeid === 0),
+  );
+  const names = ['localhost', hostname(), '127.0.0.1', '::1', ...addresses.map(({ address }) => address)];
+  if (!isWildcard(host)) names.push(host);
+  return [...new Set(names)];
+}

@@ -1,0 +1,48 @@
+// Polls files that may be replaced while in use, such as certificates and secrets, and applies their new content.
+
+/** The same interval at which PostgreSQL's own certificate is checked. */
+const POLL_INTERVAL_MS = 10_000;
+
+/** Callbacks for reading and applying a set of watched files. */
+export interface WatchedFiles<Content extends object> {
+  /** Returns the current content. Throws if a file cannot be read. */
+  read(): Content;
+  /** Puts new content into use. If that is not possible, it must throw and change nothing. */
+  apply(content: Content): void | Promise<void>;
+  /** Called once for each distinct reason why changed files are not in use. They are retried at every poll. */
+  warn(why: string): void;
+  readonly intervalMs?: number;
+}
+
+/**
+ * Polls the files and applies their content whenever it differs from the content in use. Returns a function that stops
+ * polling.
+ */
+export function watchFiles<Content extends object>(
+  inUse: Content,
+  { read, apply, warn, intervalMs }: WatchedFiles<Content>,
+): () => void {
+  let last = JSON.stringify(inUse);
+  let lastWarning = '';
+  let isApplying = false;
+  const check = async (): Promise<void> => {
+    if (isApplying) return;
+    isApplying = true;
+    try {
+      const content = read();
+      const now = JSON.stringify(content);
+      if (now !== last) await apply(content);
+      last = now;
+      lastWarning = '';
+    } catch (error) {
+      const why = (error as Error).message;
+      if (why !== lastWarning) warn(why);
+      lastWarning = why;
+    } finally {
+      isApplying = false;
+    }
+  };
+  const timer = setInterval(() => void check(), intervalMs ?? POLL_INTERVAL_MS);
+  timer.unref();
+  return () => clearInterval(timer);
+}

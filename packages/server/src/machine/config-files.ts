@@ -1,0 +1,114 @@
+// Generates the etcd, member and proxy configuration files for each machine of a multi-machine cluster.
+
+import { isIP } from 'node:net';
+import { stringify } from 'yaml';
+import { formatHostPort } from '../cluster-dir/ports.ts';
+
+/** The address of each etcd node, member and proxy. One machine may run several of them. */
+export interface ClusterLayout {
+  readonly cluster: string;
+  readonly etcd: readonly string[];
+  readonly members: readonly string[];
+  readonly proxies: readonly string[];
+  /** The directory for data on each machine. */
+  readonly dataDirectory: string;
+  readonly provider: 'embedded' | 'system';
+  /** The archive and recovery target that the cluster starts from. Absent for an empty cluster. */
+  readonly restore?: { readonly from: string; readonly at: string };
+}
+
+/**
+ * Returns the configuration files for one address, by file name. They expect the certificates, the CA and the secrets
+ * in the same directory.
+ */
+export function generateConfigFiles(layout: ClusterLayout, address: string): ReadonlyMap<string, string> {
+  const files = new Map<string, string>();
+  const etcd = layout.etcd.indexOf(address);
+  const member = layout.members.indexOf(address);
+  const proxy = layout.proxies.indexOf(address);
+  if (etcd !== -1) files.set('etcd.yaml', etcdFile(layout, address, `e${etcd + 1}`));
+  if (member !== -1) files.set('member.yaml', memberFile(layout, address, `n${member + 1}`));
+  if (proxy !== -1) files.set('proxy.yaml', proxyFile(layout, address, `p${proxy + 1}`));
+  return files;
+}
+
+/** Returns the distinct addresses of the layout. */
+export function listAddresses({ etcd, members, proxies }: ClusterLayout): readonly string[] {
+  return [...new Set([...etcd, ...members, ...proxies])];
+}
+
+function etcdFile(layout: ClusterLayout, address: string, name: string): string {
+  // etcd can only listen on IP addresses, and a machine's own name may resolve to loopback.
+  const listenHost = isIP(address) === 0 ? '0.0.0.0' : address;
+  const tlsConfig = {
+    'cert-file': 'machine.crt',
+    'key-file': 'machine.key',
+    'trusted-ca-file': 'ca.crt',
+    'client-cert-auth': true,
+  };
+  return toYamlWithHeader(`etcd node ${name}; run it in this directory: etcd --config-file etcd.yaml`, {
+    name,
+    'data-dir': `${layout.dataDirectory}/${name}`,
+    'listen-client-urls': `https://${formatHostPort(listenHost, 2379)}`,
+    'advertise-client-urls': `https://${formatHostPort(address, 2379)}`,
+    'listen-peer-urls': `https://${formatHostPort(listenHost, 2380)}`,
+    'initial-advertise-peer-urls': `https://${formatHostPort(address, 2380)}`,
+    'initial-cluster': layout.etcd.map((each, i) => `e${i + 1}=https://${formatHostPort(each, 2380)}`).join(','),
+    'initial-cluster-state': 'new',
+    'initial-cluster-token': `understudy-${layout.cluster}`,
+    // If the lost machine also ran etcd's leader, a failover must wait for etcd's election, so the timeouts are short.
+    // A spurious election is harmless, because losing the store demotes no primary. Machines with 10 ms or more of
+    // latency between them need higher values.
+    'heartbeat-interval': 100,
+    'election-timeout': 500,
+    'pre-vote': true,
+    'auto-compaction-mode': 'periodic',
+    'auto-compaction-retention': '1h',
+    // In etcd 3.4 this defaults to off in a configuration file, but to on for the command line.
+    'enable-grpc-gateway': true,
+    logger: 'zap',
+    'log-level': 'warn',
+    'client-transport-security': tlsConfig,
+    'peer-transport-security': tlsConfig,
+  });
+}
+
+function memberFile(layout: ClusterLayout, address: string, name: string): string {
+  return toYamlWithHeader(`member ${name}; run it with: understudy member --config member.yaml`, {
+    ...commonSettings(layout, address, name),
+    memberPort: 5433,
+    httpHost: address,
+    httpPort: 8008,
+    httpTls: 'machine',
+    provider: layout.provider,
+    ...(layout.restore && { restore: { ...layout.restore, by: 'n1' } }),
+  });
+}
+
+function proxyFile(layout: ClusterLayout, address: string, name: string): string {
+  return toYamlWithHeader(`proxy ${name}; run it with: understudy proxy --config proxy.yaml`, {
+    ...commonSettings(layout, address, name),
+    port: 5432,
+  });
+}
+
+function commonSettings(layout: ClusterLayout, address: string, name: string): Record<string, unknown> {
+  return {
+    cluster: layout.cluster,
+    name,
+    data: `${layout.dataDirectory}/${name}`,
+    host: address,
+    secrets: 'secrets.json',
+    machineTls: { ca: 'ca.crt', cert: 'machine.crt', key: 'machine.key' },
+    etcd: {
+      endpoints: layout.etcd.map(each => `https://${formatHostPort(each, 2379)}`),
+      ca: 'ca.crt',
+      cert: 'machine.crt',
+      key: 'machine.key',
+    },
+  };
+}
+
+function toYamlWithHeader(comment: string, content: object): string {
+  return `# ${comment}\n${stringify(content)}`;
+}

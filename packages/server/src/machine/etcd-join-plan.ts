@@ -1,0 +1,53 @@
+// Pure decisions about how a machine's etcd node joins its cluster.
+
+import type { EtcdMember } from '../store/etcd/nodes.ts';
+
+/** This machine's etcd node, as described by its configuration file. */
+export interface LocalEtcdNode {
+  readonly name: string;
+  readonly peerUrl: string;
+  readonly hasData: boolean;
+}
+
+/**
+ * What the node must do to join.
+ *
+ * - `stay`: nothing. The node is already a member, or all nodes bootstrap together from their files.
+ * - `enter`: the other nodes are updated first. `remove` is the node being replaced: this node's previous incarnation,
+ *   whose data is lost, or a node with the same name on another machine.
+ */
+export type EtcdJoinPlan =
+  | { readonly kind: 'stay' }
+  | { readonly kind: 'enter'; readonly remove: EtcdMember | null; readonly add: boolean }
+  /** A node with the same name exists on another machine and may come back. */
+  | { readonly kind: 'taken'; readonly by: EtcdMember };
+
+/**
+ * Plans the join. `members` is the membership that the other nodes report, or null if none responds. `mayReplace` is
+ * true if the machine with the same node name is permanently lost.
+ */
+export function planEtcdJoin(
+  local: LocalEtcdNode,
+  members: readonly EtcdMember[] | null,
+  mayReplace: boolean,
+): EtcdJoinPlan {
+  if (local.hasData || members === null) return { kind: 'stay' };
+  const same = members.find(({ peerURLs }) => peerURLs.includes(local.peerUrl));
+  if (same) {
+    const hasRun = (same.clientURLs ?? []).length > 0;
+    return { kind: 'enter', remove: hasRun ? same : null, add: hasRun };
+  }
+  const sameName = members.find(({ name }) => name === local.name);
+  if (sameName && !mayReplace) return { kind: 'taken', by: sameName };
+  return { kind: 'enter', remove: sameName ?? null, add: true };
+}
+
+/** Returns etcd's `initial-cluster` value for a joining node: all current nodes, with this node under its own name. */
+export function formatInitialCluster(local: LocalEtcdNode, members: readonly EtcdMember[]): string {
+  return members
+    .flatMap(({ name, peerURLs }) =>
+      peerURLs.map(url => `${url === local.peerUrl || !name ? local.name : name}=${url}`),
+    )
+    .toSorted()
+    .join(',');
+}

@@ -1,0 +1,23 @@
+// The SQL that `understudy proxy --setup-sql` prints.
+
+import { ROUTER_ROLE } from '../postgres/client/credentials.ts';
+
+/**
+ * Creates the router's role and the function with which it looks up password verifiers. A superuser runs it once on the
+ * primary of an external cluster, in the database named by --router-database. Only superusers can read pg_authid, so
+ * the function is SECURITY DEFINER with a fixed search_path, and only the router's role may call it.
+ */
+export const ROUTER_SETUP_SQL: string = `-- The role with which the proxy asks the servers where they are. Choose a password, and give it to the proxy in UNDERSTUDY_ROUTER_PASSWORD.
+CREATE ROLE ${ROUTER_ROLE} LOGIN PASSWORD 'choose-a-password';
+-- To see how far replicas are, also right after a failover.
+GRANT pg_monitor TO ${ROUTER_ROLE};
+-- The SCRAM verifier of whoever logs in to the proxy, for the proxy alone. Not needed where --users lists the roles.
+CREATE SCHEMA understudy;
+REVOKE ALL ON SCHEMA understudy FROM PUBLIC;
+CREATE FUNCTION understudy.user_secret(user_name pg_catalog.name, OUT verifier pg_catalog.text, OUT valid_until pg_catalog.timestamptz, OUT can_login pg_catalog.bool)
+  RETURNS SETOF pg_catalog.record LANGUAGE sql STABLE STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+  AS $$ SELECT a.rolpassword, a.rolvaliduntil, a.rolcanlogin FROM pg_catalog.pg_authid a WHERE a.rolname = user_name $$;
+REVOKE ALL ON FUNCTION understudy.user_secret(pg_catalog.name) FROM PUBLIC;
+GRANT USAGE ON SCHEMA understudy TO ${ROUTER_ROLE};
+GRANT EXECUTE ON FUNCTION understudy.user_secret(pg_catalog.name) TO ${ROUTER_ROLE};
+`;

@@ -1,0 +1,35 @@
+// Loads the TLS certificate of a member's HTTP API and reloads it when it is renewed.
+
+import { createSecureContext } from 'node:tls';
+import { UnderstudyError } from '@understudy/core/cluster';
+import type { ApiServer, ApiTls } from '../api/index.ts';
+import { watchFiles } from '../cluster-dir/watch-files.ts';
+import { readTlsFiles, type TlsFiles } from '../settings/service.ts';
+
+/** Reads and validates the API's certificate and key. Throws `bad-config`. */
+export function loadApiTls(files: TlsFiles): ApiTls {
+  const { cert, key } = readTlsFiles(files);
+  try {
+    createSecureContext({ cert, key });
+  } catch (error) {
+    throw new UnderstudyError('bad-config', { path: files.cert, why: (error as Error).message }, { cause: error });
+  }
+  return { cert, key };
+}
+
+/**
+ * Watches the certificate files and uses a renewed certificate for new connections. An unreadable or invalid
+ * certificate is reported to `warn`. Returns a function that stops watching.
+ */
+export function watchApiCertificate(
+  api: Pick<ApiServer, 'useTls'>,
+  files: TlsFiles,
+  current: ApiTls,
+  warn: (message: string) => void,
+): () => void {
+  return watchFiles(current, {
+    read: () => loadApiTls(files),
+    apply: tls => api.useTls(tls),
+    warn: why => warn(`The API goes on with its certificate as it was: ${why}`),
+  });
+}

@@ -1,0 +1,182 @@
+// Runs a proxy for PostgreSQL servers that Understudy does not manage (`proxy --servers` or `--patroni`). There is no
+// store and no child process: the proxy runs in this process, controlled through a message channel.
+
+import { MessageChannel } from 'node:worker_threads';
+import { type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { type Address, formatAddress } from '@understudy/core/routing';
+import type { ServerSource } from '@understudy/router';
+import { fetchPatroniMembers } from '@understudy/router';
+import { clusterPaths } from '../cluster-dir/paths.ts';
+import { loadRouterTls } from '../cluster-dir/tls.ts';
+import type { ClientTlsOptions } from '../proxy/auth/client-tls.ts';
+import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../proxy/messages.ts';
+import { type ProxyOptions, resolveWorkerCount, type SecretSource } from '../proxy/options.ts';
+import { WorkerHub, workerThreadUrl } from '../proxy/workers/hub.ts';
+import { portLink } from '../proxy/workers/port-link.ts';
+import { serveProxy } from '../proxy/workers/serve.ts';
+import { singleWorkerContext } from '../proxy/workers/worker-context.ts';
+import { watchForReload } from '../settings/reloads.ts';
+import { openChannel } from '../store/link.ts';
+import { sleep } from '../waiting.ts';
+import type { ServiceContext } from './member-service.ts';
+import { buildProxyOptions } from './proxy-options.ts';
+import { checkServer, evaluateServerChecks } from './server-check.ts';
+
+const RETRY_MS = 500;
+/** How long after the drain timeout to wait for the proxy. If it has not stopped by then, it ends with this process. */
+const STOP_TIMEOUT_MS = 5_000;
+
+/** The configuration of a proxy for external servers. */
+export interface ExternalProxyConfig {
+  readonly source: ServerSource;
+  readonly router: ProxyOptions['router'];
+  /** The roles that may log in, with their passwords. Null uses the servers' own roles. */
+  readonly passwords: Readonly<Record<string, string>> | null;
+  /** Only the `routing`, `proxy` and `tls` settings and the listen address are used. */
+  readonly settings: Settings;
+  /** The descriptor of an already bound socket to listen on, or null to bind the port. */
+  readonly listenFd: number | null;
+  /** The configuration file, or null if there is none. */
+  readonly file: string | null;
+}
+
+/**
+ * Runs the proxy until it is stopped. It discovers the primary and the replicas by querying the servers, keeps no state
+ * and changes nothing on them. Throws UnderstudyError; `router-refused`, `no-user-secrets`, `different-clusters` and
+ * `server-too-old` concern the servers.
+ */
+export async function runExternalProxy(
+  config: ExternalProxyConfig,
+  { stop, info }: Pick<ServiceContext, 'stop' | 'info'>,
+  reload: () => ExternalProxyConfig,
+): Promise<void> {
+  const tls = await loadTls(config);
+  const secrets = await waitForServers(config, stop, info);
+  if (secrets === null) return;
+  const { port1, port2 } = new MessageChannel();
+  const control = openChannel(portLink(port1), 'control');
+  const send = (message: MessageToProxy): void => control.send(message);
+  const proxy = new Promise<void>((resolve, reject) => {
+    control.onMessage(message => handleProxyMessage(message as MessageFromProxy, info, reject));
+    const begin: ProxyStartMessage = {
+      kind: 'begin-polling',
+      options: toProxyOptions(config, tls, secrets),
+      listenFd: config.listenFd,
+      source: config.source,
+    };
+    startWorkers(begin, port2, code =>
+      code === 0 ? resolve() : reject(new UnderstudyError('internal-error', { why: 'the proxy has ended' })),
+    );
+  });
+  watchForReload(config.file, stop, () => {
+    void reloadOptions(config, reload, secrets).then(
+      options => send({ kind: 'reload', options }),
+      (error: Error) => info(`The proxy keeps its current settings: ${error.message}`),
+    );
+  });
+  const stopped = new Promise<void>(resolve => stop.addEventListener('abort', () => resolve(), { once: true }));
+  try {
+    await Promise.race([proxy, stopped]);
+    if (!stop.aborted) return;
+    info('Stopping…');
+    const { drainTimeoutMs: drainMs } = config.settings.proxy;
+    send({ kind: 'stop', drainMs });
+    await Promise.race([proxy, new Promise<void>(resolve => setTimeout(resolve, drainMs + STOP_TIMEOUT_MS).unref())]);
+  } finally {
+    port1.close();
+  }
+}
+
+/** Runs a single worker in this thread, or several in worker threads. */
+function startWorkers(begin: ProxyStartMessage, port: MessageChannel['port2'], onEnd: (code: number) => void): void {
+  const link = portLink(port);
+  const slots = resolveWorkerCount(begin.options);
+  if (slots === 1) serveProxy(begin, link, singleWorkerContext(begin.listenFd), onEnd);
+  else void new WorkerHub({ begin, link, slots, program: workerThreadUrl(), exit: onEnd }).start();
+}
+
+function handleProxyMessage(
+  message: MessageFromProxy,
+  info: (message: string) => void,
+  fail: (error: Error) => void,
+): void {
+  switch (message.kind) {
+    case 'listening':
+      return info(`The proxy listens on ${formatAddress(message)}.`);
+    case 'event':
+      return info(message.event.message);
+    case 'reload-failed':
+      return info(`The proxy keeps its current settings: ${message.message}`);
+    case 'failed':
+      return fail(new UnderstudyError('internal-error', { why: message.message }));
+    case 'stats':
+    case 'statements':
+    case 'drained':
+      return;
+    default:
+      message satisfies never;
+  }
+}
+
+function toProxyOptions(
+  { settings, router }: ExternalProxyConfig,
+  tls: ClientTlsOptions | null,
+  secrets: SecretSource,
+): ProxyOptions {
+  return { ...buildProxyOptions(settings, settings.port, router.password, tls, null), router, secrets };
+}
+
+function loadTls({ settings }: ExternalProxyConfig): Promise<ClientTlsOptions | null> {
+  return loadRouterTls(settings, clusterPaths(settings.data).tls, Date.now());
+}
+
+async function reloadOptions(
+  before: ExternalProxyConfig,
+  reload: () => ExternalProxyConfig,
+  secrets: SecretSource,
+): Promise<ProxyOptions> {
+  const config = reload();
+  const { passwords } = config;
+  const nextSecrets: SecretSource =
+    passwords === null || before.passwords === null ? secrets : { kind: 'users', passwords };
+  return toProxyOptions(config, await loadTls(config), nextSecrets);
+}
+
+/**
+ * Checks the servers until one responds, and returns the source of password verifiers. Returns null if `stop` is
+ * aborted first.
+ */
+async function waitForServers(
+  config: ExternalProxyConfig,
+  stop: AbortSignal,
+  info: (message: string) => void,
+): Promise<SecretSource | null> {
+  const options = toProxyOptions(config, null, { kind: 'function' });
+  let lastMessage = '';
+  while (!stop.aborted) {
+    const servers = await resolveServers(config.source);
+    if (typeof servers !== 'string') {
+      const checks = await Promise.all(servers.map(address => checkServer(address, options)));
+      const result = evaluateServerChecks(checks, config.router.user, config.passwords);
+      if (result.kind === 'ready') {
+        for (const why of result.unreachable) info(`No answer yet from ${why}`);
+        return result.secrets;
+      }
+      lastMessage = logIfChanged(`Waiting for a server (${result.why})`, lastMessage, info);
+    } else lastMessage = logIfChanged(`Waiting for Patroni (${servers})`, lastMessage, info);
+    await sleep(RETRY_MS, stop);
+  }
+  return null;
+}
+
+function logIfChanged(message: string, before: string, info: (message: string) => void): string {
+  if (message !== before) info(message);
+  return message;
+}
+
+/** Returns the servers' addresses, or an error message if Patroni cannot be queried. */
+async function resolveServers(source: ServerSource): Promise<readonly Address[] | string> {
+  return source.kind === 'addresses'
+    ? source.addresses
+    : await fetchPatroniMembers(source.apis).catch((error: Error) => error.message);
+}

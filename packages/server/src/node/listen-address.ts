@@ -1,0 +1,23 @@
+// Chooses the address that a service binds to, given the host name by which other machines reach it.
+
+import { lookup } from 'node:dns/promises';
+import { isIP } from 'node:net';
+import { isLoopback } from '../cluster-dir/tls.ts';
+
+const ALL_INTERFACES = '0.0.0.0';
+
+/** Resolves a host name to its addresses on this machine. The list is empty for an unknown name. */
+export type HostResolver = (name: string) => Promise<readonly string[]>;
+
+const resolveLocally: HostResolver = async name =>
+  (await lookup(name, { all: true }).catch(() => [])).map(({ address }) => address);
+
+/**
+ * Returns the address to bind for `host`. A machine's own name often resolves to loopback (Debian writes 127.0.1.1 into
+ * /etc/hosts) or not at all (in a pod that has just started); the service then listens on all interfaces.
+ */
+export async function resolveListenAddress(host: string, resolve: HostResolver = resolveLocally): Promise<string> {
+  if (isIP(host) !== 0 || isLoopback(host)) return host;
+  const addresses = await resolve(host);
+  return addresses.length === 0 || addresses.some(isLoopback) ? ALL_INTERFACES : host;
+}

@@ -1,0 +1,87 @@
+// Tracks the secrets of a running member or proxy during secret rotation.
+
+import {
+  type ClusterSecrets,
+  readSecretGenerations,
+  type SecretGenerations,
+  selectActiveSecrets,
+} from '../cluster-dir/secrets.ts';
+import { watchFiles } from '../cluster-dir/watch-files.ts';
+import type { Logger } from '../log/log.ts';
+import type { EtcdStore } from '../store/etcd/store.ts';
+
+const POLL_INTERVAL_MS = 2000;
+
+/**
+ * The secrets of a running service. Its secrets file may get a new generation at any time; the cluster state determines
+ * which generation is in use.
+ */
+export class MachineSecrets {
+  readonly #path: string;
+  readonly #store: EtcdStore;
+  #file: SecretGenerations;
+
+  /** Throws `state-corrupt` if the file cannot be read. */
+  constructor(path: string, store: EtcdStore) {
+    this.#path = path;
+    this.#store = store;
+    this.#file = readSecretGenerations(path);
+  }
+
+  get current(): ClusterSecrets {
+    return selectActiveSecrets(this.#file, this.#store.current.state);
+  }
+
+  /** The file's generations other than the current one, newest first. */
+  get others(): readonly ClusterSecrets[] {
+    return [this.#file.newest, ...this.#file.earlier].filter(secrets => secrets !== this.current);
+  }
+
+  /** The generations older than the current one. */
+  get retired(): readonly ClusterSecrets[] {
+    return this.#file.earlier.slice(this.#file.earlier.indexOf(this.current) + 1);
+  }
+
+  /** The number of the newest generation in this machine's file. */
+  get generation(): number {
+    return this.#file.generation;
+  }
+
+  /**
+   * Calls `onChange` now, and whenever the file or the generation in use changes. Returns a function that stops
+   * watching.
+   */
+  watch(log: Logger, onChange: () => void): () => void {
+    let inUse: number | null = null;
+    const unwatch = this.#store.watch({
+      state: ({ state: { secretsGeneration = 0 } }) => {
+        if (secretsGeneration === inUse) return;
+        inUse = secretsGeneration;
+        if (inUse > this.generation)
+          log.warn(`The cluster has newer secrets than ${this.#path}. Copy the current file there.`);
+        onChange();
+      },
+      report: () => undefined,
+    });
+    const unwatchFile = watchFiles(this.#file, {
+      read: () => {
+        const file = readSecretGenerations(this.#path);
+        // An older file, or that of another cluster, would lock this machine out. On the primary it would lock out all
+        // the others.
+        if (![file.newest, ...file.earlier].some(({ replication }) => replication === this.current.replication))
+          throw new Error(`${this.#path} does not follow from the secrets that are in use`);
+        return file;
+      },
+      apply: file => {
+        this.#file = file;
+        onChange();
+      },
+      warn: why => log.warn(`The secrets stay as they were: ${why}`),
+      intervalMs: POLL_INTERVAL_MS,
+    });
+    return () => {
+      unwatch();
+      unwatchFile();
+    };
+  }
+}

@@ -1,0 +1,442 @@
+// The long-running service behind `understudy member`: one member of a multi-machine cluster, with its agent, its
+// archiver and the HTTP API. It is the counterpart of the single-machine supervisor, with the cluster state in etcd.
+
+import { rmSync } from 'node:fs';
+import {
+  type ClusterState,
+  deriveStateChangeEvents,
+  type EventDraft,
+  type Settings,
+  type SourceSpec,
+  type StoreListener,
+} from '@understudy/core/cluster';
+import { findDrainingIntent } from '@understudy/core/routing';
+import type { AgentOptions } from '../agent/messages.ts';
+import { type ApiServer, createApi, serveApi } from '../api/index.ts';
+import type { StatusDocument } from '../api/types.ts';
+import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
+import { formatHostPort } from '../cluster-dir/ports.ts';
+import { writeRuntimeFile } from '../cluster-dir/runtime-file.ts';
+import { keepStateCopy, readPersistedState } from '../cluster-dir/state-copy.ts';
+import { isWildcard } from '../cluster-dir/tls.ts';
+import type { Logger } from '../log/log.ts';
+import { Operator } from '../operations/operator.ts';
+import { agentLogin } from '../postgres/client/credentials.ts';
+import { type PostgresProvider } from '../postgres/index.ts';
+import { buildAgentOptions } from '../provision/agent-options.ts';
+import { buildArchiverOptions, selectArchivedServers } from '../provision/archive-config.ts';
+import { currentEtcdOptions } from '../provision/etcd-certificate.ts';
+import { buildMemberSpec, joinCluster } from '../provision/membership.ts';
+import { initialStandbyState } from '../provision/standby-source.ts';
+import { watchForReload } from '../settings/reloads.ts';
+import type { ServiceSettings, TlsFiles } from '../settings/service.ts';
+import { ClusterView } from '../status/cluster-view.ts';
+import { EventLog } from '../status/event-log.ts';
+import { fetchEtcdNodeStatus } from '../store/etcd/nodes.ts';
+import type { EtcdStore } from '../store/etcd/store.ts';
+import { readTraceSettings } from '../telemetry/settings.ts';
+import { sleep } from '../waiting.ts';
+import { loadApiTls, watchApiCertificate } from './api-certificate.ts';
+import { dashboardDirectory } from './dashboard-directory.ts';
+import { resolveListenAddress } from './listen-address.ts';
+import type { MachineSecrets } from './machine-secrets.ts';
+import { PostgresReloader } from './postgres-reloader.ts';
+import { ArchiverProcess } from './processes/archiver-process.ts';
+import { createEventDraft, MemberProcess } from './processes/member-process.ts';
+import { EVENTS_TOPIC, ROUTERS_TOPIC, RouterRegistry } from './router-registry.ts';
+import { runSecretRotation } from './secret-rotation.ts';
+
+/** How long PostgreSQL gets to shut down cleanly when the service stops. */
+const SHUTDOWN_TIMEOUT_MS = 20_000;
+
+/** How long the switchover at shutdown may take before the primary is stopped anyway. */
+const SWITCHOVER_TIMEOUT_MS = 15_000;
+
+/**
+ * A released member keeps its API up for at most this long while the other members are released, plus a short grace
+ * period.
+ */
+const RELEASE_WAIT_MS = 60_000;
+const RELEASE_POLL_MS = 50;
+const RELEASE_GRACE_MS = 200;
+
+const monotonicMs = (): number => performance.now();
+
+/** Returns true if the cluster is being released and all the given members have completed their release. */
+export function isReleasedBy({ released }: ClusterState, members: readonly string[]): boolean {
+  return released !== undefined && members.every(id => released.done.includes(id));
+}
+
+export interface ServiceContext {
+  readonly version: string;
+  /** Aborting this signal stops the service. */
+  readonly stop: AbortSignal;
+  readonly log: Logger;
+  /** Writes a message to the log at info level. */
+  readonly info: (message: string) => void;
+}
+
+/** The resources of a member's service, after the startup checks have passed. */
+export interface MemberServiceDeps {
+  readonly paths: ClusterPaths;
+  readonly secrets: MachineSecrets;
+  readonly provider: PostgresProvider;
+  /** The address that PostgreSQL listens on. */
+  readonly listenHost: string;
+  readonly store: EtcdStore;
+  /** Reads the configuration file again. */
+  readonly load: () => ServiceSettings;
+  /** Throws if PostgreSQL would reject these settings. */
+  readonly check: (settings: Settings) => Promise<void>;
+}
+
+/**
+ * Runs one member: the agent process with its PostgreSQL server, and the HTTP API. Everything about other machines
+ * arrives through the store.
+ */
+export class MemberService {
+  readonly #config: ServiceSettings;
+  readonly #context: ServiceContext;
+  readonly #deps: MemberServiceDeps;
+  readonly #events: EventLog;
+  readonly #view: ClusterView;
+  readonly #routers = new RouterRegistry();
+  readonly #operator: Operator;
+  readonly #postgres: PostgresReloader;
+  #member: MemberProcess | null = null;
+  /** Null if the cluster has no archive. */
+  #archiver: ArchiverProcess | null = null;
+  /** The ID of the switchover for which the agent was last notified that all routers have drained. */
+  #drainedIntentId: string | null = null;
+  #isReleased = false;
+  /** Makes `run` shut down and return. */
+  #requestStop: () => void = () => undefined;
+
+  constructor(config: ServiceSettings, context: ServiceContext, deps: MemberServiceDeps) {
+    this.#config = config;
+    this.#context = context;
+    this.#deps = deps;
+    const { store, secrets, paths } = deps;
+    this.#view = new ClusterView(store, config.settings);
+    this.#events = new EventLog(paths.events, event => store.broadcast(config.name, event));
+    this.#events.subscribe(event => context.log.event(event));
+    this.#postgres = new PostgresReloader(config.settings.postgres, {
+      check: deps.check,
+      members: () => (this.#member ? [this.#member] : []),
+      onEvent: event => void this.#events.append(event),
+    });
+    this.#operator = new Operator({
+      store,
+      events: this.#events,
+      secrets: () => secrets.current,
+      settings: config.settings,
+      major: deps.provider.version.major,
+      directory: clusterPaths(config.settings.data).root,
+      machineTls: config.machineTls,
+      dependencies: {
+        certificates: () =>
+          [config.machineTls, config.etcdTls]
+            .flatMap(files => (files === null ? [] : [files.ca, files.cert]))
+            .filter(file => file !== null),
+        etcd: () => fetchEtcdNodeStatus(config.etcd.endpoints, currentEtcdOptions(config).tls),
+      },
+      router: () => this.#routers.address ?? config.settings,
+      newMembers: { where: 'elsewhere' },
+      status: () => this.#status(),
+      reports: () => this.#view.recentReports(),
+      topology: () => this.#view.topology(),
+      stop: () => this.#requestStop(),
+      watchStatements: () => () => undefined,
+    });
+  }
+
+  async run(): Promise<void> {
+    const { store, paths } = this.#deps;
+    const { name } = this.#config;
+    const { stop, log } = this.#context;
+    const ended = new Promise<void>(resolve => {
+      this.#requestStop = resolve;
+      if (stop.aborted) resolve();
+      else stop.addEventListener('abort', () => resolve(), { once: true });
+    });
+    const change = await joinCluster(
+      store,
+      this.#config,
+      this.#configuredSource,
+      readPersistedState(paths, name),
+      stop,
+    );
+    this.#warnIfSourceIgnored(store.current.state);
+    if (change) this.#emitJoinEvents(change.before, change.after);
+    const unwatch = [
+      store.watch(this.#createStoreListener()),
+      store.watchNotices(notice => this.#onNotice(notice.topic, notice.from, notice)),
+    ];
+    const api = await this.#startApi();
+    this.#member = this.#startMember();
+    this.#updateArchiver();
+    unwatch.push(this.#watchSecrets(api.port), keepStateCopy(paths, store, log));
+    watchForReload(this.#config.file, stop, () => void this.#postgres.reload(() => this.#deps.load().settings));
+    const endTraces = await this.#startTracing();
+    this.#context.info(`Member ${name} runs; its API listens on port ${api.port}.`);
+    await ended;
+    if (this.#isReleased) {
+      this.#context.info('The cluster was released: PostgreSQL keeps running, and this service exits.');
+      await this.#member.abandon();
+    } else {
+      this.#context.info('Stopping…');
+      await this.#switchOverIfPrimary();
+      this.#events.append(createEventDraft('cluster-stopping', name, `The service of ${name} is stopped.`));
+      await this.#member.stop(SHUTDOWN_TIMEOUT_MS);
+    }
+    await this.#archiver?.stop();
+    for (const end of unwatch) end();
+    await api.close();
+    await endTraces();
+    if (this.#hasLeft) rmSync(memberDirectory(this.#deps.paths, name), { recursive: true, force: true });
+  }
+
+  get #configuredSource(): SourceSpec | null {
+    return initialStandbyState(this.#config.settings).standby?.source ?? null;
+  }
+
+  /** The configuration file may still name a source after the cluster was promoted. The setting is then ignored. */
+  #warnIfSourceIgnored({ standby, rule }: ClusterState): void {
+    if (this.#configuredSource === null || standby || rule === null) return;
+    this.#context.info(
+      'The file names a source (standby.of), but this cluster takes writes itself, so the setting is ignored. See `understudy demote`.',
+    );
+  }
+
+  /**
+   * Keeps the API up until all members are released, so that a client that requested the release here gets its
+   * response.
+   */
+  async #waitUntilAllReleased(): Promise<void> {
+    const { store } = this.#deps;
+    const end = monotonicMs() + RELEASE_WAIT_MS;
+    while (monotonicMs() < end && !isReleasedBy(store.current.state, Object.keys(store.current.state.members)))
+      await sleep(RELEASE_POLL_MS, this.#context.stop);
+    await sleep(RELEASE_GRACE_MS, this.#context.stop);
+  }
+
+  /**
+   * A primary that is stopped deliberately switches over first, so that clients see a short pause instead of an
+   * election. The agents decide whether a replica is eligible (with async durability no replica is a synchronous
+   * standby). If none is, the primary just stops.
+   */
+  async #switchOverIfPrimary(): Promise<void> {
+    const { primary, members } = this.#status();
+    const hasSuccessor = members.some(({ role, state }) => role === 'replica' && state === 'running');
+    if (primary !== this.#config.name || !hasSuccessor) return;
+    await this.#operator
+      .perform({ kind: 'switchover', to: null }, SWITCHOVER_TIMEOUT_MS)
+      .catch((error: Error) => this.#context.info(`No other member could take over: ${error.message}`));
+  }
+
+  get #hasLeft(): boolean {
+    return !this.#deps.store.current.state.members[this.#config.name];
+  }
+
+  #createStoreListener(): StoreListener {
+    return {
+      state: ({ state }) => {
+        if (this.#hasLeft) this.#requestStop();
+        this.#forwardDrained(state);
+        this.#updateArchiver();
+      },
+      report: report => {
+        this.#view.recordReport(report);
+        this.#updateArchiver();
+      },
+    };
+  }
+
+  #onNotice(topic: string, from: string, notice: Parameters<RouterRegistry['onNotice']>[0]): void {
+    if (topic === ROUTERS_TOPIC) {
+      this.#routers.onNotice(notice);
+      this.#forwardDrained(this.#deps.store.current.state);
+    } else if (topic === EVENTS_TOPIC && from !== this.#config.name)
+      this.#events.appendRemote(notice.content as EventDraft);
+  }
+
+  /**
+   * Notifies the agent once every router has drained for the current switchover, or at once if there are no routers.
+   */
+  #forwardDrained(state: ClusterState): void {
+    const intent = findDrainingIntent(state);
+    if (intent === null || intent.id === this.#drainedIntentId || !this.#routers.haveDrained(intent.id)) return;
+    this.#drainedIntentId = intent.id;
+    this.#member?.notifyDrained(intent.id);
+  }
+
+  #emitJoinEvents(before: ClusterState, after: ClusterState): void {
+    const cause = {
+      by: this.#config.name,
+      atMs: Date.now(),
+      reason: `${this.#config.name} has started and is joining.`,
+      inputs: {},
+    };
+    for (const event of deriveStateChangeEvents(before, after, cause)) this.#events.append(event);
+  }
+
+  /**
+   * Takes part in secret rotation and passes new secrets to this machine's processes. Returns a function that stops
+   * both.
+   */
+  #watchSecrets(apiPort: number): () => void {
+    const { store, secrets } = this.#deps;
+    const end = new AbortController();
+    const onEvent = (event: EventDraft): void => void this.#events.append(event);
+    void runSecretRotation({ self: this.#config.name, store, secrets, routers: this.#routers, onEvent }, end.signal);
+    const stopWatching = secrets.watch(this.#context.log, () => {
+      const { credentials } = this.#agentOptions;
+      this.#member?.setCredentials(credentials);
+      this.#archiver?.setCredentials(credentials);
+      this.#writeRuntime(apiPort);
+    });
+    return () => {
+      end.abort();
+      stopWatching();
+    };
+  }
+
+  get #agentOptions(): AgentOptions {
+    const { current, others, retired } = this.#deps.secrets;
+    const options = buildAgentOptions(this.#config, { ...this.#deps, secrets: current });
+    const credentials = {
+      ...options.credentials,
+      otherAgentPasswords: others.map(other => agentLogin(other).password),
+      agentPasswordsBeforeSuperuser: retired
+        .filter(old => old.superuser !== current.superuser)
+        .map(old => agentLogin(old).password),
+    };
+    return { ...options, credentials };
+  }
+
+  #startMember(): MemberProcess {
+    const { store, paths } = this.#deps;
+    const { name } = this.#config;
+    return new MemberProcess({
+      spec: buildMemberSpec(this.#config),
+      store,
+      logDirectory: paths.log,
+      agent: { ...this.#agentOptions, postgres: this.#postgres.current },
+      onEvent: event => void this.#events.append(event),
+      onReleased: () => {
+        this.#isReleased = true;
+        void this.#waitUntilAllReleased().then(() => this.#requestStop());
+      },
+      onAgentExit: () => this.#view.recordAgentExit(name),
+    });
+  }
+
+  #startArchiver(): ArchiverProcess | null {
+    const { store, paths } = this.#deps;
+    const { settings, machineTls } = this.#config;
+    const archiver = buildArchiverOptions(store.current.state, settings, {
+      ...this.#deps,
+      secrets: this.#deps.secrets.current,
+      tls: machineTls,
+    });
+    if (archiver === null) return null;
+    return new ArchiverProcess({
+      archiver,
+      store,
+      logDirectory: paths.log,
+      onEvent: event => void this.#events.append(event),
+    });
+  }
+
+  /**
+   * Starts the archiver once the cluster has an archive, which any member's file may configure, and sends it the
+   * current servers.
+   */
+  #updateArchiver(): void {
+    if (this.#member !== null) this.#archiver ??= this.#startArchiver();
+    const { state } = this.#deps.store.current;
+    this.#archiver?.setServers({ ...selectArchivedServers(state, this.#view.reports(), this.#config.name), state });
+  }
+
+  /** The host name under which clients reach the API. A wildcard address would not match its certificate. */
+  get #apiHost(): string {
+    const { host, httpHost } = this.#config.settings;
+    return isWildcard(httpHost) ? host : httpHost;
+  }
+
+  /** The API's certificate files, or null for plain HTTP. */
+  get #apiFiles(): TlsFiles | null {
+    return this.#config.httpTls === 'machine' ? this.#config.machineTls : null;
+  }
+
+  async #startApi(): Promise<ApiServer> {
+    const { settings } = this.#config;
+    const { version } = this.#context;
+    const options = {
+      host: settings.httpHost,
+      dashboardDirectory: dashboardDirectory(),
+      version,
+      member: this.#config.name,
+    };
+    const app = createApi(this.#operator, options);
+    const files = this.#apiFiles;
+    const tls = files && loadApiTls(files);
+    const api = await serveApi(
+      app,
+      { host: await resolveListenAddress(settings.httpHost), port: settings.httpPort },
+      tls,
+    );
+    if (files && tls) {
+      const stopWatching = watchApiCertificate(api, files, tls, message => this.#context.log.warn(message));
+      this.#context.stop.addEventListener('abort', stopWatching, { once: true });
+    }
+    return api;
+  }
+
+  #writeRuntime(port: number): void {
+    const { paths, secrets } = this.#deps;
+    const { settings } = this.#config;
+    const files = this.#apiFiles;
+    writeRuntimeFile(paths.runtime, {
+      pid: process.pid,
+      http: { host: this.#apiHost, port, ...(files ? { ca: files.ca } : {}) },
+      router: { host: settings.host, port: settings.port },
+      token: secrets.current.token,
+      startedAtMs: Math.round(performance.timeOrigin),
+    });
+  }
+
+  /** Statements are routed on other machines, so a member traces only changes of the primary. */
+  async #startTracing(): Promise<() => Promise<void>> {
+    const settings = readTraceSettings(process.env);
+    if (settings === null) return async () => undefined;
+    const { startTracing } = await import('../telemetry/traces.ts');
+    const { version, log } = this.#context;
+    return startTracing(this.#operator, {
+      settings,
+      version,
+      member: this.#config.name,
+      warn: message => log.warn(message),
+    });
+  }
+
+  #status(): StatusDocument {
+    const { store, paths } = this.#deps;
+    const { settings, name } = this.#config;
+    const pid = this.#member?.pid ?? null;
+    const scheme = this.#apiFiles ? 'https' : 'http';
+    return this.#view.status({
+      agentPids: new Map(pid === null ? [] : [[name, pid]]),
+      router: this.#routers.status,
+      // Routers come and go with their machines, and clients can use the remaining ones.
+      isRouterDown: false,
+      endpoints: {
+        router: this.#operator.url('router'),
+        http: `${scheme}://${formatHostPort(this.#apiHost, settings.httpPort)}`,
+      },
+      dataDirectory: paths.root,
+      archive: this.#archiver?.status ?? null,
+      storeContact: { member: name, sinceContactMs: monotonicMs() - store.lastReceivedAtMs },
+    });
+  }
+}

@@ -1,0 +1,99 @@
+// The parent's handle on the archiver process: starts it, sends it the current servers and receives its status.
+
+import { join } from 'node:path';
+import type { ArchiveStatus } from '@understudy/core/archive';
+import type { EventDraft, Store } from '@understudy/core/cluster';
+import type {
+  ArchiverOptions,
+  ArchiverTopology,
+  MessageFromArchiver,
+  MessageToArchiver,
+} from '../../archive/messages.ts';
+import { markArchiveBegun } from '../../provision/archive-config.ts';
+import { type IpcLink, openChannel } from '../../store/link.ts';
+import { SupervisedProcess } from './supervised-process.ts';
+
+/** How long the last WAL of a stopped primary gets to reach the archive. */
+const STOP_TIMEOUT_MS = 10_000;
+
+export interface ArchiverProcessOptions {
+  readonly archiver: ArchiverOptions;
+  readonly logDirectory: string;
+  readonly onEvent: (event: EventDraft) => void;
+  readonly store: Store;
+}
+
+/**
+ * Runs the archiver in a separate process, so that an unresponsive disk or bucket blocks neither the store nor an
+ * agent.
+ */
+export class ArchiverProcess {
+  readonly #options: ArchiverProcessOptions;
+  readonly #child: SupervisedProcess;
+  #servers: ArchiverTopology = { primary: null, replicas: [] };
+  #credentials: ArchiverOptions['credentials'];
+  #control: IpcLink | null = null;
+  #status: ArchiveStatus | null = null;
+
+  constructor(options: ArchiverProcessOptions) {
+    this.#options = options;
+    this.#credentials = options.archiver.credentials;
+    this.#child = new SupervisedProcess({
+      name: 'archiver',
+      entry: 'archive/main',
+      logFile: join(options.logDirectory, 'archive.log'),
+      onStart: link => this.#onStart(link),
+      // The archiver is restarted and resumes. If it keeps failing, its status shows that.
+      onExit: () => undefined,
+    });
+  }
+
+  /** Null until the archiver has sent its first status. */
+  get status(): ArchiveStatus | null {
+    return this.#status;
+  }
+
+  /** Sends the archiver the current servers, if they have changed. */
+  setServers(servers: ArchiverTopology): void {
+    if (JSON.stringify(servers) === JSON.stringify(this.#servers)) return;
+    this.#servers = servers;
+    this.#control?.send({ kind: 'servers', servers } satisfies MessageToArchiver);
+  }
+
+  /** If the replication password changed, stops the process. Its replacement resumes with the new credentials. */
+  setCredentials(credentials: ArchiverOptions['credentials']): void {
+    if (credentials.replication === this.#credentials.replication) return;
+    this.#credentials = credentials;
+    this.#control?.send({ kind: 'stop' } satisfies MessageToArchiver);
+  }
+
+  async stop(): Promise<void> {
+    this.#control?.send({ kind: 'stop' } satisfies MessageToArchiver);
+    await this.#child.stop(STOP_TIMEOUT_MS);
+  }
+
+  #onStart(link: IpcLink): void {
+    const control = openChannel(link, 'control');
+    // An earlier incarnation of the process may already have archived something.
+    let isNew = this.#options.archiver.isNew && this.#status?.newestAtMs == null;
+    this.#control = control;
+    control.onMessage(message => {
+      const received = message as MessageFromArchiver;
+      if (received.kind === 'event') {
+        this.#options.onEvent(received.event);
+        return;
+      }
+      this.#status = received.status;
+      if (!isNew || received.status.newestAtMs === null) return;
+      isNew = false;
+      markArchiveBegun(this.#options.store, received.status).catch(() => {
+        isNew = true;
+      });
+    });
+    control.send({
+      kind: 'begin',
+      options: { ...this.#options.archiver, credentials: this.#credentials, isNew },
+      servers: this.#servers,
+    } satisfies MessageToArchiver);
+  }
+}

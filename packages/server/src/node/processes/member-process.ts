@@ -1,0 +1,125 @@
+// The parent's handle on a member's agent process: starts it, serves it the store over IPC and forwards control
+// messages.
+
+import { join } from 'node:path';
+import type { EventDraft, MemberSpec, PostgresSettings, Store } from '@understudy/core/cluster';
+import type { AgentOptions, MessageFromAgent, MessageToAgent } from '../../agent/messages.ts';
+import { type IpcLink, openChannel } from '../../store/link.ts';
+import { serveStore } from '../../store/serve.ts';
+import { SupervisedProcess } from './supervised-process.ts';
+
+export interface MemberProcessOptions {
+  readonly spec: MemberSpec;
+  readonly agent: AgentOptions;
+  /** PostgreSQL settings that apply unless the operator overrides them. */
+  readonly inherited?: PostgresSettings | undefined;
+  readonly store: Store;
+  readonly logDirectory: string;
+  readonly onEvent: (event: EventDraft) => void;
+  /** Called when the member was released and its server runs on without the agent. */
+  readonly onReleased: () => void;
+  /** Called when the agent exits unexpectedly. */
+  readonly onAgentExit: () => void;
+}
+
+/**
+ * The agent process of one member, restarted whenever it dies. PostgreSQL outlives the agent, and the next agent adopts
+ * it.
+ */
+export class MemberProcess {
+  readonly #options: MemberProcessOptions;
+  readonly #child: SupervisedProcess;
+  #control: IpcLink | null = null;
+  #agent: AgentOptions;
+
+  constructor(options: MemberProcessOptions) {
+    this.#options = options;
+    this.#agent = { ...options.agent, postgres: { ...options.inherited, ...options.agent.postgres } };
+    const { spec, onEvent, onAgentExit } = options;
+    this.#child = new SupervisedProcess({
+      name: `agent ${spec.id}`,
+      entry: 'agent/main',
+      logFile: join(options.logDirectory, `${spec.id}.log`),
+      onStart: (link, pid) => this.#onStart(link, pid),
+      onExit: cause => {
+        onAgentExit();
+        onEvent(
+          createEventDraft('agent-exited', spec.id, `The agent of ${spec.id} exited (${cause}), and is restarting.`),
+        );
+      },
+    });
+  }
+
+  get pid(): number | null {
+    return this.#child.pid;
+  }
+
+  /** Notifies the agent that no router has an open transaction on the primary for this switchover. */
+  notifyDrained(intentId: string): void {
+    this.#control?.send({ kind: 'drained', intentId } satisfies MessageToAgent);
+  }
+
+  /** Applies these PostgreSQL settings to the running agent and to any restarted one. */
+  setSettings(settings: PostgresSettings): void {
+    const postgres = { ...this.#options.inherited, ...settings };
+    this.#agent = { ...this.#agent, postgres };
+    this.#control?.send({ kind: 'settings', postgres } satisfies MessageToAgent);
+  }
+
+  /** Applies new passwords for Understudy's roles to the running agent and to any restarted one. */
+  setCredentials(credentials: AgentOptions['credentials']): void {
+    this.#agent = { ...this.#agent, credentials };
+    this.#control?.send({ kind: 'credentials', credentials } satisfies MessageToAgent);
+  }
+
+  /** Stops the agent from making further decisions. PostgreSQL keeps running until `stop`. */
+  retire(): void {
+    this.#control?.send({ kind: 'retire' } satisfies MessageToAgent);
+  }
+
+  /** Shuts PostgreSQL down cleanly and stops the agent. */
+  async stop(timeoutMs: number): Promise<void> {
+    this.#control?.send({ kind: 'stop', timeoutMs } satisfies MessageToAgent);
+    // The agent fences its server when the timeout expires. The extra time ensures that only a stuck agent is killed.
+    await this.#child.stop(timeoutMs + 5000);
+  }
+
+  /** Kills the agent and leaves PostgreSQL running. */
+  async abandon(): Promise<void> {
+    await this.#child.stop(0);
+  }
+
+  #onStart(link: IpcLink, pid: number): void {
+    const { spec, store, onEvent, onReleased } = this.#options;
+    const control = openChannel(link, 'control');
+    this.#control = control;
+    control.onMessage(message => {
+      const received = message as MessageFromAgent;
+      switch (received.kind) {
+        case 'event':
+          onEvent(received.event);
+          return;
+        case 'released':
+          onReleased();
+          return;
+        case 'failed':
+          onEvent(createEventDraft('alarm', spec.id, received.message));
+          return;
+        // A member's departure is detected from the cluster state.
+        case 'left':
+        case 'stopped':
+          return;
+        default:
+          received satisfies never;
+      }
+    });
+    serveStore(store, openChannel(link, 'store'));
+    control.send({ kind: 'begin', options: this.#agent } satisfies MessageToAgent);
+    onEvent(createEventDraft('agent-started', spec.id, `The agent of ${spec.id} started (process ${pid}).`));
+  }
+}
+
+/** Creates an event with the current time, no term and no inputs. */
+export function createEventDraft(kind: EventDraft['kind'], member: EventDraft['member'], message: string): EventDraft {
+  return { kind, member, message, term: null, atMs: Date.now(), inputs: {} };
+}

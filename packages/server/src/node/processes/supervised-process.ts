@@ -1,0 +1,140 @@
+// Runs one of Understudy's programs as a child process with an IPC channel, logs its output and restarts it with
+// backoff. Agents, the proxy and the archiver all run this way.
+
+import { type ChildProcess, fork, type StdioOptions } from 'node:child_process';
+import { createWriteStream, renameSync, statSync, type WriteStream } from 'node:fs';
+import { fileURLToPath } from 'node:url';
+import { programUrl } from '../../program-url.ts';
+import type { IpcLink } from '../../store/link.ts';
+import { linkToChild } from '../../store/process-link.ts';
+
+const MIN_BACKOFF_MS = 100;
+const MAX_BACKOFF_MS = 5000;
+/** The backoff is reset after a child has run for this long. */
+const STABLE_AFTER_MS = 10_000;
+/** When a child starts, a log of this size is rotated. One old file is kept. */
+const LOG_LIMIT_BYTES = 8 * 1024 * 1024;
+
+/** The first descriptor after stdin, stdout, stderr and the IPC channel. */
+export const FIRST_INHERITED_FD = 4;
+
+export interface SupervisedProcessOptions {
+  readonly name: string;
+  /** The program's path relative to the source root, without extension, such as `agent/main`. */
+  readonly entry: string;
+  readonly logFile: string;
+  /** Descriptors that every incarnation of the child inherits, numbered from {@link FIRST_INHERITED_FD}. */
+  readonly inheritedFds?: readonly number[];
+  /** Called each time the child starts, to send it its options and serve it the store. */
+  readonly onStart: (link: IpcLink, pid: number) => void;
+  /** Called when the child exits unexpectedly or fails to start. */
+  readonly onExit: (cause: string) => void;
+}
+
+/** A child process that is restarted whenever it exits, with exponential backoff if it keeps failing. */
+export class SupervisedProcess {
+  readonly #options: SupervisedProcessOptions;
+  #process: ChildProcess | null = null;
+  #backoffMs = MIN_BACKOFF_MS;
+  #timer: NodeJS.Timeout | null = null;
+  #shouldRestart = true;
+
+  constructor(options: SupervisedProcessOptions) {
+    this.#options = options;
+    this.#start();
+  }
+
+  get pid(): number | null {
+    return this.#process?.pid ?? null;
+  }
+
+  /**
+   * Disables restarts and waits for the process to exit, which the caller must have requested. Kills it after the
+   * timeout.
+   */
+  async stop(timeoutMs: number): Promise<void> {
+    this.#shouldRestart = false;
+    if (this.#timer) clearTimeout(this.#timer);
+    const child = this.#process;
+    if (!child) return;
+    const ended = new Promise<void>(resolve => child.once('exit', () => resolve()));
+    const killTimer = setTimeout(() => child.kill('SIGKILL'), timeoutMs);
+    await ended;
+    clearTimeout(killTimer);
+  }
+
+  #start(): void {
+    const startedAt = performance.now();
+    const end = (cause: string): void => {
+      this.#process = null;
+      if (performance.now() - startedAt > STABLE_AFTER_MS) this.#backoffMs = MIN_BACKOFF_MS;
+      if (!this.#shouldRestart) return;
+      this.#timer = setTimeout(() => this.#start(), this.#backoffMs);
+      this.#backoffMs = Math.min(this.#backoffMs * 2, MAX_BACKOFF_MS);
+      this.#options.onExit(cause);
+    };
+    const child = this.#fork(end);
+    if (!child) return;
+    this.#process = child;
+    child.once('exit', (code, signal) => end(signal ? `killed by ${signal}` : `exit code ${code}`));
+    this.#options.onStart(linkToChild(child), child.pid!);
+  }
+
+  /**
+   * Returns null if the process cannot be created (out of memory, too many processes). `onFailure` is then called,
+   * synchronously or later.
+   */
+  #fork(onFailure: (cause: string) => void): ChildProcess | null {
+    const { entry, inheritedFds = [] } = this.#options;
+    const { path, execArgv } = entryPoint(entry);
+    try {
+      const stdio: StdioOptions = ['ignore', 'pipe', 'pipe', 'ipc', ...inheritedFds];
+      const child = fork(path, [], { serialization: 'advanced', stdio, execArgv, detached: true });
+      if (child.pid === undefined) {
+        child.once('error', error => onFailure(error.message));
+        return null;
+      }
+      this.#pipeToLog(child);
+      return child;
+    } catch (error) {
+      onFailure((error as Error).message);
+      return null;
+    }
+  }
+
+  /**
+   * Pipes the child's output to its log file. If the log cannot be written, the output is discarded so that neither
+   * process blocks.
+   */
+  #pipeToLog(child: ChildProcess): void {
+    const { name, logFile } = this.#options;
+    const log = openLog(logFile);
+    const outputs = [child.stdout!, child.stderr!];
+    log.on('error', () => {
+      for (const output of outputs) output.resume();
+    });
+    for (const output of outputs) output.pipe(log, { end: false });
+    child.on('error', error => log.write(`${name}: ${error.message}\n`));
+    child.once('close', () => log.end());
+  }
+}
+
+function openLog(path: string): WriteStream {
+  try {
+    if ((statSync(path, { throwIfNoEntry: false })?.size ?? 0) > LOG_LIMIT_BYTES) renameSync(path, `${path}.1`);
+  } catch {
+    // If rotation fails, the log keeps growing.
+  }
+  return createWriteStream(path, { flags: 'a', mode: 0o600 });
+}
+
+/**
+ * Returns the compiled program, or its source with tsx when this process runs from source (in tests). Source maps are
+ * off because reading them takes a fifth of a process's startup time. Stack traces therefore show compiled code, with
+ * the original names.
+ */
+function entryPoint(entry: string): { path: string; execArgv: string[] } {
+  const fromSource = import.meta.url.endsWith('.ts');
+  const path = fileURLToPath(programUrl(entry));
+  return { path, execArgv: fromSource ? ['--import', 'tsx', '--conditions=source'] : [] };
+}

@@ -1,0 +1,95 @@
+// Derives the progress events that `up` displays from the members' reports.
+
+import type { MemberId, MemberReport } from '@understudy/core/cluster';
+import type { ProgressEvent, ProgressListener, ProgressStep } from '../cluster-dir/progress.ts';
+
+/** Tracks each member's current startup step, and emits an event when it begins, advances or ends. */
+export class ProgressReporter {
+  readonly #listener: ProgressListener;
+  readonly #steps = new Map<MemberId, ProgressStep>();
+
+  constructor(listener: ProgressListener) {
+    this.#listener = listener;
+  }
+
+  emit(event: ProgressEvent): void {
+    this.#listener(event);
+  }
+
+  report(report: MemberReport): void {
+    const { id, operation, server } = report;
+    const before = this.#steps.get(id);
+    const activeStep = currentStep(report);
+    if (before && before !== activeStep) {
+      const failed = hasStepFailed(before, report);
+      const message = `${id}: ${failed ? `${RUNNING_TEXT[before]} failed` : DONE_TEXT[before]}`;
+      this.#listener({ kind: 'step', member: id, step: before, state: failed ? 'failed' : 'done', message });
+      this.#steps.delete(id);
+    }
+    if (!activeStep) return;
+    if (before !== activeStep)
+      this.#listener({
+        kind: 'step',
+        member: id,
+        step: activeStep,
+        state: 'begin',
+        message: `${id}: ${RUNNING_TEXT[activeStep]}`,
+      });
+    this.#steps.set(id, activeStep);
+    if (server.kind === 'starting' && server.replaying !== undefined) {
+      const message = `${id}: ${RUNNING_TEXT.start}, replaying WAL file ${server.replaying}`;
+      this.#listener({ kind: 'step', member: id, step: activeStep, state: 'progress', message });
+    }
+    if (operation?.kind === 'cloning' && server.kind === 'absent') {
+      const { bytesDone, bytesTotal } = operation;
+      this.#listener({
+        kind: 'step',
+        member: id,
+        step: 'clone',
+        state: 'progress',
+        bytesDone,
+        ...(bytesTotal === null ? {} : { bytesTotal }),
+        message: `${id}: ${RUNNING_TEXT.clone}`,
+      });
+    }
+  }
+}
+
+function currentStep({ operation, server }: MemberReport): ProgressStep | null {
+  if (operation?.kind === 'initdb') return 'initdb';
+  if (operation?.kind === 'cloning') return 'clone';
+  if (operation?.kind === 'starting' || server.kind === 'starting') return 'start';
+  return null;
+}
+
+/**
+ * A step has failed if no operation is running any more and there is still no data directory or, after a start, no
+ * running server.
+ */
+function hasStepFailed(step: ProgressStep, { operation, server }: MemberReport): boolean {
+  return operation === null && (server.kind === 'absent' || (server.kind === 'stopped' && step === 'start'));
+}
+
+const RUNNING_TEXT: Record<ProgressStep, string> = {
+  install: 'installing PostgreSQL',
+  restore: 'restoring data',
+  follow: 'following another server',
+  initdb: 'creating a database',
+  clone: 'copying the primary',
+  start: 'starting PostgreSQL',
+  ready: 'getting ready',
+  router: 'starting the router',
+  api: 'starting the API',
+};
+
+const DONE_TEXT: Record<ProgressStep, string> = {
+  install: 'PostgreSQL installed',
+  restore: 'data restored',
+  follow: 'the other server was taken over',
+  initdb: 'database created',
+  clone: 'copy complete and verified',
+  start: 'PostgreSQL is running',
+  ready: 'ready',
+  router: 'router ready',
+  api: 'API ready',
+};

@@ -1,0 +1,54 @@
+// Maps the cluster's settings to the options of the proxy.
+
+import type { Settings } from '@understudy/core/cluster';
+import type { ServerTls } from '@understudy/router';
+import { AGENT_DATABASE, ROUTER_ROLE } from '../postgres/client/credentials.ts';
+import type { ClientTlsOptions } from '../proxy/auth/client-tls.ts';
+import { DEFAULT_PROXY_OPTIONS, type ProxyOptions } from '../proxy/options.ts';
+
+/**
+ * Builds the proxy's options. `tls` is for clients and `serverTls` for connections to the servers; null disables each.
+ */
+export function buildProxyOptions(
+  settings: Settings,
+  port: number,
+  routerPassword: string,
+  tls: ClientTlsOptions | null,
+  serverTls: ServerTls | null,
+): ProxyOptions {
+  return {
+    ...DEFAULT_PROXY_OPTIONS,
+    host: settings.host,
+    port,
+    tls,
+    serverTls,
+    router: { user: ROUTER_ROLE, password: routerPassword, database: AGENT_DATABASE, otherDatabases: ['postgres'] },
+    consistency: settings.consistency,
+    maxLagMs: settings.routing.maxLagMs,
+    freshWaitMs: settings.routing.freshWaitMs,
+    onStale: settings.routing.onStale,
+    continuity: settings.routing.continuity,
+    strongSees: settings.routing.strongSees,
+    readsOnPrimary: settings.routing.readsOnPrimary,
+    replicaMaxLagMs: settings.routing.replicaMaxLagMs,
+    replicaMaxLagBytes: settings.routing.replicaMaxLagBytes,
+    zone: settings.routing.zone,
+    functions: { allow: settings.routing.allowFunctions, deny: settings.routing.denyFunctions },
+    levels: { roles: settings.routing.roleConsistency, databases: settings.routing.databaseConsistency },
+    workers: settings.proxy.workers,
+    maxHeld: settings.proxy.maxHeld,
+    holdTimeoutMs: settings.proxy.holdTimeoutMs,
+    maxClients: settings.proxy.maxClients,
+    poolMode: settings.proxy.poolMode,
+    poolSize: settings.proxy.poolSize,
+    maxServerConnections: settings.proxy.maxServerConnections,
+    queueTimeoutMs: settings.proxy.queueTimeoutMs,
+    lanes: settings.proxy.lanes,
+    serverIdleMs: settings.proxy.serverIdleMs,
+    serverLifetimeMs: settings.proxy.serverLifetimeMs,
+    loginTimeoutMs: settings.proxy.loginTimeoutMs,
+    idleTimeoutMs: settings.proxy.idleTimeoutMs,
+    idleInTransactionTimeoutMs: settings.proxy.idleInTransactionTimeoutMs,
+    queryTimeoutMs: settings.proxy.queryTimeoutMs,
+  };
+}

@@ -1,0 +1,146 @@
+// The long-running service behind `understudy proxy` for a multi-machine cluster. It supervises the proxy process and
+// publishes the router's status through etcd.
+
+import type { EventDraft } from '@understudy/core/cluster';
+import type { ServerTls } from '@understudy/router';
+import { ensureDirectory } from '../cluster-dir/directory.ts';
+import { lockDirectory } from '../cluster-dir/lock.ts';
+import { type ClusterPaths, clusterPaths } from '../cluster-dir/paths.ts';
+import { readSecrets } from '../cluster-dir/secrets.ts';
+import { loadRouterTls } from '../cluster-dir/tls.ts';
+import { watchEtcdCertificate } from '../provision/etcd-certificate.ts';
+import { formatWaitingMessage, waitForStore } from '../provision/open-store.ts';
+import { watchForReload } from '../settings/reloads.ts';
+import { readTlsFiles, type ServiceSettings } from '../settings/service.ts';
+import type { EtcdStore } from '../store/etcd/store.ts';
+import { sleep } from '../waiting.ts';
+import { resolveListenAddress } from './listen-address.ts';
+import { MachineSecrets } from './machine-secrets.ts';
+import type { ServiceContext } from './member-service.ts';
+import { ProxyProcess } from './processes/proxy-process.ts';
+import { buildProxyOptions } from './proxy-options.ts';
+import { ROUTERS_TOPIC, type RouterReport } from './router-registry.ts';
+import { RouterReloader } from './router-reloader.ts';
+import { type ActivatedSocket, withSocketAddress } from './socket-activation.ts';
+
+/**
+ * How often the router publishes its report. The store's response also confirms that the router's view of the cluster
+ * is current.
+ */
+const REPORT_INTERVAL_MS = 250;
+
+export interface ProxyServiceContext extends ServiceContext {
+  /** The socket from systemd socket activation, or null if the proxy binds its own port. */
+  readonly socket: ActivatedSocket | null;
+}
+
+/** Runs one proxy until it is stopped. Proxies are stateless, so any number may run. Throws UnderstudyError. */
+export async function runProxy(
+  config: ServiceSettings,
+  context: ProxyServiceContext,
+  reload: () => ServiceSettings,
+): Promise<void> {
+  const paths = clusterPaths(config.settings.data);
+  // Fail on unreadable secrets before creating directories or waiting for the store.
+  readSecrets(config.secrets);
+  for (const folder of [paths.root, paths.run, paths.log]) ensureDirectory(folder);
+  const lock = lockDirectory(paths.lock);
+  try {
+    const store = await waitForStore(
+      config,
+      { kind: 'wait', why: 'there is no cluster in it yet' },
+      context.stop,
+      why => context.info(formatWaitingMessage(config, why)),
+    );
+    if (!store) return;
+    const stopWatching = watchEtcdCertificate(store, config, message => context.log.warn(message));
+    try {
+      await serve(config, context, store, new MachineSecrets(config.secrets, store), paths, reload);
+    } finally {
+      stopWatching();
+      await store.close();
+    }
+  } finally {
+    lock.release();
+  }
+}
+
+async function serve(
+  { name, file, settings: configured, viewTtlMs, machineTls }: ServiceSettings,
+  { stop, info, log, socket }: ProxyServiceContext,
+  store: EtcdStore,
+  secrets: MachineSecrets,
+  paths: ClusterPaths,
+  reload: () => ServiceSettings,
+): Promise<void> {
+  const settings = withSocketAddress(configured, socket);
+  const tls = await loadRouterTls(settings, paths.tls, Date.now());
+  const serverTls = (): ServerTls | null => (machineTls ? readTlsFiles(machineTls) : null);
+  const routerPassword = secrets.current.router;
+  let drained: string | null = null;
+  const onEvent = (event: EventDraft): void => {
+    log.event(event);
+    store.broadcast(name, event);
+  };
+  const proxy = new ProxyProcess({
+    proxy: {
+      ...buildProxyOptions(settings, settings.port, routerPassword, tls, serverTls()),
+      host: await resolveListenAddress(settings.host),
+    },
+    failover: settings.failover,
+    membersDirectory: null,
+    viewTtlMs,
+    listenFd: socket?.fd ?? null,
+    store,
+    logDirectory: paths.log,
+    onEvent,
+    onDrained: intentId => {
+      drained = intentId;
+      void publishReport();
+    },
+  });
+  const publishReport = async (): Promise<void> => {
+    const report: RouterReport = {
+      host: settings.host,
+      port: settings.port,
+      drained,
+      status: proxy.status(),
+      secretsGeneration: secrets.generation,
+    };
+    await store.notify(ROUTERS_TOPIC, name, report).catch(() => undefined);
+    proxy.confirmView(performance.now() - store.contactAtMs);
+  };
+  const routerSettings = new RouterReloader({
+    settings,
+    port: settings.port,
+    routerPassword,
+    tlsDirectory: paths.tls,
+    serverTls,
+    onEvent,
+  });
+  watchForReload(
+    file,
+    stop,
+    cause => void routerSettings.reload(proxy, () => withSocketAddress(reload().settings, socket), cause),
+  );
+  const stopWatching = secrets.watch(log, () =>
+    proxy.setPasswords(
+      secrets.current.router,
+      secrets.others.map(({ router }) => router),
+    ),
+  );
+  try {
+    await proxy.listening;
+    info(`Proxy ${name} listens on port ${settings.port}${socket === null ? '' : ', which systemd holds open'}.`);
+    while (!stop.aborted) {
+      await publishReport();
+      await sleep(REPORT_INTERVAL_MS, stop);
+    }
+    info('Stopping…');
+  } finally {
+    stopWatching();
+    // Keep confirming the view while clients drain, so that they can finish their work.
+    const reportTimer = setInterval(() => void publishReport(), REPORT_INTERVAL_MS);
+    await proxy.stop(settings.proxy.drainTimeoutMs).finally(() => clearInterval(reportTimer));
+  }
+}

@@ -1,0 +1,61 @@
+// Tracks the routers of a multi-machine cluster from the reports that they publish through the store.
+
+import { addTraffic, type RouterTraffic } from '@understudy/core/routing';
+import type { RouterStatus } from '../api/types.ts';
+import type { StoreNotice } from '../store/etcd/key-cache.ts';
+
+/** The notice topic under which routers publish their reports. */
+export const ROUTERS_TOPIC = 'routers';
+/** The notice topic under which each machine shares its events with the logs of all members. */
+export const EVENTS_TOPIC = 'news';
+
+/** A router's report, published periodically and whenever it has drained. */
+export interface RouterReport {
+  readonly host: string;
+  readonly port: number;
+  /** The ID of the switchover for which no client has an open transaction on the primary any more. */
+  readonly drained: string | null;
+  readonly status: RouterStatus;
+  /** The router's newest generation of secrets. Absent in reports from earlier releases. */
+  readonly secretsGeneration?: number;
+}
+
+/** The latest report of each live router. */
+export class RouterRegistry {
+  readonly #reports = new Map<string, RouterReport>();
+
+  onNotice({ from, content }: StoreNotice): void {
+    if (content === null) this.#reports.delete(from);
+    else this.#reports.set(from, content as RouterReport);
+  }
+
+  /** Returns true if every router has drained for this switchover, or if there are no routers. */
+  haveDrained(intentId: string): boolean {
+    return [...this.#reports.values()].every(({ drained }) => drained === intentId);
+  }
+
+  get secretsGenerations(): ReadonlyMap<string, number> {
+    return new Map([...this.#reports].map(([name, report]) => [name, report.secretsGeneration ?? 0]));
+  }
+
+  /** The address of the first router by name, for connection strings. Null if there is no router. */
+  get address(): { readonly host: string; readonly port: number } | null {
+    const first = [...this.#reports.keys()].toSorted()[0];
+    return first === undefined ? null : this.#reports.get(first)!;
+  }
+
+  /** The statistics of all routers, summed. */
+  get status(): RouterStatus {
+    const reads: Record<string, number> = {};
+    let traffic: RouterTraffic | undefined;
+    const sum = { clients: 0, writes: 0, held: 0 };
+    for (const { status } of this.#reports.values()) {
+      for (const [member, count] of Object.entries(status.reads)) reads[member] = (reads[member] ?? 0) + count;
+      sum.clients += status.clients;
+      sum.writes += status.writes;
+      sum.held += status.held;
+      if (status.traffic) traffic = traffic === undefined ? status.traffic : addTraffic(traffic, status.traffic);
+    }
+    return { ...sum, reads, pid: null, ...(traffic ? { traffic } : {}) };
+  }
+}

@@ -1,0 +1,75 @@
+// Applies reloaded settings and certificates to a running proxy.
+
+import type { EventDraft, Settings } from '@understudy/core/cluster';
+import type { ServerTls } from '@understudy/router';
+import { loadRouterTls } from '../cluster-dir/tls.ts';
+import { describeSettingsDiff, diffSettings } from '../settings/changes.ts';
+import type { ReloadCause } from '../settings/reloads.ts';
+import { createEventDraft } from './processes/member-process.ts';
+import type { ProxyProcess } from './processes/proxy-process.ts';
+import { buildProxyOptions } from './proxy-options.ts';
+
+export interface RouterReloaderOptions {
+  /** The settings currently in effect. */
+  readonly settings: Settings;
+  readonly port: number;
+  readonly routerPassword: string;
+  readonly tlsDirectory: string;
+  /**
+   * Reads the certificates for connecting to the servers; called at every reload. Returns null for unencrypted
+   * connections.
+   */
+  readonly serverTls: () => ServerTls | null;
+  readonly onEvent: (event: EventDraft) => void;
+}
+
+/** Tracks the settings of a running router and reloads them. */
+export class RouterReloader {
+  readonly #options: RouterReloaderOptions;
+  #settings: Settings;
+  #queue: Promise<void> = Promise.resolve();
+
+  constructor(options: RouterReloaderOptions) {
+    this.#options = options;
+    this.#settings = options.settings;
+  }
+
+  /**
+   * Applies the settings that can change at runtime. Reloads run one at a time, and invalid settings are reported as an
+   * event.
+   */
+  reload(proxy: ProxyProcess, load: () => Settings, cause: ReloadCause): Promise<void> {
+    this.#queue = this.#queue
+      .then(() => this.#reload(proxy, load(), cause))
+      .catch((error: Error) =>
+        this.#options.onEvent(
+          createEventDraft('router-warning', null, `The router keeps its previous settings: ${error.message}`),
+        ),
+      );
+    return this.#queue;
+  }
+
+  async #reload(proxy: ProxyProcess, settings: Settings, cause: ReloadCause): Promise<void> {
+    const { port, routerPassword, tlsDirectory, serverTls, onEvent } = this.#options;
+    const description = describeSettingsDiff(diffSettings(this.#settings, settings));
+    // SIGHUP reloads even unchanged settings, because the certificate files that they name may have changed.
+    if (description === null && cause === 'file') return;
+    proxy.reload(
+      buildProxyOptions(
+        settings,
+        port,
+        routerPassword,
+        await loadRouterTls(settings, tlsDirectory, Date.now()),
+        serverTls(),
+      ),
+    );
+    this.#settings = settings;
+    onEvent(
+      createEventDraft(
+        'settings-reloaded',
+        null,
+        description ?? 'The router has reloaded its settings and certificates.',
+      ),
+    );
+  }
+}

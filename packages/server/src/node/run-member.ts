@@ -1,0 +1,128 @@
+// Startup of `understudy member`: checks the configuration, locks the directory, waits for the store and then runs the
+// MemberService.
+
+import { existsSync, rmSync } from 'node:fs';
+import { join } from 'node:path';
+import { UnderstudyError } from '@understudy/core/cluster';
+import { createMemberMarker, ensureDirectory, requireMajorVersion, writeMarker } from '../cluster-dir/directory.ts';
+import { ensureTraversable } from '../cluster-dir/directory-access.ts';
+import { lockDirectory } from '../cluster-dir/lock.ts';
+import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
+import { isPortFree } from '../cluster-dir/ports.ts';
+import { removeRuntimeFile } from '../cluster-dir/runtime-file.ts';
+import { readSecrets } from '../cluster-dir/secrets.ts';
+import { readAdoptionRecord } from '../postgres/index.ts';
+import { buildAgentOptions } from '../provision/agent-options.ts';
+import { findInstallation } from '../provision/binaries.ts';
+import { planBootstrap } from '../provision/bootstrap.ts';
+import { watchEtcdCertificate } from '../provision/etcd-certificate.ts';
+import { type BootstrapPlan, formatWaitingMessage, waitForStore } from '../provision/open-store.ts';
+import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
+import type { ServiceSettings } from '../settings/service.ts';
+import type { EtcdStore } from '../store/etcd/store.ts';
+import { loadApiTls } from './api-certificate.ts';
+import { resolveListenAddress } from './listen-address.ts';
+import { MachineSecrets } from './machine-secrets.ts';
+import { isReleasedBy, MemberService, type ServiceContext } from './member-service.ts';
+import { serveStartupApi } from './startup-api.ts';
+
+/** Runs one member until it is stopped or removed from the cluster. Throws UnderstudyError. */
+export async function runMember(
+  config: ServiceSettings,
+  context: ServiceContext,
+  load: () => ServiceSettings,
+): Promise<void> {
+  const paths = clusterPaths(config.settings.data);
+  const secrets = readSecrets(config.secrets);
+  // Validate the API's certificate before changing anything, so that a misconfigured member does not join.
+  if (config.httpTls === 'machine' && config.machineTls) loadApiTls(config.machineTls);
+  const programs = await findInstallation(config.settings);
+  const { provider, account } = programs;
+  await requireValidPostgresSettings(programs, config.settings, config.file);
+  requireMajorVersion(paths, provider.version.major, provider.version.text);
+  for (const folder of [paths.root, paths.run, paths.log, paths.members]) ensureDirectory(folder);
+  for (const opened of await ensureTraversable(account, paths.root))
+    context.info(
+      `${opened} was closed to the account ${account?.name}, which runs PostgreSQL: that account can now traverse it.`,
+    );
+  const lock = lockDirectory(paths.lock);
+  try {
+    writeMarker(paths, createMemberMarker(config.settings, provider));
+    const listenHost = await resolveListenAddress(config.settings.host);
+    const agent = buildAgentOptions(config, { paths, secrets, provider, listenHost });
+    const store = await connectToStore(
+      config,
+      onProgress => planBootstrap(config, { ...programs, paths, agent }, onProgress, context.stop),
+      context,
+    );
+    if (!store) return;
+    const stopWatching = watchEtcdCertificate(store, config, message => context.log.warn(message));
+    try {
+      rmSync(paths.copyMarker, { force: true });
+      if (isReleasedBy(store.current.state, [config.name]))
+        throw new UnderstudyError('cluster-released', { cluster: config.settings.cluster });
+      await requireFreePort(paths, config);
+      await new MemberService(config, context, {
+        paths,
+        secrets: new MachineSecrets(config.secrets, store),
+        provider,
+        listenHost,
+        store,
+        load,
+        check: settings => requireValidPostgresSettings(programs, settings, config.file),
+      }).run();
+    } finally {
+      stopWatching();
+      await store.close();
+    }
+  } finally {
+    removeRuntimeFile(paths.runtime);
+    lock.release();
+  }
+}
+
+/**
+ * Waits for the store, while a temporary API reports the reason for waiting. Returns null if the service is stopped
+ * first.
+ */
+async function connectToStore(
+  config: ServiceSettings,
+  bootstrap: (onProgress: (what: string) => void) => BootstrapPlan,
+  { stop, info }: ServiceContext,
+): Promise<EtcdStore | null> {
+  const api = await serveStartupApi(config);
+  const onProgress = (what: string): void => {
+    api.setReason(what);
+    info(`${config.name}: ${what}.`);
+  };
+  try {
+    return await waitForStore(config, bootstrap(onProgress), stop, why => {
+      api.setReason(why);
+      info(formatWaitingMessage(config, why));
+    });
+  } finally {
+    await api.close();
+  }
+}
+
+/**
+ * A member without data would clone the primary. Refuse if its port is in use, since the server there may have been
+ * meant for adoption. Throws `port-taken`.
+ */
+async function requireFreePort(
+  paths: ClusterPaths,
+  { name, settings: { host, memberPort: port } }: ServiceSettings,
+): Promise<void> {
+  const directory = memberDirectory(paths, name);
+  if (
+    existsSync(join(directory, 'data')) ||
+    (await readAdoptionRecord(directory)) !== null ||
+    (await isPortFree(host, port).catch(() => true))
+  )
+    return;
+  throw new UnderstudyError('port-taken', {
+    port,
+    host,
+    flag: '`memberPort`; `understudy adopt` takes over a PostgreSQL that runs there',
+  });
+}

@@ -1,0 +1,82 @@
+// Coordinates the rotation of secrets. The operator copies a new secrets file to every machine; each machine announces
+// its newest generation through the store, and the primary's service switches the cluster over once all have it. The
+// secrets themselves never pass through the store.
+
+import type { ClusterState, EventDraft, MemberId } from '@understudy/core/cluster';
+import type { EtcdStore } from '../store/etcd/store.ts';
+import { sleep } from '../waiting.ts';
+import type { MachineSecrets } from './machine-secrets.ts';
+import { createEventDraft } from './processes/member-process.ts';
+import type { RouterRegistry } from './router-registry.ts';
+
+/** The notice topic under which a member announces its newest generation of secrets. */
+const SECRETS_TOPIC = 'secrets';
+const ROUND_MS = 1000;
+
+/** The newest generation of secrets that each member or router has. */
+type GenerationsByName = ReadonlyMap<string, number>;
+
+/**
+ * Returns the newest generation that any machine has, with the names of those that lack it, or null if it is already in
+ * use. Unreachable members count too, because they would otherwise be locked out when they return.
+ */
+export function findPendingRotation(
+  { members, secretsGeneration = 0 }: Pick<ClusterState, 'members' | 'secretsGeneration'>,
+  memberGenerations: GenerationsByName,
+  routerGenerations: GenerationsByName,
+): { readonly generation: number; readonly lacking: readonly string[] } | null {
+  const all = [...Object.keys(members).map(id => [id, memberGenerations.get(id) ?? 0] as const), ...routerGenerations];
+  const generation = Math.max(...all.map(([, held]) => held));
+  if (generation <= secretsGeneration) return null;
+  return { generation, lacking: all.flatMap(([name, held]) => (held < generation ? [name] : [])).sort() };
+}
+
+interface RotationDeps {
+  readonly self: MemberId;
+  readonly store: EtcdStore;
+  readonly secrets: MachineSecrets;
+  readonly routers: RouterRegistry;
+  readonly onEvent: (event: EventDraft) => void;
+}
+
+/**
+ * Runs until `end` is aborted. Announces this member's new secrets and, on the primary, activates them once all
+ * machines have them.
+ */
+export async function runSecretRotation(
+  { self, store, secrets, routers, onEvent }: RotationDeps,
+  end: AbortSignal,
+): Promise<void> {
+  const held = new Map<string, number>();
+  const unwatch = store.watchNotices(({ topic, from, content }) => {
+    if (topic === SECRETS_TOPIC) held.set(from, Number(content));
+  });
+  let lastMessage = '';
+  const round = async (): Promise<void> => {
+    // Announce in every round, because a notice expires with its lease.
+    if (secrets.generation > (store.current.state.secretsGeneration ?? 0))
+      await store.notify(SECRETS_TOPIC, self, secrets.generation);
+    const { revision, state } = store.current;
+    const next = findPendingRotation(state, held, routers.secretsGenerations);
+    // While the cluster is paused, no agent would set the roles' new passwords.
+    if (next === null || state.rule?.primary !== self || state.paused) return;
+    if (next.lacking.length > 0) {
+      const message = `New secrets (generation ${next.generation}) are waiting: copy secrets.json to the machines of ${next.lacking.join(', ')}.`;
+      if (message !== lastMessage) onEvent(createEventDraft('secrets-waiting', self, message));
+      lastMessage = message;
+    } else if ((await store.change(revision, { ...state, secretsGeneration: next.generation })).kind === 'done')
+      onEvent(
+        createEventDraft(
+          'secrets-rotated',
+          self,
+          `All machines have the new secrets (generation ${next.generation}), and use them from now on.`,
+        ),
+      );
+  };
+  while (!end.aborted) {
+    // An unreachable store is reported elsewhere.
+    await round().catch(() => undefined);
+    await sleep(ROUND_MS, end);
+  }
+  unwatch();
+}

@@ -1,0 +1,115 @@
+// The startup check of a proxy for external servers: can the router's role log in, do the servers belong to one
+// cluster, and how can client passwords be verified?
+
+import { UnderstudyError } from '@understudy/core/cluster';
+import { type Address, formatAddress, SYSTEM_IDENTIFIER_QUERY } from '@understudy/core/routing';
+import type { BackendConnection } from '@understudy/router';
+import { connectAsRouter, LoginRefused, StatementRefused } from '@understudy/router';
+import { ProtocolError } from '@understudy/wire';
+import type { ProxyOptions, SecretSource } from '../proxy/options.ts';
+
+const OLDEST_VERSION = 14;
+/** SQLSTATEs of a server that is starting, stopping or out of resources, and may accept the login soon. */
+const TRANSIENT_SQLSTATE = /^(?:57P0\d|53\w{3})$/;
+
+/** Checks whether the role may call understudy.user_secret, and whether it may read pg_authid. */
+const SECRET_PRIVILEGES_SQL = `SELECT
+  (SELECT bool_or(pg_catalog.has_function_privilege(p.oid, 'EXECUTE') AND pg_catalog.has_schema_privilege(n.oid, 'USAGE'))
+     FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname = 'understudy' AND p.proname = 'user_secret'),
+  pg_catalog.has_table_privilege('pg_catalog.pg_authid', 'SELECT')`;
+
+/**
+ * The result of the router role's first connection to a server: no response, a rejected login, or the server's details.
+ */
+export type ServerCheck =
+  | { readonly server: string; readonly kind: 'unreachable'; readonly why: string }
+  | { readonly server: string; readonly kind: 'rejected'; readonly why: string }
+  | {
+      readonly server: string;
+      readonly kind: 'connected';
+      readonly version: string;
+      /** Null if the server refused the query. */
+      readonly systemIdentifier: string | null;
+      /** How the role can look up password verifiers; null if it cannot. */
+      readonly secrets: 'function' | 'catalog' | null;
+    };
+
+/** Connects to one server as the router's role and checks it. Never rejects. */
+export async function checkServer(
+  address: Address,
+  { router, serverTls, connectTimeoutMs }: Pick<ProxyOptions, 'router' | 'serverTls' | 'connectTimeoutMs'>,
+): Promise<ServerCheck> {
+  const server = formatAddress(address);
+  try {
+    const connection = await connectAsRouter(address, { router, serverTls, connectTimeoutMs }, { member: server });
+    const timer = setTimeout(() => connection.destroy(new Error('it did not answer in time')), connectTimeoutMs);
+    try {
+      const [secrets] = await connection.query(SECRET_PRIVILEGES_SQL);
+      return {
+        server,
+        kind: 'connected',
+        version: connection.parameters.get('server_version') ?? '',
+        systemIdentifier: await querySystemIdentifier(connection),
+        secrets: secrets?.[0] === 't' ? 'function' : secrets?.[1] === 't' ? 'catalog' : null,
+      };
+    } finally {
+      clearTimeout(timer);
+      connection.end();
+    }
+  } catch (error) {
+    const refused =
+      error instanceof ProtocolError || (error instanceof LoginRefused && !TRANSIENT_SQLSTATE.test(error.fields.code));
+    return {
+      server,
+      kind: refused ? 'rejected' : 'unreachable',
+      why: (error as Error).message || String((error as NodeJS.ErrnoException).code),
+    };
+  }
+}
+
+async function querySystemIdentifier(connection: BackendConnection): Promise<string | null> {
+  try {
+    return (await connection.query(SYSTEM_IDENTIFIER_QUERY))[0]?.[0] ?? null;
+  } catch (error) {
+    if (error instanceof StatementRefused) return null;
+    throw error;
+  }
+}
+
+/** Either the proxy can start, with this source of password verifiers, or it must wait. */
+export type ProxyReadiness =
+  | { readonly kind: 'ready'; readonly secrets: SecretSource; readonly unreachable: readonly string[] }
+  | { readonly kind: 'wait'; readonly why: string };
+
+/**
+ * Decides from the checks whether the proxy can start. One responding server is enough. `passwords` is the content of
+ * the --users file, or null. Throws `router-refused`, `no-user-secrets`, `different-clusters` or `server-too-old`.
+ */
+export function evaluateServerChecks(
+  checks: readonly ServerCheck[],
+  role: string,
+  passwords: Readonly<Record<string, string>> | null,
+): ProxyReadiness {
+  const why = (kind: 'unreachable' | 'rejected'): string[] =>
+    checks.flatMap(check => (check.kind === kind ? [`${check.server}: ${check.why}`] : []));
+  const responding = checks.filter(check => check.kind === 'connected');
+  const refusals = why('rejected');
+  if (refusals.length > 0) throw new UnderstudyError('router-refused', { role, why: refusals.join('; ') });
+  if (responding.length === 0) return { kind: 'wait', why: why('unreachable').join('; ') };
+  for (const { server, version } of responding) {
+    if (Number.parseInt(version, 10) < OLDEST_VERSION) throw new UnderstudyError('server-too-old', { server, version });
+  }
+  const identified = responding.filter(({ systemIdentifier }) => systemIdentifier !== null);
+  if (new Set(identified.map(({ systemIdentifier }) => systemIdentifier)).size > 1) {
+    throw new UnderstudyError('different-clusters', {
+      servers: identified.map(check => `${check.server} ${check.systemIdentifier}`).join(', '),
+    });
+  }
+  const unreachable = why('unreachable');
+  if (passwords !== null) return { kind: 'ready', secrets: { kind: 'users', passwords }, unreachable };
+  const kinds = responding.map(({ secrets }) => secrets);
+  // One server with the function is enough: a replica that lacks it will replay its creation soon.
+  const kind = kinds.find(secrets => secrets === 'function') ?? kinds.find(secrets => secrets === 'catalog');
+  if (!kind) throw new UnderstudyError('no-user-secrets', { role });
+  return { kind: 'ready', secrets: { kind }, unreachable };
+}

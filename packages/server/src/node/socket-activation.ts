@@ -1,0 +1,54 @@
+// systemd socket activation for the proxy. systemd keeps the port open, so clients queue instead of being refused while
+// the proxy restarts.
+
+import { type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { isLoopback } from '../cluster-dir/tls.ts';
+import { openHandle } from '../proxy/workers/bound-handle.ts';
+
+/** The environment variables of socket activation; see sd_listen_fds(3). */
+const VARIABLES = ['LISTEN_PID', 'LISTEN_FDS', 'LISTEN_FDNAMES', 'LISTEN_PIDFDID'] as const;
+const FIRST_FD = 3;
+
+/** A listening socket that systemd holds open whether or not the proxy is running. */
+export interface ActivatedSocket {
+  readonly fd: number;
+  readonly host: string;
+  readonly port: number;
+}
+
+type Environment = Readonly<Record<string, string | undefined>>;
+
+/** Returns the number of sockets passed to the process with this PID. */
+export function countActivatedSockets(env: Environment, pid: number): number {
+  const count = env['LISTEN_FDS'] ?? '';
+  return env['LISTEN_PID'] === String(pid) && /^\d{1,9}$/.test(count) ? Number(count) : 0;
+}
+
+/**
+ * Returns the socket that systemd passed to this process, or null. Removes the activation variables from `env` so that
+ * child processes do not inherit them. The descriptor stays open for the life of the process. Throws `bad-socket`.
+ */
+export function takeActivatedSocket(env: Record<string, string | undefined>, pid: number): ActivatedSocket | null {
+  const count = countActivatedSockets(env, pid);
+  for (const name of VARIABLES) delete env[name];
+  if (count === 0) return null;
+  if (count > 1)
+    throw new UnderstudyError('bad-socket', { why: `it passes ${count} of them, and a proxy listens on one` });
+  try {
+    const { address } = openHandle(FIRST_FD);
+    return { fd: FIRST_FD, host: address.address, port: address.port };
+  } catch (error) {
+    throw new UnderstudyError('bad-socket', { why: (error as Error).message }, { cause: error });
+  }
+}
+
+/**
+ * Returns the settings with the socket's port. The host stays the address under which other machines know this one,
+ * unless it is loopback while the socket accepts remote clients: the socket's address is then used, so that TLS is
+ * enabled.
+ */
+export function withSocketAddress(settings: Settings, socket: ActivatedSocket | null): Settings {
+  if (socket === null) return settings;
+  const host = isLoopback(settings.host) && !isLoopback(socket.host) ? socket.host : settings.host;
+  return { ...settings, host, port: socket.port };
+}

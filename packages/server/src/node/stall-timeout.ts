@@ -1,0 +1,63 @@
+// A timeout for waiting until a cluster is healthy, which expires only when the cluster stops making progress.
+
+import { formatDuration, type MemberId, UnderstudyError } from '@understudy/core/cluster';
+import type { MemberStatus, StatusDocument } from '../api/types.ts';
+
+/** How long to wait for a cluster that is not healthy and makes no progress. */
+export const STALL_TIMEOUT_MS = 120_000;
+
+/** A member's startup stage and its progress within that stage. Later stages have higher numbers. */
+type MemberProgress = readonly [stage: number, done: number];
+
+/**
+ * Detects that a starting cluster has stalled. A clone or a recovery may take any time as long as it advances. Progress
+ * is measured against each member's furthest point, so a server in a crash loop makes none.
+ */
+export class StallTimeout {
+  readonly #timeoutMs: number;
+  readonly #furthest = new Map<MemberId, MemberProgress>();
+  #lastProgressAtMs: number;
+
+  constructor(nowMs: number, timeoutMs: number = STALL_TIMEOUT_MS) {
+    this.#timeoutMs = timeoutMs;
+    this.#lastProgressAtMs = nowMs;
+  }
+
+  /** Records the members' progress. Returns true if none has advanced within the timeout. */
+  hasStalled({ members }: Pick<StatusDocument, 'members'>, nowMs: number): boolean {
+    for (const member of members) {
+      const progress = measureProgress(member);
+      const [stage, done] = this.#furthest.get(member.id) ?? [-1, 0];
+      if (progress[0] < stage || (progress[0] === stage && progress[1] <= done)) continue;
+      this.#furthest.set(member.id, progress);
+      this.#lastProgressAtMs = nowMs;
+    }
+    return nowMs - this.#lastProgressAtMs > this.#timeoutMs;
+  }
+}
+
+/** Creates the error for a stalled cluster, which keeps running. `status` is null if the supervisor did not respond. */
+export function createNotHealthyError(status: StatusDocument | null, waitedMs: number): UnderstudyError {
+  const summary = status?.summary ?? 'its supervisor does not answer.';
+  return new UnderstudyError('not-healthy-yet', { waited: formatDuration(waitedMs), summary });
+}
+
+function measureProgress({ state, role, inCohort, copied, replaying, lagBytes }: MemberStatus): MemberProgress {
+  switch (state) {
+    case 'unreachable':
+    case 'stopped':
+    case 'failed':
+      return [0, 0];
+    case 'cloning':
+      return [1, copied?.bytes ?? 0];
+    case 'rewinding':
+      return [2, 0];
+    case 'starting':
+      // WAL file names increase with the position; their first eight digits are the timeline.
+      return [3, Number.parseInt(replaying?.slice(8) ?? '0', 16)];
+    case 'running':
+      return role === 'primary' || inCohort ? [5, 0] : [4, -(lagBytes ?? Number.MAX_SAFE_INTEGER)];
+    default:
+      return state satisfies never;
+  }
+}

@@ -1,0 +1,439 @@
+// The supervisor behind `understudy up`: runs a whole cluster on one machine. It holds the store, serves the HTTP API,
+// and keeps the agents, the proxy and the archiver running as child processes.
+
+import { rm } from 'node:fs/promises';
+import {
+  type ClusterState,
+  type EventDraft,
+  type MemberId,
+  type MemberSpec,
+  type Settings,
+  type StoreListener,
+  UnderstudyError,
+} from '@understudy/core/cluster';
+import { type ApiServer, createApi, serveApi } from '../api/index.ts';
+import type { StatusDocument } from '../api/types.ts';
+import { type AdoptedServer, readAdoptedServer } from '../cluster-dir/adopted-server.ts';
+import { stopOrphans, stopServers } from '../cluster-dir/orphans.ts';
+import { BINARY_COPY_DIRECTORY, memberDirectory } from '../cluster-dir/paths.ts';
+import { formatHostPort } from '../cluster-dir/ports.ts';
+import type { ProgressListener } from '../cluster-dir/progress.ts';
+import { removeRuntimeFile, writeRuntimeFile } from '../cluster-dir/runtime-file.ts';
+import { listRouterCertificates, loadRouterTls } from '../cluster-dir/tls.ts';
+import { Operator } from '../operations/operator.ts';
+import { buildArchiverOptions, selectArchivedServers } from '../provision/archive-config.ts';
+import { describeRecoveredData } from '../provision/origin.ts';
+import { type PreparedCluster, requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
+import { readSourcePassword } from '../provision/standby-source.ts';
+import type { ReloadCause } from '../settings/reloads.ts';
+import { ClusterView } from '../status/cluster-view.ts';
+import { EventLog } from '../status/event-log.ts';
+import { isStandbyWithoutSource } from '../status/standby-status.ts';
+import { sleep } from '../waiting.ts';
+import { PostgresReloader } from './postgres-reloader.ts';
+import { ArchiverProcess } from './processes/archiver-process.ts';
+import { createEventDraft, MemberProcess } from './processes/member-process.ts';
+import { ProxyProcess } from './processes/proxy-process.ts';
+import { ProgressReporter } from './progress-reporter.ts';
+import { buildProxyOptions } from './proxy-options.ts';
+import { RouterReloader } from './router-reloader.ts';
+import { createNotHealthyError, STALL_TIMEOUT_MS, StallTimeout } from './stall-timeout.ts';
+
+/** How long PostgreSQL gets to shut down cleanly when the cluster stops. */
+const SHUTDOWN_TIMEOUT_MS = 20_000;
+/**
+ * In a new cluster only the first member starts, until it reports or this time has passed. The others have nothing to
+ * do before then.
+ */
+const FIRST_MEMBER_HEAD_START_MS = 2000;
+
+/** How often the waiting command is sent the reason for waiting. */
+const WAIT_REPORT_INTERVAL_MS = 5000;
+/**
+ * The agents' intervals in idle mode. The supervisor sees an agent's exit directly, so nothing depends on heartbeats
+ * alone. With these values a primary that hangs while idle is still replaced within three seconds (G5). No failover
+ * waits for a replica's interval, because a new term or an overdue primary wakes the replica.
+ */
+const IDLE_INTERVAL_MS = { primary: 1000, replica: 2000 };
+
+/** After a release, the API stays up this long to send the response to the release request. */
+const RELEASE_GRACE_MS = 1000;
+
+const monotonicMs = (): number => performance.now();
+
+export interface SupervisorOptions {
+  readonly settings: Settings;
+  readonly version: string;
+  readonly dashboardDirectory: string | null;
+}
+
+/** Runs a single-machine cluster: the store, one agent process per member, the proxy process and the API. */
+export class Supervisor {
+  /** Resolves with an exit code when everything has stopped. */
+  readonly whenStopped: Promise<number>;
+  readonly facade: Operator;
+  readonly #cluster: PreparedCluster;
+  readonly #options: SupervisorOptions;
+  readonly #adopted: AdoptedServer | null;
+  readonly #events: EventLog;
+  readonly #view: ClusterView;
+  readonly #members = new Map<MemberId, MemberProcess>();
+  /** Members that are being removed. Their IDs must not be reused until the removal completes. */
+  readonly #removals = new Map<MemberId, Promise<void>>();
+  readonly #progress: ProgressReporter;
+  #proxy: ProxyProcess | null = null;
+  /** Null if the cluster has no archive. */
+  #archiver: ArchiverProcess | null = null;
+  readonly #routerReloader: RouterReloader;
+  readonly #postgres: PostgresReloader;
+  #api: ApiServer | null = null;
+  #unwatch: (() => void) | null = null;
+  #stopping: Promise<void> | null = null;
+  #othersTimer: NodeJS.Timeout | null = null;
+  #markStopped: (code: number) => void = () => undefined;
+
+  constructor(cluster: PreparedCluster, options: SupervisorOptions, progress: ProgressListener) {
+    this.#cluster = cluster;
+    this.#options = options;
+    this.#adopted = readAdoptedServer(cluster.paths);
+    this.#events = new EventLog(cluster.paths.events);
+    this.#view = new ClusterView(cluster.store, options.settings);
+    this.#progress = new ProgressReporter(progress);
+    this.#routerReloader = new RouterReloader({
+      settings: options.settings,
+      port: cluster.ports.router,
+      routerPassword: cluster.secrets.router,
+      tlsDirectory: cluster.paths.tls,
+      serverTls: () => null,
+      onEvent: event => this.#emit(event),
+    });
+    this.#postgres = new PostgresReloader(options.settings.postgres, {
+      check: settings => requireValidPostgresSettings(cluster, settings, null),
+      members: () => [...this.#members.values()],
+      onEvent: event => this.#emit(event),
+    });
+    this.whenStopped = new Promise(resolve => {
+      this.#markStopped = resolve;
+    });
+    this.facade = new Operator({
+      store: cluster.store,
+      events: this.#events,
+      secrets: () => cluster.secrets,
+      settings: options.settings,
+      major: cluster.provider.version.major,
+      directory: cluster.paths.root,
+      machineTls: null,
+      dependencies: {
+        certificates: () => listRouterCertificates(options.settings, cluster.paths.tls),
+        etcd: async () => [],
+      },
+      router: () => ({ host: options.settings.host, port: cluster.ports.router }),
+      newMembers: { where: 'here', takenPorts: () => [cluster.ports.router, cluster.ports.http] },
+      status: () => this.status(),
+      reports: () => this.#view.recentReports(),
+      topology: () => this.#view.topology(),
+      stop: () => void this.stop(),
+      watchStatements: listener => this.#proxy?.watchStatements(listener) ?? (() => undefined),
+    });
+  }
+
+  /** Starts all processes and resolves when the API and the proxy listen. The members start in the background. */
+  async start(): Promise<void> {
+    const { store, created, restored } = this.#cluster;
+    this.#emit(
+      createEventDraft(
+        created ? 'decision' : 'cluster-resumed',
+        null,
+        created ? 'A new cluster is being created.' : 'An existing cluster is starting.',
+      ),
+    );
+    if (restored)
+      this.#emit(
+        createEventDraft(
+          'cluster-restored',
+          null,
+          `The cluster starts with data from an archive: ${describeRecoveredData(restored)}.`,
+        ),
+      );
+    if (created) {
+      this.#othersTimer = setTimeout(() => {
+        this.#othersTimer = null;
+        this.#reconcileMembers(store.current.state);
+      }, FIRST_MEMBER_HEAD_START_MS);
+    }
+    this.#unwatch = store.watch(this.#createStoreListener());
+    await this.#startProxy();
+    await this.#startApi();
+    this.#startArchiver();
+    await this.#proxy?.listening;
+    this.#progress.emit({
+      kind: 'step',
+      step: 'router',
+      state: 'done',
+      message: `the router listens on port ${this.#cluster.ports.router}`,
+    });
+  }
+
+  status(): StatusDocument {
+    return this.#view.status({
+      agentPids: new Map([...this.#members].flatMap(([id, { pid }]) => (pid === null ? [] : [[id, pid] as const]))),
+      router: this.#proxy?.status() ?? { clients: 0, reads: {}, writes: 0, held: 0, pid: null },
+      isRouterDown: this.#proxy?.isListening !== true,
+      endpoints: {
+        router: this.facade.url('router'),
+        http: `http://${formatHostPort(this.#options.settings.httpHost, this.#cluster.ports.http)}`,
+      },
+      dataDirectory: this.#cluster.paths.root,
+      archive: this.#archiver?.status ?? null,
+      storeContact: null,
+    });
+  }
+
+  /**
+   * Applies the settings that the router and the servers can change without a restart, and reports the result as
+   * events. No client is disconnected.
+   */
+  async reload(load: () => Settings, cause: ReloadCause): Promise<void> {
+    await this.#postgres.reload(load);
+    if (this.#proxy !== null) await this.#routerReloader.reload(this.#proxy, load, cause);
+  }
+
+  /** Waits until the cluster is healthy, for as long as it makes progress. Throws `not-healthy-yet`. */
+  async whenHealthy(stallTimeoutMs: number = STALL_TIMEOUT_MS): Promise<StatusDocument> {
+    const stallTimeout = new StallTimeout(monotonicMs(), stallTimeoutMs);
+    let reportedAtMs = monotonicMs();
+    for (;;) {
+      const status = this.status();
+      const nowMs = monotonicMs();
+      if (status.verdict === 'healthy' || isStandbyWithoutSource(status)) {
+        this.#progress.emit({ kind: 'step', step: 'ready', state: 'done', message: status.summary });
+        return status;
+      }
+      if (stallTimeout.hasStalled(status, nowMs)) throw createNotHealthyError(status, stallTimeoutMs);
+      if (nowMs - reportedAtMs > WAIT_REPORT_INTERVAL_MS) {
+        reportedAtMs = nowMs;
+        this.#progress.emit({
+          kind: 'step',
+          step: 'ready',
+          state: 'progress',
+          message: `still waiting: ${status.summary}`,
+        });
+      }
+      if (this.#stopping)
+        throw new UnderstudyError('supervisor-failed', { why: 'it was stopped', log: this.#cluster.paths.log });
+      await sleep(20);
+    }
+  }
+
+  /**
+   * Stops everything in an order that loses nothing: the proxy first, then the primary, so that the replicas receive
+   * all its WAL, then the replicas. Never rejects; a failure shows in the exit code of `whenStopped`.
+   */
+  stop(): Promise<void> {
+    this.#stopping ??= this.#stop().then(
+      () => this.#markStopped(0),
+      (error: Error) => {
+        process.stderr.write(`the cluster was not stopped cleanly: ${error.stack ?? error.message}\n`);
+        this.#markStopped(1);
+      },
+    );
+    return this.#stopping;
+  }
+
+  async #stop(): Promise<void> {
+    const { store, paths, lock } = this.#cluster;
+    this.#emit(createEventDraft('cluster-stopping', null, 'The cluster is stopped.'));
+    if (this.#othersTimer !== null) clearTimeout(this.#othersTimer);
+    try {
+      await this.#proxy?.stop();
+      await this.#stopMembers();
+      // By now the archiver has been sent all of the primary's WAL.
+      await this.#archiver?.stop();
+      this.#unwatch?.();
+      this.facade.close();
+      await this.#api?.close();
+      await store.close();
+    } finally {
+      removeRuntimeFile(paths.runtime);
+      lock.release();
+    }
+  }
+
+  async #stopMembers(): Promise<void> {
+    const { store, paths } = this.#cluster;
+    if (store.current.state.released?.done.length) {
+      // The server was returned to the user and must keep running.
+      await Promise.all([...[...this.#members.values()].map(member => member.abandon()), ...this.#removals.values()]);
+      return;
+    }
+    const primary = store.current.state.rule?.primary;
+    const primaryProcess = primary === undefined ? undefined : this.#members.get(primary);
+    // Otherwise the agents would fail over from a primary that is slow to stop.
+    for (const member of this.#members.values()) member.retire();
+    await primaryProcess?.stop(SHUTDOWN_TIMEOUT_MS);
+    await Promise.all(
+      [...this.#members.values()]
+        .filter(member => member !== primaryProcess)
+        .map(member => member.stop(SHUTDOWN_TIMEOUT_MS)),
+    );
+    await Promise.all(this.#removals.values());
+    // Stop any server whose agent was down just now, or was killed after its timeout.
+    await stopOrphans(paths.root, SHUTDOWN_TIMEOUT_MS);
+  }
+
+  #createStoreListener(): StoreListener {
+    return {
+      state: ({ state }) => {
+        this.#reconcileMembers(state);
+        this.#updateArchiver();
+      },
+      report: report => {
+        this.#view.recordReport(report);
+        this.#startOthers();
+        this.#progress.report(report);
+        this.#updateArchiver();
+      },
+    };
+  }
+
+  /** Starts the remaining members of a new cluster, once the first one has reported. */
+  #startOthers(): void {
+    if (this.#othersTimer === null) return;
+    clearTimeout(this.#othersTimer);
+    this.#othersTimer = null;
+    this.#reconcileMembers(this.#cluster.store.current.state);
+  }
+
+  /**
+   * Runs one agent for each member in the state. A member starts only after any previous member with its ID has been
+   * removed completely.
+   */
+  #reconcileMembers(state: ClusterState): void {
+    for (const id of this.#members.keys()) if (!state.members[id]) this.#removeMember(id);
+    if (this.#stopping) return;
+    for (const spec of Object.values(state.members).sort((a, b) => (a.id < b.id ? -1 : 1))) {
+      if (this.#othersTimer !== null && this.#members.size > 0) break;
+      if (!this.#members.has(spec.id) && !this.#removals.has(spec.id)) this.#startMember(spec);
+    }
+  }
+
+  #startMember(spec: MemberSpec): void {
+    const { paths, provider, secrets, store } = this.#cluster;
+    const { superuser, superuserRole, replication, router } = secrets;
+    this.#members.set(
+      spec.id,
+      new MemberProcess({
+        spec,
+        store,
+        logDirectory: paths.log,
+        inherited: spec.id === this.#adopted?.member ? undefined : this.#adopted?.settings,
+        agent: {
+          member: spec.id,
+          host: spec.host,
+          port: spec.port,
+          directory: memberDirectory(paths, spec.id),
+          provider:
+            provider.kind === 'embedded'
+              ? { kind: 'embedded' }
+              : { kind: 'system', binDirectory: provider.binDirectory },
+          binaryCopies: BINARY_COPY_DIRECTORY,
+          credentials: { superuser, superuserRole, replication, router, ...readSourcePassword(this.#options.settings) },
+          failover: this.#options.settings.failover,
+          idleDelayMs: IDLE_INTERVAL_MS,
+          postgres: this.#postgres.current,
+          repository: this.#options.settings.repository,
+          applyDelayMs: spec.applyDelayMs,
+          tls: null,
+        },
+        onEvent: event => this.#emit(event),
+        onReleased: () => void setTimeout(() => void this.stop(), RELEASE_GRACE_MS).unref(),
+        onAgentExit: () => this.#view.recordAgentExit(spec.id),
+      }),
+    );
+  }
+
+  #removeMember(id: MemberId): void {
+    const member = this.#members.get(id);
+    this.#members.delete(id);
+    const removal = this.#stopAndDelete(id, member)
+      .catch((error: Error) =>
+        this.#emit(createEventDraft('decision', id, `${id} could not be removed: ${error.message}`)),
+      )
+      .finally(() => {
+        this.#removals.delete(id);
+        this.#reconcileMembers(this.#cluster.store.current.state);
+      });
+    this.#removals.set(id, removal);
+  }
+
+  /** Stops the processes and deletes the directory of a member that the agents have removed from the state. */
+  async #stopAndDelete(id: MemberId, member: MemberProcess | undefined): Promise<void> {
+    const directory = memberDirectory(this.#cluster.paths, id);
+    await member?.stop(SHUTDOWN_TIMEOUT_MS);
+    await stopServers([directory], SHUTDOWN_TIMEOUT_MS);
+    this.#view.removeMember(id);
+    await rm(directory, { recursive: true, force: true });
+  }
+
+  async #startProxy(): Promise<void> {
+    const { store, paths, secrets, ports } = this.#cluster;
+    const { settings } = this.#options;
+    const tls = await loadRouterTls(settings, paths.tls, Date.now());
+    this.#proxy = new ProxyProcess({
+      proxy: buildProxyOptions(settings, ports.router, secrets.router, tls, null),
+      failover: settings.failover,
+      viewTtlMs: null,
+      // An adopted server's pg_hba.conf usually requires `peer` for Unix sockets, which would lock out the router's
+      // clients.
+      membersDirectory: this.#adopted === null ? paths.members : null,
+      listenFd: null,
+      store,
+      logDirectory: paths.log,
+      onEvent: event => this.#emit(event),
+      onDrained: intentId => {
+        for (const member of this.#members.values()) member.notifyDrained(intentId);
+      },
+    });
+  }
+
+  #startArchiver(): void {
+    const { store, paths } = this.#cluster;
+    const archiver = buildArchiverOptions(store.current.state, this.#options.settings, { ...this.#cluster, tls: null });
+    if (archiver === null) return;
+    this.#archiver = new ArchiverProcess({
+      archiver,
+      store,
+      logDirectory: paths.log,
+      onEvent: event => this.#emit(event),
+    });
+    this.#updateArchiver();
+  }
+
+  #updateArchiver(): void {
+    this.#archiver?.setServers(selectArchivedServers(this.#cluster.store.current.state, this.#view.reports(), null));
+  }
+
+  async #startApi(): Promise<void> {
+    const { paths, ports, secrets } = this.#cluster;
+    const { settings, version, dashboardDirectory } = this.#options;
+    const app = createApi(this.facade, { host: settings.httpHost, dashboardDirectory, version });
+    this.#api = await serveApi(app, { host: settings.httpHost, port: ports.http });
+    writeRuntimeFile(paths.runtime, {
+      pid: process.pid,
+      http: { host: settings.httpHost, port: this.#api.port },
+      router: { host: settings.host, port: ports.router },
+      token: secrets.token,
+      startedAtMs: Date.now(),
+    });
+    this.#progress.emit({
+      kind: 'step',
+      step: 'api',
+      state: 'done',
+      message: `the API listens on port ${this.#api.port}`,
+    });
+  }
+
+  #emit(event: EventDraft): void {
+    this.#events.append(event);
+  }
+}

@@ -1,0 +1,81 @@
+// Builds the connection strings of a running cluster for users, and the superuser endpoints for this process.
+
+import { UnderstudyError } from '@understudy/core/cluster';
+import type { UrlRole } from '../api/facade.ts';
+import type { MemberStatus, StatusDocument } from '../api/types.ts';
+import { formatHostPort } from '../cluster-dir/ports.ts';
+import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
+import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
+import { AGENT_DATABASE, agentLogin, superuserLogin } from '../postgres/client/credentials.ts';
+import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
+import { matchesVerifier } from '../postgres/instance/managed-roles.ts';
+
+const QUERY_TIMEOUT_MS = 2000;
+
+interface ConnectionUrlsDeps {
+  readonly secrets: () => ClusterSecrets;
+  /** This machine's certificate, for servers on other machines. Null if those connections are not encrypted. */
+  readonly machineTls: TlsFilePaths | null;
+  /** Returns the address that clients connect to. */
+  readonly router: () => { readonly host: string; readonly port: number };
+  readonly status: () => StatusDocument;
+}
+
+/** Provides URLs and endpoints for connecting to the router and the members. */
+export class ConnectionUrls {
+  readonly #deps: ConnectionUrlsDeps;
+
+  constructor(deps: ConnectionUrlsDeps) {
+    this.#deps = deps;
+  }
+
+  /** Returns the superuser's URL with the generated password. Throws `no-such-role` if no member has this role. */
+  url(role: 'router' | 'primary' | 'replica'): string {
+    const secrets = this.#deps.secrets();
+    const address = role === 'router' ? this.#deps.router() : this.#findMember(role);
+    return `postgres://${secrets.superuserRole}:${encodeURIComponent(secrets.superuser)}@${formatHostPort(address.host, address.port)}/postgres`;
+  }
+
+  /** Like `url`, but omits the password if a DBA has changed it. Throws `no-such-role`. */
+  async currentUrl(role: UrlRole): Promise<string> {
+    if (role === 'agent') {
+      const { user, password } = agentLogin(this.#deps.secrets());
+      const { host, port } = this.#findMember('primary');
+      return `postgres://${user}:${password}@${formatHostPort(host, port)}/${AGENT_DATABASE}`;
+    }
+    const url = this.url(role);
+    return (await this.#isSuperuserPasswordUnchanged()) ? url : url.replace(/^(postgres:\/\/[^:]*):[^@]*@/, '$1@');
+  }
+
+  /** Returns null if no primary is running. */
+  primaryEndpoint(): Endpoint | null {
+    const primary = this.#deps.status().members.find(m => m.role === 'primary' && m.state === 'running');
+    return primary ? this.memberEndpoint(primary) : null;
+  }
+
+  memberEndpoint({ host, port }: MemberStatus): Endpoint {
+    return { host, port, ...superuserLogin(this.#deps.secrets()), tls: this.#deps.machineTls };
+  }
+
+  #findMember(role: 'primary' | 'replica'): MemberStatus {
+    const { members, summary } = this.#deps.status();
+    const found = members.find(m => m.role === role && m.state === 'running' && m.applyDelayMs === undefined);
+    if (!found) throw new UnderstudyError('no-such-role', { role, why: summary });
+    return found;
+  }
+
+  /**
+   * Returns true if the superuser created for users still has its generated password. Assumes so if the primary cannot
+   * be queried.
+   */
+  async #isSuperuserPasswordUnchanged(): Promise<boolean> {
+    const { superuserRole, superuser } = this.#deps.secrets();
+    const primary = this.primaryEndpoint();
+    if (primary === null) return true;
+    const sql = `SELECT rolpassword AS secret FROM pg_catalog.pg_authid WHERE rolname = '${superuserRole}'`;
+    return await withConnection(primary, { timeoutMs: QUERY_TIMEOUT_MS }, connection => connection.query(sql)).then(
+      ([rows]) => matchesVerifier(rows?.[0]?.['secret'] ?? '', superuser),
+      () => true,
+    );
+  }
+}

@@ -1,0 +1,108 @@
+// Implements `switchover` and `failover`: writes the operator's intent to the store and waits for the agents to carry
+// it out.
+
+import { randomUUID } from 'node:crypto';
+import { type ClusterEvent, type ClusterState, type OperatorIntent, UnderstudyError } from '@understudy/core/cluster';
+import type { OperationRequest, OperationResult } from '../api/facade.ts';
+import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
+import type { EventLog } from '../status/event-log.ts';
+import { type OperationContext, requireMember } from './context.ts';
+import { UnloggedTableKeeper } from './unlogged-tables.ts';
+
+const CHECKPOINT_TIMEOUT_MS = 60_000;
+
+type ChangeRequest = Extract<OperationRequest, { kind: 'switchover' | 'failover' }>;
+
+/** Requests a change of the primary and waits for its outcome. */
+export class PrimaryChanger {
+  readonly #context: OperationContext;
+  readonly #events: EventLog;
+  readonly #primary: () => Endpoint | null;
+  readonly #unlogged: UnloggedTableKeeper;
+
+  /** `primary` returns the superuser endpoint of the running primary, or null if there is none. */
+  constructor(context: OperationContext, events: EventLog, primary: () => Endpoint | null) {
+    this.#context = context;
+    this.#events = events;
+    this.#primary = primary;
+    this.#unlogged = new UnloggedTableKeeper(context, events, primary);
+  }
+
+  /** Makes another member the primary. Throws `intent-refused`, `intent-pending`, `cluster-paused` or `timed-out`. */
+  async run(request: ChangeRequest, timeoutMs: number): Promise<OperationResult> {
+    const submit = (): Promise<OperationResult> => this.#submitAndWait(request, timeoutMs);
+    return request.kind === 'switchover' ? await this.#unlogged.preserveDuring(request.to, submit) : await submit();
+  }
+
+  async #submitAndWait(request: ChangeRequest, timeoutMs: number): Promise<OperationResult> {
+    const context = this.#context;
+    const id = randomUUID();
+    let fromTerm = 0;
+    if (request.kind === 'switchover') await this.checkpointPrimary();
+    await context.updateState(
+      state => {
+        const { rule } = state;
+        if (!rule) throw new UnderstudyError('no-primary', { why: 'the cluster is being created' });
+        if (state.paused) throw new UnderstudyError('cluster-paused');
+        if (state.intent) throw new UnderstudyError('intent-pending', { kind: state.intent.kind });
+        if (request.to !== null) requireMember(state, request.to);
+        if (request.to === rule.primary)
+          throw new UnderstudyError('intent-refused', { why: `${request.to} is the primary already.` });
+        fromTerm = rule.term;
+        const base = { id, to: request.to, fromTerm, atMs: Date.now() };
+        const intent: OperatorIntent =
+          request.kind === 'switchover'
+            ? { kind: 'switchover', ...base }
+            : { kind: 'failover', acceptDataLoss: request.acceptDataLoss, ...base };
+        return { ...state, intent };
+      },
+      `An operator asked for a ${request.kind}${request.to ? ` to ${request.to}` : ''}.`,
+    );
+    // The intent's removal from the state does not show the outcome. That is in an event, which the acting agent sends
+    // a moment later.
+    let outcome: ClusterEvent | undefined;
+    const hasNewTerm = ({ intent, rule }: ClusterState): boolean => intent?.id !== id && (rule?.term ?? 0) > fromTerm;
+    await context.waitUntil(
+      () => (outcome = this.findOutcome(id)) !== undefined || hasNewTerm(context.state),
+      `The ${request.kind}`,
+      timeoutMs,
+      () => this.withdrawIntent(id),
+    );
+    if (outcome?.kind === 'intent-refused') throw new UnderstudyError('intent-refused', { why: outcome.message });
+    await context.waitUntil(
+      () => context.status.primary !== null && context.status.verdict !== 'no-primary',
+      'An open primary',
+      timeoutMs,
+    );
+    const { primary, term } = context.status;
+    return { message: `${primary} is the primary of term ${term}.`, member: primary, term };
+  }
+
+  /** Returns the event that reports the intent as done or refused, if there is one yet. */
+  findOutcome(intentId: string): ClusterEvent | undefined {
+    const isOutcome = ({ kind }: ClusterEvent): boolean => kind === 'intent-done' || kind === 'intent-refused';
+    return this.#events
+      .after(0, Number.MAX_SAFE_INTEGER)
+      .findLast(event => isOutcome(event) && event.inputs['intent'] === intentId);
+  }
+
+  /**
+   * Runs a checkpoint while clients are still served, which shortens the shutdown checkpoint that they must wait for.
+   * Errors are ignored: this only saves time, and the switchover reports its own problems.
+   */
+  async checkpointPrimary(): Promise<void> {
+    const endpoint = this.#primary();
+    if (endpoint === null || this.#context.state.paused) return;
+    await withConnection(endpoint, { timeoutMs: CHECKPOINT_TIMEOUT_MS }, c => c.query('CHECKPOINT')).catch(
+      () => undefined,
+    );
+  }
+
+  /** Withdraws a timed-out intent, unless its election has already begun. */
+  async withdrawIntent(id: string): Promise<void> {
+    await this.#context.updateState(state => {
+      const begun = state.proposal !== null && state.proposal.term > (state.rule?.term ?? 0);
+      return state.intent?.id === id && !begun ? { ...state, intent: null } : state;
+    }, 'The request was not completed in time, and was withdrawn.');
+  }
+}

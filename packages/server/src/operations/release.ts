@@ -1,0 +1,75 @@
+// Implements `understudy release`: stops managing the servers and leaves them running as plain PostgreSQL.
+
+import { type ClusterState, type MemberId, UnderstudyError } from '@understudy/core/cluster';
+import { findReleaseBlocker } from '@understudy/core/failover';
+import type { OperationResult } from '../api/facade.ts';
+import { type AdoptedServer, isServerManaged } from '../cluster-dir/adopted-server.ts';
+import type { ClusterPaths } from '../cluster-dir/paths.ts';
+import type { OperationContext } from './context.ts';
+import { removeReplica } from './replica-operations.ts';
+
+/**
+ * Returns the error that prevents a release in this state, or null. `keptMember` is the only member that will remain,
+ * or null if all remain.
+ */
+export function findReleaseError(
+  context: OperationContext,
+  state: ClusterState,
+  keptMember: MemberId | null,
+): UnderstudyError | null {
+  if (state.paused) return new UnderstudyError('cluster-paused');
+  if (state.intent) return new UnderstudyError('intent-pending', { kind: state.intent.kind });
+  const why =
+    keptMember !== null && state.rule?.primary !== keptMember
+      ? `your own server, ${keptMember}, is not the primary. Run \`understudy switchover --to ${keptMember}\` first`
+      : findReleaseBlocker(state, context.reports);
+  return why === null ? null : new UnderstudyError('release-refused', { why });
+}
+
+/**
+ * Turns every member into a plain server. If a release is already in progress, waits for the remaining members. Throws
+ * the refusal, or `timed-out`.
+ */
+export async function releaseMembers(context: OperationContext, timeoutMs: number): Promise<OperationResult> {
+  await context.updateState(state => {
+    if (state.released) return state;
+    const refusal = findReleaseError(context, state, null);
+    if (refusal) throw refusal;
+    return { ...state, released: { atMs: Date.now(), done: [] } };
+  }, 'An operator asked to release the cluster.');
+  const pending = (): readonly MemberId[] =>
+    Object.keys(context.state.members).filter(id => !context.state.released?.done.includes(id));
+  await context.waitUntil(
+    () => pending().length === 0,
+    `The release of all members (${pending().join(', ')})`,
+    timeoutMs,
+  );
+  return context.result(
+    'The cluster was released. Its servers continue as a plain primary and plain replicas, and the services of its members end.',
+  );
+}
+
+/**
+ * Returns an adopted server to the user. The replicas are removed first: nothing would restart them, and their slots
+ * would fill the server's disk. Throws like `releaseMembers`.
+ */
+export async function releaseAdoptedServer(
+  context: OperationContext,
+  paths: ClusterPaths,
+  server: AdoptedServer,
+  timeoutMs: number,
+): Promise<OperationResult> {
+  await context.updateState(state => {
+    if (state.released) return state;
+    const refusal = findReleaseError(context, state, server.member);
+    if (refusal) throw refusal;
+    return { ...state, durability: { ...state.durability, whenAlone: 'continue' } };
+  }, 'An operator asked to release the cluster: writes must continue without replicas.');
+  for (const id of Object.keys(context.state.members))
+    if (id !== server.member) await removeReplica(context, id, null, timeoutMs);
+  await releaseMembers(context, timeoutMs);
+  await context.waitUntil(() => !isServerManaged(paths, server), `The release of ${server.member}`, timeoutMs);
+  return context.result(
+    `Your server in ${server.dataDirectory} keeps running without Understudy. \`understudy destroy\` deletes what is left of the cluster.`,
+  );
+}

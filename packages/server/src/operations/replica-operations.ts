@@ -1,0 +1,103 @@
+// Implements `replica add` and `replica remove`.
+
+import {
+  type ClusterState,
+  type MemberId,
+  type MemberSpec,
+  REPLICAS_MAX,
+  type Settings,
+  UnderstudyError,
+} from '@understudy/core/cluster';
+import { reassignFollowers } from '@understudy/core/failover';
+import type { OperationResult } from '../api/facade.ts';
+import { createMemberSpec, type NewMemberOptions, nextMemberId } from '../cluster-dir/members.ts';
+import { choosePort } from '../cluster-dir/ports.ts';
+import { MAX_UPDATE_ATTEMPTS, type OperationContext, requireMember } from './context.ts';
+
+/**
+ * Where new members run: on this machine, avoiding the ports in use, or on other machines, where an operator must start
+ * them.
+ */
+export type MemberPlacement =
+  | { readonly where: 'here'; readonly takenPorts: () => readonly number[] }
+  | { readonly where: 'elsewhere' };
+
+/**
+ * Adds a member and waits until it runs as a replica. Throws `member-elsewhere`, `too-many-members`, `cluster-paused`
+ * or `timed-out`.
+ */
+export async function addReplica(
+  context: OperationContext,
+  newMembers: MemberPlacement,
+  settings: Settings,
+  options: NewMemberOptions,
+  timeoutMs: number,
+): Promise<OperationResult> {
+  if (newMembers.where === 'elsewhere') throw new UnderstudyError('member-elsewhere');
+  const { id, port } = await addMemberToState(context, newMembers.takenPorts, settings, options);
+  const isReady = (): boolean =>
+    context.status.members.some(m => m.id === id && m.role === 'replica' && m.state === 'running' && m.detail === null);
+  await context.waitUntil(isReady, `A running ${id}`, timeoutMs);
+  return {
+    message: `${id} follows ${options.follows ?? 'the primary'} on port ${port}.`,
+    member: id,
+    term: context.status.term,
+  };
+}
+
+/** Adds a new member to the state. If a concurrent addition takes the chosen port, retries with another one. */
+async function addMemberToState(
+  context: OperationContext,
+  takenPorts: () => readonly number[],
+  settings: Settings,
+  options: NewMemberOptions,
+): Promise<MemberSpec> {
+  const usedPorts = (state: ClusterState): readonly number[] => Object.values(state.members).map(m => m.port);
+  for (let attempt = 0; attempt < MAX_UPDATE_ATTEMPTS; attempt++) {
+    const taken = new Set([...takenPorts(), ...usedPorts(context.state)]);
+    const port = await choosePort(
+      settings.host,
+      { port: settings.memberPort, explicit: false, flag: 'memberPort' },
+      taken,
+    );
+    let added: MemberSpec | null = null;
+    await context.updateState(state => {
+      if (state.paused) throw new UnderstudyError('cluster-paused');
+      if (Object.keys(state.members).length > REPLICAS_MAX)
+        throw new UnderstudyError('too-many-members', { limit: REPLICAS_MAX + 1 });
+      added = usedPorts(state).includes(port)
+        ? null
+        : createMemberSpec(nextMemberId(state), settings.host, port, options);
+      return added ? { ...state, members: { ...state.members, [added.id]: added } } : state;
+    }, 'An operator asked for another replica.');
+    if (added) return added;
+  }
+  throw new UnderstudyError('timed-out', { what: 'A change of the state', limitMs: 0 });
+}
+
+/**
+ * Marks a member as leaving and waits until the agents have removed it. Its cascading replicas are moved to
+ * `successor`, if given. Throws `unknown-member`, `remove-primary`, `cluster-paused` or `timed-out`.
+ */
+export async function removeReplica(
+  context: OperationContext,
+  id: MemberId,
+  successor: MemberId | null,
+  timeoutMs: number,
+): Promise<OperationResult> {
+  await context.updateState(state => {
+    const spec = requireMember(state, id);
+    // A standby leader can be removed: another member succeeds it, and it then leaves like any replica.
+    const hasSuccessor =
+      state.standby && Object.values(state.members).some(each => each.id !== id && each.lifecycle === 'member');
+    if (state.rule?.primary === id && !hasSuccessor) throw new UnderstudyError('remove-primary', { id });
+    if (state.paused) throw new UnderstudyError('cluster-paused');
+    const members: ClusterState['members'] = { ...state.members, [id]: { ...spec, lifecycle: 'leaving' } };
+    return {
+      ...state,
+      members: successor === null ? members : reassignFollowers(members, { from: id, to: successor }),
+    };
+  }, `An operator asked to remove ${id}.`);
+  await context.waitUntil(() => !context.state.members[id], `The removal of ${id}`, timeoutMs);
+  return { message: `${id} was removed, and its data was deleted.`, member: id, term: context.status.term };
+}

@@ -1,0 +1,209 @@
+// Implements `restart` and `upgrade`: restarts the servers one at a time, the primary last and after a switchover.
+
+import { randomUUID } from 'node:crypto';
+import { setTimeout } from 'node:timers/promises';
+import { type ClusterState, type MemberId, UnderstudyError } from '@understudy/core/cluster';
+import {
+  buildRestartView,
+  findMajorVersionMismatch,
+  type LiveReports,
+  nextRestartStep,
+  planRestartSteps,
+  type RestartScope,
+  type RestartStep,
+} from '@understudy/core/failover';
+import { INSTALLED_VERSION_REPORT_DELAY_MS } from '../agent/monitoring/pending-restart.ts';
+import type { OperationResult, RestartRequest } from '../api/facade.ts';
+import type { OperationContext } from './context.ts';
+import type { PrimaryChanger } from './primary-change.ts';
+
+/**
+ * Runs a rolling restart. Each step is computed from the current state by `nextRestartStep`, so an interrupted restart
+ * resumes where it stopped, even in another process.
+ */
+export class RollingRestart {
+  readonly #context: OperationContext;
+  readonly #primaryChange: PrimaryChanger;
+  #isRunning = false;
+
+  constructor(context: OperationContext, primaryChange: PrimaryChanger) {
+    this.#context = context;
+    this.#primaryChange = primaryChange;
+  }
+
+  /** Returns the steps that `run` would take now. Throws `different-major` or `cluster-paused`. */
+  plan(request: RestartRequest): readonly RestartStep[] {
+    const context = this.#context;
+    this.#requirePossible(request);
+    return planRestartSteps(
+      buildRestartView(context.state, context.reports, resolveScope(request, context.state, context.reports)),
+    );
+  }
+
+  /**
+   * Runs the restart. Throws `restart-refused`, `different-major`, `intent-pending`, `timed-out`, and the errors of a
+   * switchover.
+   */
+  async run(request: RestartRequest, timeoutMs: number): Promise<OperationResult> {
+    if (this.#isRunning) throw new UnderstudyError('intent-pending', { kind: 'restart' });
+    this.#isRunning = true;
+    try {
+      this.#requirePossible(request);
+      if (request.kind === 'upgrade') await this.#waitForVersionReports(request);
+      return this.#buildResult(await this.#runSteps(await this.#beginScope(request), timeoutMs));
+    } finally {
+      this.#isRunning = false;
+    }
+  }
+
+  #requirePossible(request: RestartRequest): void {
+    const context = this.#context;
+    if (context.state.paused) throw new UnderstudyError('cluster-paused');
+    const other = request.kind === 'upgrade' ? findMajorVersionMismatch(context.reports) : null;
+    if (other)
+      throw new UnderstudyError('different-major', {
+        member: other.id,
+        running: other.running,
+        installed: other.installed,
+      });
+  }
+
+  /**
+   * Gives all agents time to report newly installed binaries. Otherwise the primary could be restarted before replicas
+   * that also need it, or no server at all.
+   */
+  async #waitForVersionReports(request: RestartRequest): Promise<void> {
+    await setTimeout(INSTALLED_VERSION_REPORT_DELAY_MS);
+    this.#requirePossible(request);
+  }
+
+  /**
+   * Records a restart of all servers in the store, because its remaining work could not be derived otherwise after an
+   * interruption.
+   */
+  async #beginScope(request: RestartRequest): Promise<RestartScope> {
+    const context = this.#context;
+    const scope = resolveScope(request, context.state, context.reports);
+    if (request.kind !== 'restart' || request.which.kind !== 'all' || scope.kind !== 'postmasters') return scope;
+    const { startedAtMs } = scope;
+    await context.updateState(
+      current => (current.restarting ? current : { ...current, restarting: startedAtMs }),
+      'An operator asked for the restart of every server.',
+    );
+    return { kind: 'postmasters', startedAtMs: context.state.restarting ?? startedAtMs };
+  }
+
+  async #runSteps(scope: RestartScope, timeoutMs: number): Promise<readonly MemberId[]> {
+    const endMs = performance.now() + timeoutMs;
+    const context = this.#context;
+    const restarted: MemberId[] = [];
+    for (;;) {
+      const step = await this.#waitForNextStep(scope, endMs);
+      const remainingMs = Math.max(1, endMs - performance.now());
+      switch (step.kind) {
+        case 'restart':
+        case 'switchover': {
+          const id = step.kind === 'restart' ? step.member : step.from;
+          if (restarted.includes(id))
+            throw new UnderstudyError('restart-refused', { why: `${id} was restarted, but it still needs a restart.` });
+          const before = context.reports.get(id)?.startedAtMs ?? null;
+          if (step.kind === 'restart') await this.#restart(id, remainingMs);
+          else await this.#primaryChange.run({ kind: 'switchover', to: step.to }, remainingMs);
+          if (context.reports.get(id)?.startedAtMs !== before) restarted.push(id);
+          break;
+        }
+        case 'refused':
+          throw new UnderstudyError('restart-refused', { why: step.why });
+        case 'done':
+          if (context.state.restarting && scope.kind === 'postmasters') await this.#clearRestarting(scope);
+          return restarted;
+        case 'wait':
+          throw new UnderstudyError('timed-out', { what: `The restart (${step.why})`, limitMs: timeoutMs });
+        default:
+          step satisfies never;
+      }
+    }
+  }
+
+  /** Waits for a step that can be executed. Returns a `wait` step only when the deadline has passed. */
+  async #waitForNextStep(scope: RestartScope, endMs: number): Promise<RestartStep> {
+    const context = this.#context;
+    const computeStep = (): RestartStep => nextRestartStep(buildRestartView(context.state, context.reports, scope));
+    let step = computeStep();
+    const isReady = (): boolean => (step = computeStep()).kind !== 'wait';
+    await context.waitUntil(isReady, '', Math.max(1, endMs - performance.now())).catch(() => undefined);
+    return step;
+  }
+
+  async #clearRestarting(scope: Extract<RestartScope, { kind: 'postmasters' }>): Promise<void> {
+    const isSameScope = ({ restarting }: ClusterState): boolean =>
+      JSON.stringify(restarting) === JSON.stringify(scope.startedAtMs);
+    await this.#context.updateState(
+      state => (isSameScope(state) ? { ...state, restarting: undefined } : state),
+      'The rolling restart is complete.',
+    );
+  }
+
+  /**
+   * Asks the member's agent, through the store, to restart its server, and waits for the outcome. If an election
+   * intervenes, the next step decides how to continue.
+   */
+  async #restart(member: MemberId, limitMs: number): Promise<void> {
+    const context = this.#context;
+    const startedAtMs = context.reports.get(member)?.startedAtMs ?? null;
+    if (startedAtMs === null)
+      throw new UnderstudyError('restart-refused', {
+        why: `The agent of ${member} does not report when its server started.`,
+      });
+    if (context.state.rule?.primary === member) await this.#primaryChange.checkpointPrimary();
+    const id = randomUUID();
+    let fromTerm = 0;
+    await context.updateState(current => {
+      if (current.paused) throw new UnderstudyError('cluster-paused');
+      if (current.intent) throw new UnderstudyError('intent-pending', { kind: current.intent.kind });
+      if (!current.rule) throw new UnderstudyError('no-primary', { why: 'the cluster is being created' });
+      fromTerm = current.rule.term;
+      return { ...current, intent: { kind: 'restart', id, member, startedAtMs, fromTerm, atMs: Date.now() } };
+    }, `An operator asked for the restart of ${member}.`);
+    const hasRestarted = (): boolean => context.reports.get(member)?.startedAtMs !== startedAtMs;
+    const isFinished = (): boolean =>
+      this.#primaryChange.findOutcome(id) !== undefined || (context.state.intent?.id !== id && hasRestarted());
+    await context.waitUntil(isFinished, `The restart of ${member}`, limitMs, () =>
+      this.#primaryChange.withdrawIntent(id),
+    );
+    const outcome = this.#primaryChange.findOutcome(id);
+    if (outcome?.kind === 'intent-refused' && context.state.rule?.term === fromTerm)
+      throw new UnderstudyError('restart-refused', { why: outcome.message });
+  }
+
+  #buildResult(restarted: readonly MemberId[]): OperationResult {
+    const { rule } = this.#context.state;
+    const message =
+      restarted.length === 0
+        ? 'No server needs a restart.'
+        : `Restarted: ${restarted.join(', ')}. ${rule?.primary ?? 'Nobody'} is the primary of term ${rule?.term ?? 0}.`;
+    return { message, member: rule?.primary ?? null, term: rule?.term ?? null };
+  }
+}
+
+/** Determines which servers the request covers. A restart of all servers that is already in progress is continued. */
+function resolveScope(request: RestartRequest, state: ClusterState, reports: LiveReports): RestartScope {
+  if (request.kind === 'upgrade') return { kind: 'upgrade' };
+  const { which } = request;
+  const scopeFor = (ids: readonly MemberId[]): RestartScope => ({
+    kind: 'postmasters',
+    startedAtMs: Object.fromEntries(ids.flatMap(id => [[id, reports.get(id)?.startedAtMs ?? 0] as const])),
+  });
+  switch (which.kind) {
+    case 'pending':
+      return { kind: 'pending' };
+    case 'all':
+      return state.restarting
+        ? { kind: 'postmasters', startedAtMs: state.restarting }
+        : scopeFor(Object.keys(state.members));
+    case 'member':
+      return scopeFor([which.id]);
+    default:
+      return which satisfies never;
+  }
+}

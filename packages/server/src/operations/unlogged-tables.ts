@@ -1,0 +1,85 @@
+// Preserves the rows of unlogged tables across a switchover. Replicas do not have them, so the tables are made LOGGED
+// before the switchover and UNLOGGED again afterwards.
+
+import type { MemberId } from '@understudy/core/cluster';
+import type { MemberStatus } from '../api/types.ts';
+import type { Endpoint } from '../postgres/client/connection.ts';
+import {
+  formatRelationNames,
+  listUnloggedRelations,
+  setPersistence,
+  type UnloggedRelation,
+} from '../postgres/instance/unlogged.ts';
+import type { EventLog } from '../status/event-log.ts';
+import type { OperationContext } from './context.ts';
+
+/**
+ * After the tables were written to the WAL, wait (up to a timeout) until a replica is within this lag. The switchover
+ * would refuse a replica that is far behind.
+ */
+const CAUGHT_UP_BYTES = 1024 ** 2;
+const CATCH_UP_TIMEOUT_MS = 30_000;
+
+/**
+ * Replicates unlogged tables before a planned change of the primary, where possible, and makes them unlogged again
+ * afterwards.
+ */
+export class UnloggedTableKeeper {
+  readonly #context: OperationContext;
+  readonly #events: EventLog;
+  readonly #primary: () => Endpoint | null;
+
+  /** `primary` returns the superuser endpoint of the running primary, or null if there is none. */
+  constructor(context: OperationContext, events: EventLog, primary: () => Endpoint | null) {
+    this.#context = context;
+    this.#events = events;
+    this.#primary = primary;
+  }
+
+  /**
+   * Runs `change` with the unlogged tables temporarily logged. Tables that cannot be converted lose their rows and are
+   * named in an event; the change runs regardless.
+   */
+  async preserveDuring<T>(to: MemberId | null, change: () => Promise<T>): Promise<T> {
+    const logged = await this.#makeLogged(to);
+    try {
+      return await change();
+    } finally {
+      if (logged.length > 0) await this.#makeUnlogged(logged);
+    }
+  }
+
+  async #makeLogged(to: MemberId | null): Promise<readonly UnloggedRelation[]> {
+    const endpoint = this.#primary();
+    const { paused, intent } = this.#context.state;
+    if (endpoint === null || paused !== null || intent !== null) return [];
+    const { kept, lost } = await listUnloggedRelations(endpoint).catch(() => ({ kept: [], lost: [] }));
+    if (kept.length + lost.length === 0) return [];
+    const logged = await setPersistence(endpoint, kept, 'LOGGED');
+    const remaining = [...kept, ...lost].filter(each => !logged.includes(each));
+    if (remaining.length > 0)
+      this.#emit(
+        `The next primary will not have the rows of ${formatRelationNames(remaining)}: unlogged, and too large or locked.`,
+      );
+    const isCaughtUp = ({ id, role, lagBytes }: MemberStatus): boolean =>
+      role === 'replica' && (to === null || id === to) && lagBytes !== null && lagBytes < CAUGHT_UP_BYTES;
+    const isReady = (): boolean => this.#context.status.members.some(isCaughtUp);
+    await this.#context.waitUntil(isReady, 'A replica that has the tables', CATCH_UP_TIMEOUT_MS).catch(() => undefined);
+    return logged;
+  }
+
+  async #makeUnlogged(logged: readonly UnloggedRelation[]): Promise<void> {
+    const endpoint = this.#primary();
+    const done = endpoint === null ? [] : await setPersistence(endpoint, logged, 'UNLOGGED');
+    const remaining = logged.filter(each => !done.includes(each));
+    if (remaining.length > 0)
+      this.#emit(
+        `${formatRelationNames(remaining)}: unlogged before, and logged now. ALTER … SET UNLOGGED changes that.`,
+      );
+  }
+
+  #emit(message: string): void {
+    const term = this.#context.state.rule?.term ?? null;
+    this.#events.append({ atMs: Date.now(), kind: 'decision', member: null, term, message, inputs: {} });
+  }
+}

@@ -1,0 +1,323 @@
+// Administrative connections to a PostgreSQL server, used by agents and commands. They have hard timeouts, try fallback
+// logins and databases, ignore user-defined session defaults, and translate driver errors into PostgresError codes.
+
+import { readFileSync } from 'node:fs';
+import type { Socket } from 'node:net';
+import type { ConnectionOptions as ConnectionOptionsOfTls } from 'node:tls';
+import type { SourceTls } from '@understudy/core/cluster';
+import pg from 'pg';
+import type { Account } from '../os/account.ts';
+import { errnoOf, PostgresError } from '../os/errors.ts';
+import { monotonicMs } from '../os/wait.ts';
+import { AGENT_DATABASE, type Login, SUPERUSER } from './credentials.ts';
+import type { TlsFilePaths } from './tls-files.ts';
+import { createSocketAsAccount } from './unix-socket.ts';
+
+/** The address and login for an administrative connection to a server. */
+export interface Endpoint {
+  readonly host: string;
+  readonly port: number;
+  readonly password: string;
+  /** Defaults to `postgres`. */
+  readonly user?: string;
+  /** The database to connect to. If absent, the agent database is tried first, then `postgres` and `template1`. */
+  readonly database?: string;
+  /** Other logins or addresses, tried in order if the server rejects this one. */
+  readonly fallbacks?: readonly (Login & Partial<Pick<Endpoint, 'host' | 'as'>>)[];
+  /** True if the role is a superuser, so that the session can also override superuser-only settings. */
+  readonly isSuperuser?: boolean;
+  /**
+   * Restricts the connection to SQL or to replication commands, for which a server may have different HBA rules. If
+   * absent, the connection takes both.
+   */
+  readonly protocol?: 'sql' | 'replication';
+  /**
+   * The operating-system account to connect as, for `peer` authentication on a Unix socket. `host` is then the socket
+   * directory.
+   */
+  readonly as?: Account | null;
+  /** The TLS files for connecting to a server on another machine. Null means no encryption. */
+  readonly tls?: TlsFilePaths | SourceTls | null;
+}
+
+export type { OpenedConnection };
+
+export interface ConnectionLogin extends Login {
+  readonly database: string;
+}
+
+export type Row = Readonly<Record<string, string | null>>;
+
+/**
+ * A connection to one server. By default it is a walsender connection to the agent database. Walsenders have their own
+ * limit (max_wal_senders), so clients cannot exhaust it, and they accept both SQL and replication commands. All values
+ * arrive as text.
+ */
+export interface Connection {
+  /** The role and database that the login succeeded with. */
+  readonly login: ConnectionLogin;
+  /** Runs one or more statements with the simple query protocol, and returns the rows of each. */
+  query(text: string): Promise<readonly (readonly Row[])[]>;
+  readonly client: pg.Client;
+  readonly socket: Socket;
+  /** The stream that carries the protocol: the socket itself, or the TLS layer on top of it. */
+  readonly stream: Socket;
+}
+
+export interface ConnectionOptions {
+  /** Limits the whole use, from the TCP connect to the last response. With null, only `signal` can end it. */
+  readonly timeoutMs: number | null;
+  readonly applicationName?: string;
+  readonly signal?: AbortSignal;
+}
+
+export const OBSERVER_APPLICATION_NAME = 'understudy_observer';
+
+/** Disables type parsing. Callers parse LSNs, 64-bit numbers and times themselves. */
+const AS_TEXT: pg.CustomTypesConfig = { getTypeParser: () => (value: unknown) => value };
+
+/**
+ * Opens a new connection, runs `use`, and closes it. At the timeout the socket is destroyed, whatever the server is
+ * doing. search_path is pg_catalog alone, because any user may have defined functions and operators in `public`. Throws
+ * `server-unresponsive`, `connection-refused`, `server-not-accepting`, `authentication-failed` or `query-failed`.
+ */
+export async function withConnection<T>(
+  endpoint: Endpoint,
+  options: ConnectionOptions,
+  use: (connection: Connection) => Promise<T>,
+): Promise<T> {
+  const end = options.timeoutMs === null ? null : monotonicMs() + options.timeoutMs;
+  const opened = await openConnection(endpoint, options);
+  try {
+    return await opened.runWithTimeout(
+      { ...options, timeoutMs: end === null ? null : Math.max(1, end - monotonicMs()) },
+      () => use(opened),
+    );
+  } finally {
+    opened.close();
+  }
+}
+
+/** Databases to try, in order, so that dropping or closing one of them does not lock the agent out. */
+const LOGIN_DATABASES: readonly string[] = [AGENT_DATABASE, 'postgres', 'template1'];
+
+/**
+ * Connects with the first login and database that the server accepts. Throws the same errors as withConnection. If all
+ * attempts fail, throws the first error, which concerns the login that should have worked.
+ */
+export async function openConnection(endpoint: Endpoint, options: ConnectionOptions): Promise<OpenedConnection> {
+  const end = options.timeoutMs === null ? null : monotonicMs() + options.timeoutMs;
+  let firstError: unknown = null;
+  const { fallbacks = [], ...first } = endpoint;
+  const databases = endpoint.database === undefined ? LOGIN_DATABASES : [endpoint.database];
+  for (const candidate of [first, ...fallbacks.map(other => ({ ...first, isSuperuser: false, ...other }))]) {
+    for (const database of databases) {
+      const opened = new OpenedConnection(candidate, database, options.applicationName);
+      const timeoutMs = end === null ? null : Math.max(1, end - monotonicMs());
+      try {
+        await opened.runWithTimeout({ ...options, timeoutMs }, () => opened.client.connect());
+        return opened;
+      } catch (error) {
+        opened.close();
+        // The socket may not exist if the server was not started by Understudy.
+        if (isMissingSocket(candidate, error)) break;
+        firstError ??= error;
+        if (!(error instanceof PostgresError)) throw error;
+        // Another database does not help if the role cannot authenticate at all.
+        if (error.code === 'authentication-failed') break;
+        if (error.code !== 'query-failed') throw error;
+      }
+    }
+  }
+  throw firstError ?? new PostgresError('connection-refused', `${endpoint.host}:${endpoint.port}: nobody listens`);
+}
+
+function isMissingSocket({ host }: Endpoint, error: unknown): boolean {
+  const errno = errnoOf(error) ?? errnoOf((error as Error).cause);
+  return host.startsWith('/') && (errno === 'ENOENT' || errno === 'EACCES' || errno === 'ECONNREFUSED');
+}
+
+/** A connection to a server that can be used once or repeatedly. Call `client.connect()` to connect it. */
+class OpenedConnection implements Connection {
+  readonly login: ConnectionLogin;
+  readonly client: pg.Client;
+  readonly socket: Socket;
+  readonly #endpoint: Endpoint;
+  #abortReason: unknown = null;
+  #isBroken = false;
+
+  constructor(endpoint: Endpoint, database: string, applicationName: string = OBSERVER_APPLICATION_NAME) {
+    this.#endpoint = endpoint;
+    this.login = { user: endpoint.user ?? SUPERUSER, password: endpoint.password, database };
+    this.socket = createSocketAsAccount(endpoint.as ?? null);
+    this.client = newClient(endpoint, database, applicationName, this.socket);
+    // The call in progress, if any, also rejects with this error.
+    this.client.on('error', () => {
+      this.#isBroken = true;
+    });
+  }
+
+  /** True if either side has closed the connection. */
+  get isClosed(): boolean {
+    return this.#isBroken || this.socket.destroyed || this.socket.readableEnded || this.socket.writableEnded;
+  }
+
+  /**
+   * Runs `use` with its own timeout. On timeout or abort the connection is destroyed. Throws the same errors as
+   * withConnection.
+   */
+  async runWithTimeout<T>(
+    { timeoutMs, signal }: Omit<ConnectionOptions, 'applicationName'>,
+    use: () => Promise<T>,
+  ): Promise<T> {
+    const stop = (reason: unknown): void => {
+      this.#abortReason ??= reason;
+      this.socket.destroy();
+    };
+    const onAbort = (): void => stop(signal?.reason);
+    const timer =
+      timeoutMs === null ? null : setTimeout(() => stop(unresponsiveError(this.#endpoint, timeoutMs)), timeoutMs);
+    signal?.addEventListener('abort', onAbort, { once: true });
+    try {
+      signal?.throwIfAborted();
+      return await use();
+    } catch (error) {
+      throw this.#abortReason ?? translateError(this.#endpoint, error);
+    } finally {
+      if (timer) clearTimeout(timer);
+      signal?.removeEventListener('abort', onAbort);
+    }
+  }
+
+  get stream(): Socket {
+    return this.client.connection.stream as Socket;
+  }
+
+  async query(text: string): Promise<readonly (readonly Row[])[]> {
+    const result = (await this.client.query(text)) as pg.QueryResult<Row> | pg.QueryResult<Row>[];
+    return (Array.isArray(result) ? result : [result]).map(({ rows }) => rows);
+  }
+
+  /** Sends Terminate if the server is still connected, and closes the socket without waiting for a response. */
+  close(): void {
+    this.client.end().catch(() => undefined);
+    this.socket.destroySoon();
+  }
+}
+
+/**
+ * Overrides role, database and server defaults that would break monitoring: an isolation level that a replica rejects,
+ * another role, a timeout, or a missing library. Settings in the startup packet take precedence over all of these
+ * (GucSource in guc.h).
+ */
+const SESSION_SETTINGS = [
+  'search_path=pg_catalog',
+  'client_encoding=UTF8',
+  'role=none',
+  'default_transaction_isolation=read\\ committed',
+  'default_transaction_read_only=off',
+  'default_transaction_deferrable=off',
+  'statement_timeout=0',
+  'lock_timeout=0',
+  'idle_session_timeout=0',
+  'idle_in_transaction_session_timeout=0',
+  'local_preload_libraries=',
+];
+/** Settings that only a superuser may change. */
+const SUPERUSER_SESSION_SETTINGS = [
+  'session_preload_libraries=',
+  'log_statement=none',
+  'log_min_duration_statement=-1',
+];
+
+function newClient(endpoint: Endpoint, database: string, applicationName: string, socket: Socket): pg.Client {
+  const config: pg.ClientConfig & { replication: string } = {
+    host: endpoint.host,
+    port: endpoint.port,
+    user: endpoint.user ?? SUPERUSER,
+    password: endpoint.password,
+    database,
+    ssl: endpoint.tls
+      ? 'mode' in endpoint.tls
+        ? sourceTlsOptions(endpoint.tls)
+        : memberTlsOptions(endpoint.tls)
+      : false,
+    application_name: applicationName,
+    options: [...SESSION_SETTINGS, ...(endpoint.isSuperuser ? SUPERUSER_SESSION_SETTINGS : [])]
+      .map(setting => `-c ${setting}`)
+      .join(' '),
+    replication: { sql: '', replication: 'true', both: 'database' }[endpoint.protocol ?? 'both'],
+    types: AS_TEXT,
+    stream: () => socket,
+  };
+  return new pg.Client(config);
+}
+
+/**
+ * Mirrors the TLS settings of replication (see memberTlsConninfo): any certificate signed by the cluster's CA
+ * identifies a machine of the cluster, so the host name is not checked.
+ */
+function memberTlsOptions({ ca, cert, key }: TlsFilePaths): ConnectionOptionsOfTls {
+  return {
+    ca: readFileSync(ca, 'utf8'),
+    cert: readFileSync(cert, 'utf8'),
+    key: readFileSync(key, 'utf8'),
+    minVersion: 'TLSv1.2',
+    checkServerIdentity: () => undefined,
+  };
+}
+
+/** Behaves as libpq does for the same sslmode. */
+function sourceTlsOptions({ mode, rootCert, cert, key }: SourceTls): ConnectionOptionsOfTls | false {
+  if (mode === 'disable') return false;
+  return {
+    ...(rootCert === null ? {} : { ca: readFileSync(rootCert, 'utf8') }),
+    ...(cert === null || key === null ? {} : { cert: readFileSync(cert, 'utf8'), key: readFileSync(key, 'utf8') }),
+    minVersion: 'TLSv1.2',
+    ...(mode === 'require' ? { rejectUnauthorized: false } : {}),
+    ...(mode === 'verify-full' ? {} : { checkServerIdentity: () => undefined }),
+  };
+}
+
+function unresponsiveError({ host, port }: Endpoint, timeoutMs: number): PostgresError {
+  return new PostgresError('server-unresponsive', `${host}:${port} did not answer within ${timeoutMs} ms`);
+}
+
+const NETWORK_ERRORS: ReadonlySet<string> = new Set([
+  'ECONNREFUSED',
+  'ECONNRESET',
+  'EPIPE',
+  'EHOSTUNREACH',
+  'ENETUNREACH',
+  'ETIMEDOUT',
+  'ENOTFOUND',
+  'EAI_AGAIN',
+]);
+
+function translateError({ host, port }: Endpoint, error: unknown): unknown {
+  if (error instanceof PostgresError) return error;
+  const at = `${host}:${port}`;
+  const message = error instanceof Error ? error.message : String(error);
+  if (error instanceof pg.DatabaseError) {
+    // cannot_connect_now, admin_shutdown and crash_shutdown: the server is starting, stopping or not yet consistent.
+    if (error.code === '57P03' || error.code === '57P01' || error.code === '57P02')
+      return new PostgresError('server-not-accepting', `${at}: ${message}`, { cause: error });
+    if (error.code?.startsWith('28'))
+      return new PostgresError('authentication-failed', `${at}: ${message}`, { cause: error });
+    return new PostgresError('query-failed', `${at}: ${message}`, {
+      cause: error,
+      ...(error.detail ? { detail: error.detail } : {}),
+    });
+  }
+  // The message that `pg` uses for an empty password.
+  if (message.startsWith('SASL') && message.includes('client password must be'))
+    return new PostgresError('authentication-failed', `${at}: the server asks for a password, and none was given`, {
+      cause: error,
+    });
+  if (NETWORK_ERRORS.has(errnoOf(error) ?? ''))
+    return new PostgresError('connection-refused', `${at}: ${message}`, { cause: error });
+  // The messages that `pg` uses for a connection that closed during or before a query.
+  if (message.startsWith('Connection terminated') || message.includes('is not queryable'))
+    return new PostgresError('server-not-accepting', `${at}: ${message}`, { cause: error });
+  return error;
+}

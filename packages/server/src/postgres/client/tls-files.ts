@@ -1,0 +1,47 @@
+// Installs this machine's TLS certificate and key where PostgreSQL can use them.
+
+import { readFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import type { Account } from '../os/account.ts';
+import { errnoOf } from '../os/errors.ts';
+import { makePrivateDirectory, restrictMode, writeFileAtomically } from '../os/files.ts';
+
+/** The paths of the CA certificate, the machine's certificate and its key, in PEM format. */
+export interface TlsFilePaths {
+  readonly ca: string;
+  readonly cert: string;
+  readonly key: string;
+}
+
+/** Returns the paths of the files that installTls writes into `directory`. */
+export function tlsPaths(directory: string): TlsFilePaths {
+  return { ca: join(directory, 'ca.crt'), cert: join(directory, 'machine.crt'), key: join(directory, 'machine.key') };
+}
+
+/**
+ * Copies the TLS files into a directory that only PostgreSQL's account can read, because PostgreSQL rejects a key with
+ * another owner. Returns true if a file changed.
+ */
+export async function installTls(account: Account | null, sources: TlsFilePaths, directory: string): Promise<boolean> {
+  await makePrivateDirectory(account, directory);
+  const targets = tlsPaths(directory);
+  let changed = false;
+  // Write the key last. A server that reloads in between finds a mismatched pair, and keeps its current one.
+  for (const part of ['ca', 'cert', 'key'] as const) {
+    const text = await readFile(sources[part], 'utf8');
+    if (text === (await readIfExists(targets[part]))) continue;
+    await writeFileAtomically(account, targets[part], text);
+    changed = true;
+  }
+  await restrictMode(targets.key, 0o600);
+  return changed;
+}
+
+async function readIfExists(path: string): Promise<string | null> {
+  try {
+    return await readFile(path, 'utf8');
+  } catch (error) {
+    if (errnoOf(error) === 'ENOENT') return null;
+    throw error;
+  }
+}

@@ -1,0 +1,62 @@
+// The location of a member's Unix socket, and connecting to it as PostgreSQL's account.
+
+import { Socket } from 'node:net';
+import { join } from 'node:path';
+import type { Account } from '../os/account.ts';
+
+/**
+ * Returns a socket that connects as this account, for `peer` authentication. The kernel records the effective user at
+ * the time of connect(2), which Node.js calls synchronously. Only root can switch users; otherwise, or with null, the
+ * socket connects as the current user.
+ */
+export function createSocketAsAccount(account: Account | null): Socket {
+  const socket = new Socket();
+  if (account === null || process.geteuid?.() !== 0) return socket;
+  const connect = socket.connect.bind(socket) as (...args: unknown[]) => Socket;
+  socket.connect = ((...args: unknown[]) => {
+    const gid = process.getegid!();
+    process.setegid!(account.gid);
+    process.seteuid!(account.uid);
+    try {
+      return connect(...args);
+    } finally {
+      process.seteuid!(0);
+      process.setegid!(gid);
+    }
+  }) as typeof socket.connect;
+  return socket;
+}
+
+/** sockaddr_un holds 104 bytes on macOS and the BSDs and 108 on Linux, including the terminating zero. */
+const MAX_PATH_BYTES = 103;
+/** PostgreSQL's name for the socket of a port (UNIXSOCK_PATH in src/include/libpq/pqcomm.h). */
+const socketName = (port: number | string): string => `.s.PGSQL.${port}`;
+const LONGEST_NAME = socketName(65_535);
+/** Matches the names of sockets and their lock files. */
+const SOCKET_FILE = /^\.s\.PGSQL\.\d+(\.lock)?$/;
+
+/**
+ * Returns the socket directory of a member's server. This is the member directory, which only the server's account may
+ * enter. Returns null if the path is too long for a socket, or on Windows.
+ */
+export function socketDirectory(memberDirectory: string, platform: NodeJS.Platform = process.platform): string | null {
+  const fits = Buffer.byteLength(join(memberDirectory, LONGEST_NAME)) <= MAX_PATH_BYTES;
+  return fits && platform !== 'win32' ? memberDirectory : null;
+}
+
+/** Returns the path of the server's socket, or null if it has none. */
+export function socketPath(memberDirectory: string, port: number): string | null {
+  const directory = socketDirectory(memberDirectory);
+  return directory === null ? null : join(directory, socketName(port));
+}
+
+export function isSocketFile(name: string): boolean {
+  return SOCKET_FILE.test(name);
+}
+
+/**
+ * Formats a value for `unix_socket_directories`. Each directory is quoted, so that it may contain commas and spaces.
+ */
+export function formatSocketDirectories(directories: readonly string[]): string {
+  return directories.map(directory => `"${directory.replaceAll('"', '""')}"`).join(', ');
+}

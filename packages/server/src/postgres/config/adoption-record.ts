@@ -1,0 +1,85 @@
+// Reads and writes adopted.json, the file that marks a member as an adopted server and records what is needed to
+// release it again.
+
+import { existsSync } from 'node:fs';
+import { readFile, rm } from 'node:fs/promises';
+import { join } from 'node:path';
+import { UnderstudyError } from '@understudy/core/cluster';
+import * as z from 'zod';
+import type { Account } from '../os/account.ts';
+import { errnoOf } from '../os/errors.ts';
+import { writeFileAtomically } from '../os/files.ts';
+
+/**
+ * The file locations and original configuration of an adopted server. The record is kept in the member directory from
+ * the first change to the server until its release.
+ */
+export interface AdoptionRecord {
+  readonly schema: 1;
+  readonly dataDirectory: string;
+  /** The paths of postgresql.conf and pg_hba.conf, which may be outside the data directory. */
+  readonly configFile: string;
+  readonly hbaFile: string;
+  readonly listenAddresses: string;
+  readonly socketDirectories: readonly string[];
+  readonly maxWalSenders: number;
+  readonly maxReplicationSlots: number;
+  /** Debian's start.conf, which is set to `disabled` while the server is adopted. Null if there is none. */
+  readonly startFile: string | null;
+  /** The slot that the replica streamed from before its adoption. */
+  readonly formerSlot: string | null;
+  /** The contents of the configuration files before the adoption. */
+  readonly originals: { readonly config: string; readonly hba: string; readonly auto: string };
+}
+
+const text = z.string();
+const schema: z.ZodType<AdoptionRecord> = z.strictObject({
+  schema: z.literal(1),
+  dataDirectory: text.min(1),
+  configFile: text.min(1),
+  hbaFile: text.min(1),
+  listenAddresses: text,
+  socketDirectories: z.array(text),
+  maxWalSenders: z.number().int(),
+  maxReplicationSlots: z.number().int(),
+  startFile: text.nullable(),
+  formerSlot: text.nullable(),
+  originals: z.strictObject({ config: text, hba: text, auto: text }),
+});
+
+const recordPath = (memberDirectory: string): string => join(memberDirectory, 'adopted.json');
+
+/** Returns the member's adoption record, or null if its server was not adopted. Throws `state-corrupt`. */
+export async function readAdoptionRecord(memberDirectory: string): Promise<AdoptionRecord | null> {
+  const path = recordPath(memberDirectory);
+  try {
+    return schema.parse(JSON.parse(await readFile(path, 'utf8')));
+  } catch (error) {
+    if (errnoOf(error) === 'ENOENT') return null;
+    throw new UnderstudyError('state-corrupt', { path, why: (error as Error).message }, { cause: error });
+  }
+}
+
+/** True if the member has an adoption record. */
+export function isAdopted(memberDirectory: string): boolean {
+  return existsSync(recordPath(memberDirectory));
+}
+
+/** Returns the member's data directory, whether or not its server was adopted. Throws `state-corrupt`. */
+export async function resolveDataDirectory(memberDirectory: string): Promise<string> {
+  const record = isAdopted(memberDirectory) ? await readAdoptionRecord(memberDirectory) : null;
+  return record?.dataDirectory ?? join(memberDirectory, 'data');
+}
+
+/** Writes the record durably. The mode is 0600, because the saved configuration files may contain passwords. */
+export async function writeAdoptionRecord(
+  account: Account | null,
+  memberDirectory: string,
+  record: AdoptionRecord,
+): Promise<void> {
+  await writeFileAtomically(account, recordPath(memberDirectory), `${JSON.stringify(record, null, 2)}\n`);
+}
+
+export async function removeAdoptionRecord(memberDirectory: string): Promise<void> {
+  await rm(recordPath(memberDirectory), { force: true });
+}

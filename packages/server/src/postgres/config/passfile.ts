@@ -1,0 +1,64 @@
+// Manages the password file that a replica's walreceiver authenticates with.
+//
+// The file is named after the application_name, and is stored outside the data directory. Deleting it makes isolation
+// certain: a startup process that has not yet seen the cleared primary_conninfo may start one more walreceiver, but
+// that one cannot authenticate. A later upstream uses another name, so the old file never reappears.
+
+import { existsSync, lchownSync, mkdirSync, readdirSync, readFileSync, rmSync } from 'node:fs';
+import { join } from 'node:path';
+import type { Account } from '../os/account.ts';
+import { errnoOf } from '../os/errors.ts';
+import { replaceFile } from '../os/files.ts';
+
+/** Returns the path of the password file for this application_name. */
+export function passfilePath(passfileDirectory: string, applicationName: string): string {
+  return join(passfileDirectory, `${applicationName}.pgpass`);
+}
+
+/**
+ * Writes the password file for one application_name, and deletes all others. This is repeated at every start, so it
+ * need not survive a machine crash.
+ */
+export function grantStreaming(
+  account: Account | null,
+  passfileDirectory: string,
+  applicationName: string,
+  password: string,
+): void {
+  mkdirSync(passfileDirectory, { recursive: true, mode: 0o700 });
+  if (account) lchownSync(passfileDirectory, account.uid, account.gid);
+  const path = passfilePath(passfileDirectory, applicationName);
+  removeExcept(passfileDirectory, path);
+  replaceFile(account, path, formatPassfileLine(password));
+}
+
+/**
+ * Updates the password if the file exists. It is synchronous, like revokeStreaming, so that it can never recreate a
+ * file that was just deleted.
+ */
+export function updatePassfile(account: Account | null, path: string, password: string): void {
+  if (existsSync(path) && readFileSync(path, 'utf8') !== formatPassfileLine(password))
+    replaceFile(account, path, formatPassfileLine(password));
+}
+
+function formatPassfileLine(password: string): string {
+  return `*:*:*:*:${password.replace(/[\\:]/g, '\\$&')}\n`;
+}
+
+/** Deletes all password files, so that no walreceiver can authenticate from now on. */
+export function revokeStreaming(passfileDirectory: string): void {
+  removeExcept(passfileDirectory, null);
+}
+
+function removeExcept(directory: string, kept: string | null): void {
+  let names: readonly string[];
+  try {
+    names = readdirSync(directory);
+  } catch (error) {
+    if (errnoOf(error) === 'ENOENT') return;
+    throw error;
+  }
+  for (const path of names.map(name => join(directory, name))) {
+    if (path !== kept) rmSync(path, { force: true });
+  }
+}

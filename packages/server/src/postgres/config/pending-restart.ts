@@ -1,0 +1,42 @@
+// Finds the settings of a running server that are waiting for a restart.
+
+import { HOT_STANDBY_SETTINGS, type StandbyLimits } from '@understudy/core/cluster';
+import type { Connection } from '../client/connection.ts';
+
+/** The settings that a restart of a running server would change. */
+export interface PendingSettings {
+  readonly pendingRestart: readonly string[];
+  readonly limits: StandbyLimits;
+}
+
+const HOT_STANDBY_NAMES_SQL = HOT_STANDBY_SETTINGS.map(name => `'${name}'`).join(', ');
+/**
+ * Matches settings that the agent passes on the command line. These include limits raised to the primary's values on a
+ * replica (see computeStandbyArgs).
+ */
+const SET_BY_AGENT_SQL = `(s.name IN ('unix_socket_directories', 'config_file', 'data_directory') OR (s.source = 'command line' AND s.name IN (${HOT_STANDBY_NAMES_SQL})))`;
+
+/**
+ * A setting that is no longer in any file reverts to its built-in default. The agent's command-line settings always
+ * differ from the files, and every reload would mark them as pending, so they are excluded. An adopted server's
+ * original command-line settings are included, because they end with the next start.
+ */
+const PENDING_SQL = `SELECT s.name, s.setting, s.pending_restart AND NOT ${SET_BY_AGENT_SQL} AS pending,
+  coalesce(f.setting, CASE WHEN s.pending_restart THEN s.boot_val ELSE s.setting END) AS configured
+  FROM pg_catalog.pg_settings s LEFT JOIN (SELECT DISTINCT ON (pg_catalog.lower(name)) pg_catalog.lower(name) AS name, setting
+    FROM pg_catalog.pg_file_settings ORDER BY pg_catalog.lower(name), seqno DESC) f ON f.name = pg_catalog.lower(s.name)
+  WHERE (s.pending_restart AND NOT ${SET_BY_AGENT_SQL}) OR s.name IN (${HOT_STANDBY_NAMES_SQL}) ORDER BY s.name`;
+
+/**
+ * Returns the settings that await a restart, and the running and configured standby limits. Throws connection errors.
+ */
+export async function readPending(connection: Connection): Promise<PendingSettings> {
+  const [rows = []] = await connection.query(PENDING_SQL);
+  const limits = rows.filter(row => (HOT_STANDBY_SETTINGS as readonly string[]).includes(row['name'] ?? ''));
+  const table = (column: 'setting' | 'configured'): Record<string, number> =>
+    Object.fromEntries(limits.map(row => [row['name'], Number(row[column])] as const));
+  return {
+    pendingRestart: rows.filter(row => row['pending'] === 't').map(row => row['name'] ?? ''),
+    limits: { running: table('setting'), configured: table('configured') },
+  };
+}

@@ -1,0 +1,249 @@
+// Reads and writes the configuration files in a data directory. postgresql.conf includes three files, of which later
+// ones win: understudy-defaults.conf, user.conf, and understudy.conf with the settings that failover depends on.
+
+import { readFileSync } from 'node:fs';
+import { appendFile, copyFile, readFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import { type Account, chownToAccount } from '../os/account.ts';
+import { errnoOf, PostgresError } from '../os/errors.ts';
+import { exists, replaceFile, syncDirectory, syncFile, writeFileAtomically } from '../os/files.ts';
+import {
+  managedSettingNames,
+  REPLICATION_ROLE,
+  type ReplicationSettings,
+  readReplicationSettings,
+  renderConfig,
+  renderDefaults,
+  type ServerSettings,
+} from './settings.ts';
+
+export const CONFIG_INCLUDE_LINES = `
+# Added by Understudy: the last one that sets a value wins.
+include = 'understudy-defaults.conf'
+include_if_exists = 'user.conf'
+include = 'understudy.conf'
+`;
+
+/**
+ * Adds the include lines to a fresh postgresql.conf, and writes user.conf and a pg_hba.conf that requires SCRAM for
+ * everyone. With TLS between members, replication connections must also present a cluster certificate.
+ */
+export async function installSettingsFiles(
+  account: Account | null,
+  dataDirectory: string,
+  streaming: 'password' | 'certificate',
+): Promise<void> {
+  await appendFile(join(dataDirectory, 'postgresql.conf'), CONFIG_INCLUDE_LINES);
+  await writeFileAtomically(account, join(dataDirectory, 'pg_hba.conf'), renderHba(streaming));
+  await writeFileAtomically(account, join(dataDirectory, 'user.conf'), USER_CONF);
+}
+
+/** The configuration files in a data directory that users may have edited. */
+export const USER_CONFIG_FILES: readonly string[] = [
+  'postgresql.conf',
+  'postgresql.auto.conf',
+  'user.conf',
+  'pg_hba.conf',
+  'pg_ident.conf',
+];
+
+/** Copies the user-editable configuration, including the HBA rules, from one data directory to another. */
+export async function copySettingsFiles(account: Account | null, from: string, to: string): Promise<void> {
+  for (const name of USER_CONFIG_FILES) {
+    if (!(await exists(join(from, name)))) continue;
+    await copyFile(join(from, name), join(to, name));
+    await chownToAccount(account, join(to, name));
+  }
+}
+
+const USER_CONF = '# Your own PostgreSQL settings. Understudy never touches this file.\n';
+
+/**
+ * Adapts the configuration of a copy of another cluster's data. Adds the include lines if they are missing, and
+ * replaces pg_hba.conf, because the other cluster may require certificates that this one does not have.
+ */
+export async function adoptSettingsFiles(
+  account: Account | null,
+  dataDirectory: string,
+  streaming: 'password' | 'certificate',
+): Promise<void> {
+  const path = join(dataDirectory, 'postgresql.conf');
+  const text = readIfExists(path);
+  const hasIncludes = text.includes("include = 'understudy.conf'");
+  if (!hasIncludes) {
+    await writeFileAtomically(account, path, `${text}${CONFIG_INCLUDE_LINES}`);
+    await writeFileAtomically(account, join(dataDirectory, 'user.conf'), USER_CONF);
+  }
+  await writeFileAtomically(account, join(dataDirectory, 'pg_hba.conf'), renderHba(streaming));
+}
+
+/**
+ * Creates any missing configuration files. A clone lacks them if its source is an adopted server that keeps them
+ * outside its data directory.
+ */
+export async function completeSettingsFiles(
+  account: Account | null,
+  dataDirectory: string,
+  streaming: 'password' | 'certificate',
+): Promise<void> {
+  const config = join(dataDirectory, 'postgresql.conf');
+  if (!(await exists(config))) await writeFileAtomically(account, config, '');
+  if (!readIfExists(config).includes("'understudy.conf'")) await appendFile(config, CONFIG_INCLUDE_LINES);
+  for (const [name, text] of [
+    ['pg_hba.conf', renderHba(streaming)],
+    ['pg_ident.conf', ''],
+  ] as const) {
+    const path = join(dataDirectory, name);
+    if (!(await exists(path))) await writeFileAtomically(account, path, text);
+  }
+}
+
+/**
+ * Returns the default pg_hba.conf. With TLS between members, only local connections may be unencrypted, and the
+ * replication role must present a cluster certificate as well as its password on every TCP connection.
+ */
+export function renderHba(streaming: 'password' | 'certificate'): string {
+  const lines =
+    streaming === 'password'
+      ? ['local    all              all  scram-sha-256', 'host     all,replication  all  all  scram-sha-256']
+      : [
+          'local    all              all  scram-sha-256',
+          `hostssl  all,replication  ${REPLICATION_ROLE}  all  scram-sha-256 clientcert=verify-ca`,
+          `host     all,replication  ${REPLICATION_ROLE}  all  reject`,
+          'host     all              all  samehost  scram-sha-256',
+          'hostssl  all              all  all  scram-sha-256',
+          'hostssl  replication      all  all  scram-sha-256 clientcert=verify-ca',
+        ];
+  return `# TYPE  DATABASE  USER  ADDRESS  METHOD\n${lines.join('\n')}\n`;
+}
+
+/** The inputs from which Understudy's configuration files are generated. */
+export interface ManagedConfigInputs {
+  readonly account: Account | null;
+  readonly dataDirectory: string;
+  /** PostgreSQL's major version. */
+  readonly major: number;
+  readonly settings: ServerSettings;
+  readonly replication: ReplicationSettings;
+  readonly passfile: string;
+}
+
+/** Returns the HBA rules for Understudy's roles. They go at the top of pg_hba.conf, and match no other role. */
+export function managedHbaLines(options: {
+  readonly streaming: 'password' | 'certificate';
+  readonly roles: readonly string[];
+}): readonly string[] {
+  const line = (kind: 'host' | 'hostssl', roles: readonly string[], address: string, method: string): string =>
+    `${kind}  all,replication  ${roles.join(',')}  ${address}  ${method}`;
+  const local = `local  all  ${options.roles.join(',')}  scram-sha-256`;
+  if (options.streaming === 'password') return [local, line('host', options.roles, 'all', 'scram-sha-256')];
+  const others = options.roles.filter(role => role !== REPLICATION_ROLE);
+  return [
+    local,
+    line('hostssl', [REPLICATION_ROLE], 'all', 'scram-sha-256 clientcert=verify-ca'),
+    line('host', [REPLICATION_ROLE], 'all', 'reject'),
+    line('host', others, 'samehost', 'scram-sha-256'),
+    line('hostssl', others, 'all', 'scram-sha-256'),
+  ];
+}
+
+/** Durably writes all of Understudy's configuration files. They take effect at the next start or reload. */
+export async function writeSettings(files: ManagedConfigInputs): Promise<void> {
+  const { account, dataDirectory, major, settings } = files;
+  await Promise.all([
+    writeFileAtomically(account, join(dataDirectory, 'understudy-defaults.conf'), renderDefaults(settings)),
+    removeOverrides(account, dataDirectory, major),
+    writeFileAtomically(account, managedConfigPath(dataDirectory), renderManagedConfig(files)),
+  ]);
+}
+
+/**
+ * Writes the defaults and the operator's settings, if they have changed. They take effect at the next start or reload.
+ */
+export async function writeDefaults(
+  account: Account | null,
+  dataDirectory: string,
+  settings: ServerSettings,
+): Promise<'written' | 'same'> {
+  const path = join(dataDirectory, 'understudy-defaults.conf');
+  const text = renderDefaults(settings);
+  if (readIfExists(path) === text) return 'same';
+  await writeFileAtomically(account, path, text);
+  return 'written';
+}
+
+/**
+ * Rewrites understudy.conf for a running server, without fsync (see replaceFile). That is safe because every start
+ * rewrites the file, except for a primary's synchronous names, which need syncSettings.
+ */
+export async function changeSettings(files: ManagedConfigInputs): Promise<void> {
+  const { account, dataDirectory, major } = files;
+  await removeOverrides(account, dataDirectory, major);
+  replaceFile(account, managedConfigPath(dataDirectory), renderManagedConfig(files));
+}
+
+/** Makes the changes of changeSettings durable. */
+export async function syncSettings(dataDirectory: string): Promise<void> {
+  await syncFile(managedConfigPath(dataDirectory));
+  await syncDirectory(dataDirectory);
+}
+
+function renderManagedConfig({ major, settings, replication, passfile }: ManagedConfigInputs): string {
+  return renderConfig(major, settings, replication, passfile);
+}
+
+function managedConfigPath(dataDirectory: string): string {
+  return join(dataDirectory, 'understudy.conf');
+}
+
+/** Returns the replication settings that were last written to a data directory. Throws `data-directory-corrupt`. */
+export async function loadReplicationSettings(dataDirectory: string): Promise<ReplicationSettings> {
+  const replication = readReplicationSettings(await readFile(managedConfigPath(dataDirectory), 'utf8'));
+  if (!replication)
+    throw new PostgresError(
+      'data-directory-corrupt',
+      `${managedConfigPath(dataDirectory)} was not written by Understudy`,
+    );
+  return replication;
+}
+
+/**
+ * Removes the settings that failover depends on from postgresql.auto.conf, which ALTER SYSTEM writes and which
+ * overrides all other files. Returns the names that were removed.
+ */
+export async function removeOverrides(
+  account: Account | null,
+  dataDirectory: string,
+  major: number,
+): Promise<readonly string[]> {
+  const path = join(dataDirectory, 'postgresql.auto.conf');
+  const text = readIfExists(path);
+  const managed = managedSettingNames(major);
+  const names = text
+    .split('\n')
+    .map(parseSettingName)
+    .filter(name => managed.has(name));
+  if (names.length > 0) await writeFileAtomically(account, path, withoutSettings(text, managed));
+  return names;
+}
+
+function readIfExists(path: string): string {
+  try {
+    return readFileSync(path, 'utf8');
+  } catch (error) {
+    if (errnoOf(error) === 'ENOENT') return '';
+    throw error;
+  }
+}
+
+/** Drops the lines that set one of the names. */
+export function withoutSettings(config: string, names: ReadonlySet<string>): string {
+  return config
+    .split('\n')
+    .filter(line => !names.has(parseSettingName(line)))
+    .join('\n');
+}
+
+function parseSettingName(line: string): string {
+  return (/^\s*([\w.]+)\s*[= ]/.exec(line)?.[1] ?? '').toLowerCase();
+}

@@ -1,0 +1,342 @@
+// Defines the PostgreSQL settings that Understudy manages, and renders them as the text of understudy.conf and
+// understudy-defaults.conf. Nothing here touches the disk.
+
+import {
+  type HOT_STANDBY_SETTINGS,
+  type PostgresSettings,
+  parseReplicationName,
+  parseStreamName,
+  REPLICATION_ROLE,
+  type SourceSpec,
+  type SourceTls,
+} from '@understudy/core/cluster';
+import { memberSlotName } from '@understudy/core/failover';
+import { formatConninfo } from '../client/conninfo.ts';
+import { AGENT_DATABASE } from '../client/credentials.ts';
+import { type TlsFilePaths, tlsPaths } from '../client/tls-files.ts';
+import { renderSynchronousNames, type SynchronousNames } from './synchronous-names.ts';
+
+/** The server that a replica streams from. */
+export interface Upstream {
+  readonly host: string;
+  readonly port: number;
+  /**
+   * Contains the member and the term, such as n2_t7. An older primary's synchronous names do not include it, so the
+   * replica cannot acknowledge that primary's commits by accident.
+   */
+  readonly applicationName: string;
+  /** Physical slot on the upstream, or null. */
+  readonly slotName: string | null;
+  /** The role and TLS settings to use if the upstream belongs to another cluster, of which this one is a standby. */
+  readonly source?: SourceSpec;
+}
+
+/**
+ * The settings that change while a server runs. They are also stored in a comment in understudy.conf, so that a
+ * restarted agent can read them back.
+ */
+export interface ReplicationSettings {
+  readonly synchronousNames: SynchronousNames;
+  /** Null if the server streams from no upstream. */
+  readonly upstream: Upstream | null;
+}
+
+/** No upstream and blocked synchronous names: the server neither receives WAL nor acknowledges commits. */
+export const ISOLATED_REPLICATION: ReplicationSettings = { synchronousNames: { kind: 'blocked' }, upstream: null };
+
+/** The settings of a server that do not depend on its role. */
+export interface ServerSettings {
+  readonly port: number;
+  /** listen_addresses. Defaults to `127.0.0.1`. */
+  readonly listenAddress: string;
+  /** The operator's settings, which override the defaults. */
+  readonly operator: PostgresSettings;
+  readonly walLevel: 'replica' | 'logical';
+  /** max_wal_size in MiB: how much WAL may accumulate before a checkpoint. */
+  readonly maxWalMb: number;
+  /** max_slot_wal_keep_size in MiB: how much WAL the slots of absent members may retain. */
+  readonly slotWalKeepMb: number;
+  /** wal_keep_size in MiB: the WAL retained for members without a slot. */
+  readonly walKeepMb: number;
+  /** recovery_min_apply_delay, in milliseconds: above 0 on a delayed replica. */
+  readonly applyDelayMs: number;
+  /**
+   * The directory with this machine's certificate, readable by the server's account (see installTls). Null if members
+   * do not use TLS.
+   */
+  readonly tlsDirectory: string | null;
+  /** The settings that an adopted server retains. Null if Understudy created the server. */
+  readonly adopted: AdoptedSettings | null;
+}
+
+/**
+ * Settings of an adopted server that Understudy's configuration must preserve, because existing clients depend on them.
+ */
+export interface AdoptedSettings {
+  /** listen_addresses. */
+  readonly listenAddresses: string;
+  /** unix_socket_directories. */
+  readonly socketDirectories: readonly string[];
+  readonly maxWalSenders: number;
+  readonly maxReplicationSlots: number;
+}
+
+/** The minimum for max_replication_slots. */
+const MIN_REPLICATION_SLOTS = 32;
+
+export const DEFAULT_SETTINGS: Omit<ServerSettings, 'port'> = {
+  listenAddress: '127.0.0.1',
+  operator: {},
+  walLevel: 'logical',
+  maxWalMb: 2048,
+  slotWalKeepMb: 4096,
+  walKeepMb: 128,
+  applyDelayMs: 0,
+  tlsDirectory: null,
+  adopted: null,
+};
+
+/**
+ * Returns the WAL size limits for a disk of this size. They are the defaults, or a fraction of a small disk, so that
+ * WAL alone cannot fill it.
+ */
+export function computeWalLimits(
+  diskSizeBytes: number,
+): Pick<ServerSettings, 'maxWalMb' | 'slotWalKeepMb' | 'walKeepMb'> {
+  const share = (fraction: number, minMb: number, maxMb: number): number =>
+    Math.min(maxMb, Math.max(minMb, Math.floor((diskSizeBytes * fraction) / 1024 ** 2)));
+  return {
+    maxWalMb: share(0.1, 96, DEFAULT_SETTINGS.maxWalMb),
+    slotWalKeepMb: share(0.25, 96, DEFAULT_SETTINGS.slotWalKeepMb),
+    walKeepMb: share(0.05, 32, DEFAULT_SETTINGS.walKeepMb),
+  };
+}
+
+/** Returns the TLS files that this member presents to others, or null if members do not use TLS. */
+export function memberTlsFiles({ tlsDirectory }: ServerSettings): TlsFilePaths | null {
+  return tlsDirectory === null ? null : tlsPaths(tlsDirectory);
+}
+
+export { REPLICATION_ROLE };
+
+/**
+ * Quotes a value for a configuration file. Quotes are doubled, and so are backslashes, which the file's scanner treats
+ * as escapes (guc-file.l).
+ */
+export function quoteSetting(value: string): string {
+  return `'${value.replace(/\\/g, '\\\\').replace(/'/g, "''")}'`;
+}
+
+/**
+ * Returns the value of primary_conninfo. The password is in a separate file, so that deleting the file revokes the
+ * right to stream (see revokeStreaming).
+ */
+export function primaryConninfo(upstream: Upstream, passfile: string, tlsDirectory: string | null): string {
+  return formatConninfo({
+    host: upstream.host,
+    port: String(upstream.port),
+    user: upstream.source?.user ?? REPLICATION_ROLE,
+    passfile,
+    // Needed by sync_replication_slots, ignored by a walreceiver.
+    dbname: upstream.source ? 'postgres' : AGENT_DATABASE,
+    application_name: upstream.applicationName,
+    connect_timeout: '2',
+    keepalives: '1',
+    keepalives_idle: '1',
+    keepalives_interval: '1',
+    keepalives_count: '2',
+    tcp_user_timeout: '2500',
+    ...(upstream.source?.tls ? sourceTlsConninfo(upstream.source.tls) : memberTlsConninfo(tlsDirectory)),
+  });
+}
+
+/**
+ * Returns the libpq TLS options for connections between members. The CA is private to the cluster, so any certificate
+ * that it signed identifies a cluster machine, and the host name need not be verified. (libpq supports IP addresses in
+ * certificates only since version 15.)
+ */
+export function memberTlsConninfo(directory: string | null): Record<string, string> {
+  if (directory === null) return { sslmode: 'prefer' };
+  const { ca, cert, key } = tlsPaths(directory);
+  return { sslmode: 'verify-ca', sslrootcert: ca, sslcert: cert, sslkey: key };
+}
+
+/** Returns the libpq TLS options for connections to the source of a standby cluster or an import. */
+export function sourceTlsConninfo({ mode, rootCert, cert, key }: SourceTls): Record<string, string> {
+  const files = { sslrootcert: rootCert, sslcert: cert, sslkey: key };
+  const named = Object.entries(files).filter((entry): entry is [string, string] => entry[1] !== null);
+  return { sslmode: mode, ...Object.fromEntries(named) };
+}
+
+/** Understudy's defaults for the settings that must be at least as high on a standby as on its primary. */
+export const HOT_STANDBY_DEFAULTS: Readonly<Record<(typeof HOT_STANDBY_SETTINGS)[number], string>> = {
+  max_connections: '200',
+  max_worker_processes: '8',
+  max_wal_senders: '32',
+  max_prepared_transactions: '0',
+  max_locks_per_transaction: '64',
+};
+
+/**
+ * Renders understudy-defaults.conf, which user.conf may override: the defaults, followed by the operator's cluster-wide
+ * settings. An adopted server keeps its own defaults.
+ */
+export function renderDefaults(settings: ServerSettings): string {
+  if (settings.adopted !== null)
+    return renderLines(
+      '`postgres:` of the configuration of Understudy; written anew by it.',
+      Object.entries(settings.operator),
+    );
+  return renderLines(
+    'Defaults of Understudy, then `postgres:` of its configuration; written anew by it. To change one here alone, set it in user.conf.',
+    [
+      ['max_connections', HOT_STANDBY_DEFAULTS.max_connections],
+      ['shared_buffers', '128MB'],
+      // Queries must not delay replay for long, because fresh reads and promotions wait for it. Routers retry cancelled
+      // reads on the primary.
+      ['max_standby_streaming_delay', '1s'],
+      // A delayed replica would hold back vacuum on the primary by its whole delay.
+      ['hot_standby_feedback', settings.applyDelayMs > 0 ? 'off' : 'on'],
+      // A fresh read may have to wait for WAL records that no commit flushes. They should not be delayed by the default
+      // 200 ms.
+      ['wal_writer_delay', '10ms'],
+      ['checkpoint_timeout', '5min'],
+      ['max_wal_size', `${settings.maxWalMb}MB`],
+      ['log_line_prefix', '%m [%p] %q%u@%d '],
+      ['log_checkpoints', 'off'],
+      ['log_min_messages', 'warning'],
+      ...Object.entries(settings.operator),
+    ],
+  );
+}
+
+/**
+ * Renders understudy.conf: the settings that failover depends on. It is included last, so that no other included file
+ * overrides it. `passfile` is the path of the upstream's password file. Pure.
+ */
+export function renderConfig(
+  major: number,
+  settings: ServerSettings,
+  replication: ReplicationSettings,
+  passfile: string,
+): string {
+  const { upstream } = replication;
+  const lines: [string, string][] = [
+    ['listen_addresses', settings.adopted?.listenAddresses ?? settings.listenAddress],
+    ['port', String(settings.port)],
+    ['password_encryption', 'scram-sha-256'],
+    ['lc_messages', 'C'],
+    ['logging_collector', 'off'],
+    ['log_destination', 'stderr'],
+    ['fsync', 'on'],
+    ['full_page_writes', 'on'],
+    ['synchronous_commit', 'on'],
+    ['wal_level', settings.walLevel],
+    ['wal_log_hints', 'on'],
+    ['hot_standby', 'on'],
+    [
+      'max_wal_senders',
+      String(Math.max(Number(HOT_STANDBY_DEFAULTS.max_wal_senders), settings.adopted?.maxWalSenders ?? 0)),
+    ],
+    ['max_replication_slots', String(Math.max(MIN_REPLICATION_SLOTS, settings.adopted?.maxReplicationSlots ?? 0))],
+    ['wal_keep_size', `${settings.walKeepMb}MB`],
+    ['max_slot_wal_keep_size', `${settings.slotWalKeepMb}MB`],
+    // With the default of 5 s, a restarted primary would wait that long for its replicas.
+    ['wal_retrieve_retry_interval', '20ms'],
+    // An idle walreceiver requests a reply after half this time. That is often enough for a replica to prove that the
+    // primary is alive, and to veto a failover in time.
+    ['wal_receiver_timeout', '2000ms'],
+    ['wal_sender_timeout', '2000ms'],
+    ['wal_receiver_status_interval', '1s'],
+    ['tcp_keepalives_idle', '5'],
+    ['tcp_keepalives_interval', '1'],
+    ['tcp_keepalives_count', '3'],
+    ['recovery_target_timeline', 'latest'],
+    // A replica that has promised to receive no WAL must not fetch any from an archive either.
+    ['restore_command', ''],
+    ['recovery_min_apply_delay', `${settings.applyDelayMs}ms`],
+    // An automatic restart after a backend crash would reset shared memory, including the received position and the
+    // flag that makes commits wait, without the agent noticing. The postmaster exits instead, which the agent sees at
+    // once.
+    ['restart_after_crash', 'off'],
+    ['synchronous_standby_names', renderSynchronousNames(replication.synchronousNames)],
+    ['primary_conninfo', upstream ? primaryConninfo(upstream, passfile, settings.tlsDirectory) : ''],
+    ['primary_slot_name', upstream?.slotName ?? ''],
+  ];
+  if (settings.tlsDirectory !== null) {
+    const { ca, cert, key } = tlsPaths(settings.tlsDirectory);
+    lines.push(
+      ['ssl', 'on'],
+      ['ssl_ca_file', ca],
+      ['ssl_cert_file', cert],
+      ['ssl_key_file', key],
+      ['ssl_min_protocol_version', 'TLSv1.2'],
+    );
+  }
+  if (major >= 17) {
+    // Slots can only be synchronized from a primary. With a cascading upstream, PostgreSQL would retry forever.
+    const fromPrimary = upstream?.slotName && parseReplicationName(upstream.applicationName)?.upstream === null;
+    lines.push(['sync_replication_slots', fromPrimary && settings.walLevel === 'logical' ? 'on' : 'off']);
+    lines.push(['synchronized_standby_slots', cohortSlotNames(replication.synchronousNames).join(', ')]);
+  }
+  // The archive's slots are advanced manually, so PostgreSQL always sees them as idle. It would invalidate them, and
+  // lose their WAL, while the archive is unreachable.
+  if (major >= 18) lines.push(['idle_replication_slot_timeout', '0']);
+  const text = renderLines('Owned by Understudy and rewritten by it. Put your own settings into user.conf.', lines);
+  return `${STATE_PREFIX}${JSON.stringify(replication)}\n${text}`;
+}
+
+/**
+ * Returns the physical slots of the cohort (the synchronous standbys). A consumer of a logical failover slot only gets
+ * changes that all of them have, so any elected primary has everything that the consumer has seen. Otherwise the
+ * consumer could be ahead of the new primary, and would miss what that primary writes at those positions.
+ */
+function cohortSlotNames(names: SynchronousNames): readonly string[] {
+  if (names.kind !== 'quorum') return [];
+  return names.names.flatMap(name => parseStreamName(name)?.id ?? []).map(memberSlotName);
+}
+
+/**
+ * Backup tools leave these settings in postgresql.auto.conf. A primary ignores them, but a replica would stop replay at
+ * such a target, keep acknowledging commits, and be promoted without them.
+ */
+const RECOVERY_SETTINGS = [
+  'recovery_target',
+  'recovery_target_action',
+  'recovery_target_inclusive',
+  'recovery_target_lsn',
+  'recovery_target_name',
+  'recovery_target_time',
+  'recovery_target_xid',
+  'recovery_end_command',
+  'archive_cleanup_command',
+];
+
+/**
+ * Returns the names of the settings that ALTER SYSTEM must not override: those in understudy.conf, and those that end
+ * recovery.
+ */
+export function managedSettingNames(major: number): ReadonlySet<string> {
+  const text = renderConfig(major, { ...DEFAULT_SETTINGS, port: 1 }, ISOLATED_REPLICATION, '');
+  return new Set([...[...text.matchAll(/^(\w+) = /gm)].map(match => match[1] as string), ...RECOVERY_SETTINGS]);
+}
+
+const STATE_PREFIX = '# state: ';
+
+/**
+ * Parses the replication settings from the first line of understudy.conf. Returns null if Understudy did not write that
+ * line.
+ */
+export function readReplicationSettings(config: string): ReplicationSettings | null {
+  const line = config.split('\n', 1)[0] ?? '';
+  if (!line.startsWith(STATE_PREFIX)) return null;
+  try {
+    return JSON.parse(line.slice(STATE_PREFIX.length)) as ReplicationSettings;
+  } catch {
+    return null;
+  }
+}
+
+function renderLines(comment: string, lines: readonly (readonly [string, string])[]): string {
+  return `# ${comment}\n${lines.map(([name, value]) => `${name} = ${quoteSetting(value)}\n`).join('')}`;
+}

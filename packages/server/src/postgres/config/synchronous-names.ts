@@ -1,0 +1,69 @@
+// Models, renders and parses the values of synchronous_standby_names that Understudy uses.
+
+/**
+ * The standbys whose acknowledgement a commit waits for.
+ *
+ * Every server is `blocked` until a rule says otherwise: commits wait for a standby that never exists. An empty list
+ * would be unsafe, because commits would not wait at all after a promotion, or between the postmaster's start and the
+ * checkpointer's first reading of the configuration (SyncRepWaitForLSN in syncrep.c skips the wait until
+ * sync_standbys_defined is set).
+ */
+export type SynchronousNames =
+  | { readonly kind: 'blocked' }
+  /** `ANY acks (names)`, where the names are application_names such as n2_t7. */
+  | { readonly kind: 'quorum'; readonly acks: number; readonly names: readonly string[] }
+  /** Commits do not wait. Used only under a rule with `acks` 0. */
+  | { readonly kind: 'none' };
+
+const NONEXISTENT_STANDBY = 'understudy_nobody';
+
+const APPLICATION_NAME = /^[a-z][a-z0-9_]{0,62}$/;
+
+/**
+ * Returns the value for synchronous_standby_names. Throws RangeError on a name or count that PostgreSQL could interpret
+ * differently.
+ */
+export function renderSynchronousNames(names: SynchronousNames): string {
+  switch (names.kind) {
+    case 'blocked':
+      return `ANY 1 (${NONEXISTENT_STANDBY})`;
+    case 'none':
+      return '';
+    case 'quorum': {
+      if (!Number.isInteger(names.acks) || names.acks < 1 || names.acks > names.names.length) {
+        throw new RangeError(`acks ${names.acks} with ${names.names.length} names`);
+      }
+      const invalid = names.names.find(name => !APPLICATION_NAME.test(name));
+      if (invalid !== undefined) throw new RangeError(`not an application_name of ours: ${JSON.stringify(invalid)}`);
+      return `ANY ${names.acks} (${names.names.join(', ')})`;
+    }
+    default:
+      return names satisfies never;
+  }
+}
+
+/** Returns the names in a running server's synchronous_standby_names, or null if Understudy did not write the value. */
+export function parseSynchronousNames(value: string): readonly string[] | null {
+  if (value === '') return [];
+  const list = /^ANY \d+ \(([a-z0-9_, ]+)\)$/.exec(value)?.[1];
+  return list === undefined ? null : list.split(',').map(name => name.trim());
+}
+
+/** The columns of pg_stat_replication that concern synchronous replication, for one walsender. */
+export interface WalSenderPriority {
+  readonly applicationName: string;
+  readonly state: string;
+  readonly syncPriority: number;
+}
+
+/**
+ * True if every walsender that could release a commit has loaded this value. Each process reloads its configuration
+ * separately, and until then a walsender releases commits by the old names. Its sync_priority shows which value it has.
+ */
+export function haveWalSendersReloaded(value: string, senders: readonly WalSenderPriority[]): boolean {
+  const names = parseSynchronousNames(value);
+  if (names === null) return false;
+  return senders
+    .filter(sender => sender.state === 'streaming' || sender.state === 'catchup')
+    .every(sender => sender.syncPriority > 0 === names.includes(sender.applicationName));
+}

@@ -1,0 +1,88 @@
+// Hashes the files inside the tar archives of a base backup while they stream past, for comparison with the backup
+// manifest.
+
+import { createHash } from 'node:crypto';
+import { type Extract, extract } from 'tar-stream';
+import type { FileDigest } from '../formats/backup-manifest.ts';
+import type { Tablespace } from '../instance/tablespaces.ts';
+import { BufferReleaser } from '../os/buffer-release.ts';
+
+/**
+ * Consumes the archives of a base backup in order, and computes the digest of each file under the path that the
+ * manifest uses.
+ */
+export class ArchiveDigests {
+  readonly #digests: Promise<ReadonlyMap<string, FileDigest>>[] = [];
+  readonly #onDrain: () => void;
+  #reader: Extract | null = null;
+  #isFull = false;
+
+  /** `onDrain` is called when the buffer can take more data again. */
+  constructor(onDrain: () => void) {
+    this.#onDrain = onDrain;
+  }
+
+  get isFull(): boolean {
+    return this.#isFull;
+  }
+
+  /** Starts the archive of a tablespace, or of the data directory (null). */
+  begin(tablespace: Tablespace | null): void {
+    this.#reader?.end(null);
+    this.#isFull = false;
+    const reader = extract();
+    reader.on('drain', () => {
+      this.#isFull = false;
+      this.#onDrain();
+    });
+    const digests = computeArchiveDigests(reader, tablespace === null ? '' : `${tablespacePath(tablespace.oid)}/`);
+    // end() reports the error. Until then it must not count as an unhandled rejection.
+    digests.catch(() => undefined);
+    this.#reader = reader;
+    this.#digests.push(digests);
+  }
+
+  write(data: Buffer): void {
+    this.#isFull = this.#reader?.write(data) === false;
+  }
+
+  /** Ends the last archive and returns all digests. Rejects if an archive is malformed. */
+  async end(): Promise<ReadonlyMap<string, FileDigest>> {
+    this.#reader?.end(null);
+    return new Map((await Promise.all(this.#digests)).flatMap(digests => [...digests]));
+  }
+
+  abandon(): void {
+    this.#reader?.destroy();
+  }
+}
+
+/**
+ * Returns a tablespace's path relative to the data directory. It is a symbolic link or, for an in-place tablespace, a
+ * directory.
+ */
+export function tablespacePath(oid: string): string {
+  return `pg_tblspc/${oid}`;
+}
+
+/** Returns the digest of each file in a tar stream, keyed by `prefix` plus the file's path. */
+export async function computeArchiveDigests(
+  archive: Extract,
+  prefix: string = '',
+): Promise<ReadonlyMap<string, FileDigest>> {
+  const digests = new Map<string, FileDigest>();
+  const spent = new BufferReleaser();
+  for await (const entry of archive) {
+    const hash = createHash('sha256');
+    let size = 0;
+    for await (const chunk of entry as AsyncIterable<Buffer>) {
+      spent.advanceTo(chunk);
+      spent.releaseConsumed();
+      hash.update(chunk);
+      size += chunk.length;
+    }
+    if (entry.header.type === 'file')
+      digests.set(prefix + entry.header.name.replace(/^[.]\//, ''), { size, sha256: hash.digest('hex') });
+  }
+  return digests;
+}

@@ -1,0 +1,204 @@
+// Runs BASE_BACKUP on a replication connection and streams the result into a sink, with backpressure. Clones, backups
+// and the archiver all use it.
+
+import { once } from 'node:events';
+import type { Socket } from 'node:net';
+import { Backend, FrameScanner, HEADER_BYTES } from '@understudy/wire';
+import pg from 'pg';
+import type { Connection } from '../client/connection.ts';
+import type { Tablespace } from '../instance/tablespaces.ts';
+import { freeBuffer } from '../os/buffer-release.ts';
+import { PostgresError } from '../os/errors.ts';
+import { type BackupStreamEvent, BackupStreamReader, baseBackupCommand } from './backup-stream.ts';
+
+/**
+ * Receives a base backup. When `writeArchive` returns false, the stream pauses until the `onDrain` callback is called.
+ */
+export interface BackupSink {
+  /** Reports the estimated size of the backup, before the first byte. */
+  begin(bytesTotal: number): void;
+  /**
+   * Starts the archive of a tablespace, or of the data directory (null), which comes last. Throws if the sink cannot
+   * store tablespaces.
+   */
+  beginArchive(tablespace: Tablespace | null): void;
+  /** Receives the next bytes of the archive. The sink owns the buffer. Returns false to pause the stream. */
+  writeArchive(data: Buffer): boolean;
+  writeManifest(data: Buffer): void;
+  /** Registers the callback to call when the sink can take more data. */
+  onDrain(resume: () => void): void;
+}
+
+/** A generous bound: PostgreSQL sends a backup in messages of 32 KiB plus a type byte. */
+const MAX_MESSAGE_BYTES = 16 * 1024 * 1024;
+
+/**
+ * Data is passed to the sink in blocks of this size, because most of a sink's cost is per call rather than per byte.
+ */
+const BLOCK_BYTES = 1024 * 1024;
+
+/** A manifest is uploaded in messages of this size. */
+const UPLOAD_BYTES = 64 * 1024;
+
+/**
+ * A server that sends nothing for this long is considered dead. The initial checkpoint can take a while on a slow disk.
+ */
+const STALL_TIMEOUT_MS = 60_000;
+
+/**
+ * Runs BASE_BACKUP on a walsender connection and streams it into the sink. The socket is paused while the sink is full,
+ * so memory use stays at a few socket reads however slow the disk is. With `priorManifest`, the manifest of an earlier
+ * backup, the backup is incremental (PostgreSQL 17 and later). Throws `clone-failed` and any error of the sink.
+ */
+export async function streamBaseBackup(
+  connection: Connection,
+  major: number,
+  sink: BackupSink,
+  priorManifest?: Buffer,
+): Promise<void> {
+  if (priorManifest) await uploadManifest(connection, priorManifest);
+  const { client, stream } = connection;
+  const reader = new BackupStreamReader(major);
+  const blocks = new BlockBatcher(sink);
+  let stopIntercepting = (): void => undefined;
+  await new Promise<void>((resolve, reject) => {
+    const fail = (error: unknown): void => {
+      reject(error);
+      stream.destroy();
+    };
+    const guarded = (work: () => void): void => {
+      try {
+        work();
+      } catch (error) {
+        fail(error);
+      }
+    };
+    sink.onDrain(() => stream.resume());
+    stream.setTimeout(STALL_TIMEOUT_MS, () =>
+      fail(new PostgresError('clone-failed', `the source sent nothing for ${STALL_TIMEOUT_MS / 1000} s`)),
+    );
+    client.connection.on('copyOutResponse', () => guarded(() => void blocks.push(reader.beginCopy())));
+    const take = (data: Buffer): void => {
+      if (!blocks.push(reader.read(data))) stream.pause();
+    };
+    stopIntercepting = interceptCopyData(stream, take, fail);
+    const query = new pg.Query<Record<string, string | null>>(
+      baseBackupCommand(major, priorManifest ? 'incremental' : 'full'),
+    );
+    let bytesTotal = 0;
+    query.on('row', row => {
+      // The second result set has one row per archive. The data directory has a null OID, and sizes are in KiB.
+      if (!('spcoid' in row)) return;
+      const { spcoid: oid = null, spclocation: location = null } = row;
+      reader.announce(oid === null ? null : { oid, location: location ?? '' });
+      bytesTotal += Number(row['size'] ?? 0) * 1024;
+      guarded(() => sink.begin(bytesTotal));
+    });
+    query.on('error', fail);
+    query.on('end', () => resolve());
+    client.query(query);
+  }).finally(() => {
+    stopIntercepting();
+    stream.setTimeout(0);
+  });
+}
+
+/** The object that `pg` passes to a query on CopyInResponse. Its type declarations omit it. */
+interface CopyIn {
+  sendCopyFromChunk(chunk: Buffer): void;
+  endCopyFrom(): void;
+}
+
+async function uploadManifest({ client, stream }: Connection, manifest: Buffer): Promise<void> {
+  const query = Object.assign(new pg.Query('UPLOAD_MANIFEST'), {
+    handleCopyInResponse(copy: CopyIn): void {
+      for (let at = 0; at < manifest.length; at += UPLOAD_BYTES)
+        copy.sendCopyFromChunk(manifest.subarray(at, at + UPLOAD_BYTES));
+      copy.endCopyFrom();
+    },
+  });
+  const abort = (): void => void stream.destroy();
+  stream.setTimeout(STALL_TIMEOUT_MS, abort);
+  await once(client.query(query), 'end').finally(() => stream.setTimeout(0, abort));
+}
+
+/**
+ * Takes CopyData messages off the socket before `pg` parses them. Its parser would copy each several times, which is
+ * most of the cost of receiving a backup. All other messages reach the driver unchanged. The callback must copy any
+ * data that it keeps. Returns a function that ends the interception; call it between messages.
+ */
+function interceptCopyData(
+  stream: Socket,
+  onCopyData: (data: Buffer) => void,
+  fail: (error: unknown) => void,
+): () => void {
+  const driverListeners = stream.listeners('data') as ((chunk: Buffer) => void)[];
+  const chunks: Buffer[] = [];
+  const onFrame = (type: number, chunk: Buffer, start: number, end: number): void => {
+    if (type === Backend.copyData) onCopyData(chunk.subarray(start + HEADER_BYTES, end));
+    else for (const driver of driverListeners) driver(Buffer.from(chunk.subarray(start, end)));
+    // A message ended in the newest chunk, so the scanner no longer needs the earlier chunks, or the buffer that it
+    // assembled from them.
+    if (chunk.buffer !== chunks.at(-1)?.buffer) freeBuffer(chunk.buffer);
+    for (const spent of chunks.splice(0, chunks.length - 1))
+      if (spent.length === spent.buffer.byteLength) freeBuffer(spent.buffer);
+  };
+  const scannerOptions = { streamed: new Set<number>(), streamedFromBytes: 0, maxAssembledBytes: MAX_MESSAGE_BYTES };
+  const scanner = new FrameScanner({ onFrame, onPart: () => undefined }, scannerOptions);
+  const onData = (chunk: Buffer): void => {
+    try {
+      chunks.push(chunk);
+      scanner.push(chunk);
+    } catch (error) {
+      fail(error);
+    }
+  };
+  for (const driver of driverListeners) stream.removeListener('data', driver);
+  stream.on('data', onData);
+  return () => {
+    stream.removeListener('data', onData);
+    for (const driver of driverListeners) stream.on('data', driver);
+  };
+}
+
+/**
+ * Forwards backup events to a sink, batching archive data into blocks. Every archive is followed by another archive or
+ * by the manifest, which flushes its last block.
+ */
+class BlockBatcher {
+  readonly #sink: BackupSink;
+  #block = Buffer.allocUnsafeSlow(BLOCK_BYTES);
+  #bytes = 0;
+
+  constructor(sink: BackupSink) {
+    this.#sink = sink;
+  }
+
+  /** Returns false if the stream should pause. */
+  push(event: BackupStreamEvent): boolean {
+    if (event.kind === 'archive') return this.#append(event.data);
+    if (event.kind === 'none') return true;
+    if (this.#bytes > 0) this.#flush();
+    if (event.kind === 'manifest') this.#sink.writeManifest(Buffer.from(event.data));
+    else this.#sink.beginArchive(event.tablespace);
+    return true;
+  }
+
+  #append(data: Buffer): boolean {
+    let hasCapacity = true;
+    for (let taken = 0; taken < data.length; ) {
+      const copied = data.copy(this.#block, this.#bytes, taken);
+      taken += copied;
+      this.#bytes += copied;
+      if (this.#bytes === BLOCK_BYTES) hasCapacity = this.#flush();
+    }
+    return hasCapacity;
+  }
+
+  #flush(): boolean {
+    const block = this.#block.subarray(0, this.#bytes);
+    this.#block = Buffer.allocUnsafeSlow(BLOCK_BYTES);
+    this.#bytes = 0;
+    return this.#sink.writeArchive(block);
+  }
+}

@@ -1,0 +1,242 @@
+// Creates a replica from the backup repository of an external tool such as pgBackRest, Barman or WAL-G, so that the
+// source does not have to send all of its data.
+
+import { randomBytes } from 'node:crypto';
+import { readdir, rename, rm } from 'node:fs/promises';
+import { basename, dirname, join } from 'node:path';
+import { type Lsn, parseLsn, type SourceAddress } from '@understudy/core/cluster';
+import { type Connection, withConnection } from '../client/connection.ts';
+import { superuserLogin } from '../client/credentials.ts';
+import { grantStreaming, passfilePath, revokeStreaming } from '../config/passfile.ts';
+import { computeRecoverySettings } from '../config/recovery-settings.ts';
+import { ISOLATED_REPLICATION, memberTlsFiles } from '../config/settings.ts';
+import { completeSettingsFiles, USER_CONFIG_FILES, writeSettings } from '../config/settings-files.ts';
+import type { ServerSpec } from '../config/spec.ts';
+import { readControlFile } from '../formats/control-file.ts';
+import { logSize, logTail } from '../instance/log-file.ts';
+import { type Postmaster, spawnPostmaster } from '../instance/postmaster.ts';
+import { ensureSlot } from '../instance/slots.ts';
+import { PostgresError } from '../os/errors.ts';
+import { exists, makePrivateDirectory, writeFileAtomically } from '../os/files.ts';
+import { runOperatorCommand } from '../os/operator-command.ts';
+import { monotonicMs, raceTimeout } from '../os/wait.ts';
+import { makeDataDirectory, writeIsolatedSettings } from './create.ts';
+import { NO_CONNECTIONS_ARGS, shutDownPostmaster } from './follow-source.ts';
+
+/** A repository of pgBackRest, Barman or WAL-G, accessed through two shell commands. */
+export interface BackupRepository {
+  /** Restores the newest backup into the empty directory $PGDATA. */
+  readonly fetchBackup: string;
+  /** Fetches one WAL file, in the syntax of restore_command. */
+  readonly fetchWal: string;
+}
+
+interface RepositoryCloneOptions {
+  readonly repository: BackupRepository;
+  /** The member to stream from. */
+  readonly source: SourceAddress;
+  /** The physical slot to create on the source, which retains the WAL that is not in the repository yet. */
+  readonly slotName: string;
+  readonly signal: AbortSignal;
+}
+
+type WithSource = <T>(use: (connection: Connection) => Promise<T>) => Promise<T>;
+
+const FETCH_TIMEOUT_MS = 24 * 3_600_000;
+const QUERY_TIMEOUT_MS = 30_000;
+const POLL_MS = 500;
+/** If replay makes no progress for this long, WAL is considered missing. */
+const STALL_TIMEOUT_MS = 60_000;
+const SEGMENT_NAME = /^[0-9A-F]{24}$/;
+
+/**
+ * Creates this member's data directory from an external tool's backup. Members never fetch WAL from an archive (see
+ * renderConfig), so the copy catches up before it becomes a member. Meanwhile it accepts no connections, and streams
+ * under a name that cannot acknowledge commits. Nothing is left behind on error. Throws `clone-failed`,
+ * `system-identifier-mismatch`, the command's error, and the errors of withConnection.
+ */
+export async function cloneFromRepository(spec: ServerSpec, options: RepositoryCloneOptions): Promise<void> {
+  const { credentials, settings } = spec;
+  const { source, slotName, signal } = options;
+  const endpoint = {
+    host: source.host,
+    port: source.port,
+    ...superuserLogin(credentials),
+    tls: memberTlsFiles(settings),
+  };
+  const withSource: WithSource = use =>
+    withConnection(endpoint, { timeoutMs: QUERY_TIMEOUT_MS, applicationName: 'understudy_clone', signal }, use);
+  // The tools restore tablespaces to the same paths as on the source, which may be on this machine.
+  const [tablespaces = []] = await withSource(connection =>
+    connection.query("SELECT pg_catalog.pg_ls_dir('pg_tblspc')"),
+  );
+  if (tablespaces.length > 0) throw new PostgresError('clone-failed', 'the cluster has tablespaces');
+  const fill = async (staging: string): Promise<void> => {
+    await fetchBackup(spec, options, staging);
+    const { systemId, timeline } = await withSource(identifySystem);
+    await assertUsableBackup(staging, systemId);
+    await withSource(connection => ensureSlot(connection, slotName));
+    await withSource(connection => fetchSettingsFiles(spec, connection, staging));
+    await catchUp(spec, options, { staging, timeline, withSource });
+    if ((await readControlFile(staging)).recovery?.isWithinBackup)
+      throw new PostgresError('clone-failed', 'the backup ended on a timeline that the cluster has left');
+    await writeIsolatedSettings(spec, staging);
+  };
+  await makeDataDirectory(spec, fill, signal);
+}
+
+/**
+ * Restores into a uniquely named directory, because a restore driven from another machine may keep writing there after
+ * it has been abandoned.
+ */
+async function fetchBackup(
+  { account }: ServerSpec,
+  { repository, signal }: RepositoryCloneOptions,
+  staging: string,
+): Promise<void> {
+  for (const name of await readdir(dirname(staging)))
+    if (name.startsWith(`${basename(staging)}-`))
+      await rm(join(dirname(staging), name), { recursive: true, force: true });
+  const fetchDirectory = `${staging}-${randomBytes(4).toString('hex')}`;
+  await makePrivateDirectory(account, fetchDirectory);
+  try {
+    await runOperatorCommand(
+      account,
+      repository.fetchBackup,
+      { PGDATA: fetchDirectory },
+      AbortSignal.any([signal, AbortSignal.timeout(FETCH_TIMEOUT_MS)]),
+    );
+    await rename(fetchDirectory, staging);
+  } finally {
+    await rm(fetchDirectory, { recursive: true, force: true });
+  }
+}
+
+async function identifySystem(connection: Connection): Promise<{ systemId: string; timeline: number; lsn: Lsn }> {
+  const [[row] = []] = await connection.query('IDENTIFY_SYSTEM');
+  return {
+    systemId: row?.['systemid'] ?? '',
+    timeline: Number(row?.['timeline']),
+    lsn: parseLsn(row?.['xlogpos'] ?? '0/0'),
+  };
+}
+
+async function assertUsableBackup(staging: string, systemId: string): Promise<void> {
+  // Without backup_label, recovery would silently start too late.
+  if (!(await exists(join(staging, 'backup_label'))))
+    throw new PostgresError('clone-failed', 'the command left no backup in $PGDATA: backup_label is missing');
+  if ((await readControlFile(staging)).systemId !== systemId)
+    throw new PostgresError('system-identifier-mismatch', 'the backup is of another cluster');
+  if ((await readdir(join(staging, 'pg_tblspc'))).length > 0)
+    throw new PostgresError('clone-failed', 'the backup has tablespaces');
+}
+
+/**
+ * Replaces the backup's configuration files with the source's current ones. The old files may admit users who have
+ * since been locked out, and the tools modify them (Barman turns archiving off).
+ */
+async function fetchSettingsFiles(
+  { account, settings }: ServerSpec,
+  connection: Connection,
+  staging: string,
+): Promise<void> {
+  for (const name of USER_CONFIG_FILES) {
+    const [[row] = []] = await connection.query(
+      `SELECT pg_catalog.encode(pg_catalog.pg_read_binary_file('${name}', 0, 1 << 26, true), 'base64') AS content`,
+    );
+    const content = row?.['content'] ?? null;
+    if (content === null) await rm(join(staging, name), { force: true });
+    else await writeFileAtomically(account, join(staging, name), Buffer.from(content, 'base64').toString());
+  }
+  await completeSettingsFiles(account, staging, settings.tlsDirectory === null ? 'password' : 'certificate');
+}
+
+async function catchUp(
+  spec: ServerSpec,
+  { repository, source, slotName, signal }: RepositoryCloneOptions,
+  {
+    staging,
+    timeline,
+    withSource,
+  }: { readonly staging: string; readonly timeline: number; readonly withSource: WithSource },
+): Promise<void> {
+  const { account, credentials, paths, provider, settings } = spec;
+  const name = `understudy_copy_${randomBytes(4).toString('hex')}`;
+  await writeSettings({
+    account,
+    dataDirectory: staging,
+    major: provider.version.major,
+    settings: { ...settings, applyDelayMs: 0 },
+    replication: {
+      ...ISOLATED_REPLICATION,
+      upstream: { host: source.host, port: source.port, applicationName: name, slotName },
+    },
+    passfile: passfilePath(paths.passfileDirectory, name),
+  });
+  await rm(join(staging, 'recovery.signal'), { force: true });
+  await writeFileAtomically(account, join(staging, 'standby.signal'), '');
+  const recovery = [
+    // An adopted server's postgresql.conf may set data_directory.
+    `data_directory=${staging}`,
+    `restore_command=${repository.fetchWal}`,
+    // The repository may contain later timelines, from a copy that was restored and promoted elsewhere.
+    `recovery_target_timeline=${timeline}`,
+    'wal_retrieve_retry_interval=1s',
+    'archive_mode=off',
+    // Without recycling, the newest file in pg_wal shows the progress of replay.
+    'wal_recycle=off',
+    ...(await computeRecoverySettings(spec, staging)),
+  ].flatMap(setting => ['-c', setting]);
+  const logOffset = await logSize(paths.logFile);
+  grantStreaming(account, paths.passfileDirectory, name, credentials.replication);
+  try {
+    const postmaster = await spawnPostmaster(
+      provider,
+      account,
+      { ...paths, dataDirectory: staging, configFile: null },
+      [],
+      [...NO_CONNECTIONS_ARGS, ...recovery],
+    );
+    if (
+      await waitForCatchUp(postmaster, staging, name, withSource, signal).finally(() => shutDownPostmaster(postmaster))
+    )
+      return;
+    const detail = await logTail(paths.logFile, logOffset);
+    throw new PostgresError('clone-failed', 'the WAL of the repository does not lead from its backup to the present', {
+      detail,
+    });
+  } finally {
+    revokeStreaming(paths.passfileDirectory);
+  }
+}
+
+/**
+ * Waits until the copy streams and has replayed all the WAL that the source had at that point. Returns false if the
+ * postmaster exited or replay stalled.
+ */
+async function waitForCatchUp(
+  postmaster: Postmaster,
+  staging: string,
+  name: string,
+  withSource: WithSource,
+  signal: AbortSignal,
+): Promise<boolean> {
+  const sql = `SELECT replay_lsn FROM pg_catalog.pg_stat_replication WHERE application_name = '${name}' AND state IN ('catchup', 'streaming')`;
+  let targetLsn: Lsn | null = null;
+  const furthest = { file: '', lsn: 0n, atMs: monotonicMs() };
+  while (monotonicMs() - furthest.atMs < STALL_TIMEOUT_MS && (await raceTimeout(postmaster.exited, POLL_MS)) === null) {
+    signal.throwIfAborted();
+    const [[stream] = []] = await withSource(connection => connection.query(sql));
+    const lsn = parseLsn(stream?.['replay_lsn'] ?? '0/0');
+    if (stream) targetLsn ??= (await withSource(identifySystem)).lsn;
+    if (targetLsn !== null && lsn >= targetLsn) return true;
+    const file =
+      (await readdir(join(staging, 'pg_wal')))
+        .filter(each => SEGMENT_NAME.test(each))
+        .sort()
+        .at(-1) ?? '';
+    if (file > furthest.file) Object.assign(furthest, { file, atMs: monotonicMs() });
+    if (lsn > furthest.lsn) Object.assign(furthest, { lsn, atMs: monotonicMs() });
+  }
+  return false;
+}

@@ -1,0 +1,68 @@
+// The steps that all ways of creating a data directory share: initdb, clone, restore and import.
+
+import { rename, rm } from 'node:fs/promises';
+import { dirname } from 'node:path';
+import { passfilePath } from '../config/passfile.ts';
+import { ISOLATED_REPLICATION, type ServerSettings } from '../config/settings.ts';
+import { writeSettings } from '../config/settings-files.ts';
+import { type MemberPaths, stagingDirectoryPath } from '../formats/layout.ts';
+import type { PostgresProvider } from '../install/provider.ts';
+import { killLeftoverServer } from '../instance/fence.ts';
+import type { Account } from '../os/account.ts';
+import { PostgresError } from '../os/errors.ts';
+import { exists, makePrivateDirectory, syncDirectory, syncTree } from '../os/files.ts';
+
+interface NewMember {
+  readonly account: Account | null;
+  readonly paths: MemberPaths;
+}
+
+/**
+ * Creates a data directory atomically. `fill` writes a staging directory, which is synced and then renamed into place,
+ * so a partial one is never mistaken for a member. Nothing is left behind on abort or error. Throws
+ * `data-directory-foreign` if the directory exists, and the errors of `fill`.
+ */
+export async function makeDataDirectory<T>(
+  { account, paths }: NewMember,
+  fill: (staging: string) => Promise<T>,
+  signal?: AbortSignal,
+): Promise<T> {
+  if (await exists(paths.dataDirectory))
+    throw new PostgresError('data-directory-foreign', `${paths.dataDirectory} exists already`);
+  await makePrivateDirectory(account, paths.memberDirectory);
+  const staging = stagingDirectoryPath(paths);
+  await killLeftoverServer(staging);
+  await rm(staging, { recursive: true, force: true });
+  try {
+    const result = await fill(staging);
+    await syncTree(staging);
+    signal?.throwIfAborted();
+    await rename(staging, paths.dataDirectory);
+    await syncDirectory(dirname(paths.dataDirectory));
+    return result;
+  } catch (error) {
+    await rm(staging, { recursive: true, force: true });
+    throw error;
+  }
+}
+
+/** Writes the settings files for a server that has no upstream and cannot acknowledge commits. */
+export async function writeIsolatedSettings(
+  {
+    account,
+    paths,
+    provider,
+    settings,
+  }: NewMember & { readonly provider: PostgresProvider; readonly settings: ServerSettings },
+  dataDirectory: string,
+): Promise<void> {
+  const passfile = passfilePath(paths.passfileDirectory, 'none');
+  await writeSettings({
+    account,
+    dataDirectory,
+    major: provider.version.major,
+    settings,
+    replication: ISOLATED_REPLICATION,
+    passfile,
+  });
+}

@@ -1,0 +1,119 @@
+// Saves the WAL that a former primary wrote past the fork point, so that an operator can still examine the lost
+// transactions after a rewind or a new clone.
+
+import { copyFile, mkdir, open, readdir, rename, rm, stat, writeFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import { walSegmentName } from '@understudy/core/archive';
+import { formatLsn, type Lsn } from '@understudy/core/cluster';
+import type { ServerSpec } from '../config/spec.ts';
+import { readControlFile } from '../formats/control-file.ts';
+import { readDataTimeline } from '../formats/timeline-files.ts';
+import { readWalSegmentBytes, WAL_SEGMENT_NAME } from '../formats/wal-segments.ts';
+import { PostgresError } from '../os/errors.ts';
+import { syncDirectory, syncTree } from '../os/files.ts';
+
+/** Only this many of the newest archives are kept. */
+const ARCHIVES_KEPT = 10;
+
+interface DivergedWal {
+  /** The directory that the segments were copied to. */
+  readonly directory: string;
+  readonly timeline: number;
+  /** The first byte that the cluster does not have. */
+  readonly fromLsn: Lsn;
+  /** This server's latest checkpoint. If the server crashed, the segments also contain WAL after it. */
+  readonly toLsn: Lsn;
+  readonly segments: readonly string[];
+  readonly bytes: number;
+}
+
+interface ArchiveOptions {
+  /** Where this server's history diverges from the cluster's. */
+  readonly forkLsn: Lsn;
+  /** The name of the archive, unique per rejoin, such as `term-7`. An existing archive of that name is replaced. */
+  readonly name: string;
+  /** Larger archives are rejected with `archive-too-large`. */
+  readonly maxBytes: number;
+}
+
+/**
+ * Copies a stopped server's WAL from the fork point on to `<member>/diverged/<name>`, with its LSN range in
+ * `range.json`. Call it before a rewind or a new clone destroys that WAL. Keeps the ten newest archives. Throws
+ * `archive-too-large` or `data-directory-corrupt`.
+ */
+export async function archiveDivergedWal(spec: ServerSpec, options: ArchiveOptions): Promise<DivergedWal> {
+  const { dataDirectory, divergedDirectory } = spec.paths;
+  const control = await readControlFile(dataDirectory);
+  const walDirectory = join(dataDirectory, 'pg_wal');
+  const names = await readdir(walDirectory);
+  const segmentBytes = await readWalSegmentBytes(walDirectory, names);
+  const timeline = await readDataTimeline(dataDirectory, control);
+  const segments: string[] = [];
+  for (const name of selectDivergedSegments(names, timeline, options.forkLsn, segmentBytes))
+    if (!(await isPreallocated(walDirectory, name, segmentBytes))) segments.push(name);
+  const bytes = segments.length * segmentBytes;
+  if (bytes > options.maxBytes) {
+    throw new PostgresError(
+      'archive-too-large',
+      `the diverged WAL is ${bytes} bytes, more than the ${options.maxBytes} that may be kept`,
+    );
+  }
+  const directory = join(divergedDirectory, options.name);
+  const staging = `${directory}.unfinished`;
+  await rm(staging, { recursive: true, force: true });
+  await mkdir(staging, { recursive: true, mode: 0o700 });
+  for (const segment of segments) await copyFile(join(walDirectory, segment), join(staging, segment));
+  const range = { timeline, fromLsn: formatLsn(options.forkLsn), toLsn: formatLsn(control.checkpointLsn), segments };
+  await writeFile(join(staging, 'range.json'), `${JSON.stringify(range, null, 2)}\n`);
+  await syncTree(staging);
+  await rm(directory, { recursive: true, force: true });
+  await rename(staging, directory);
+  await syncDirectory(divergedDirectory);
+  await removeOldest(divergedDirectory);
+  return { directory, timeline, fromLsn: options.forkLsn, toLsn: control.checkpointLsn, segments, bytes };
+}
+
+/**
+ * Returns the sorted names of the history files, and of the WAL segments (TTTTTTTTXXXXXXXXYYYYYYYY) up to this timeline
+ * that cover `fromLsn` or later.
+ */
+export function selectDivergedSegments(
+  names: readonly string[],
+  timeline: number,
+  fromLsn: Lsn,
+  segmentBytes: number,
+): readonly string[] {
+  const first = fromLsn / BigInt(segmentBytes);
+  const segmentsPerFile = 0x1_0000_0000n / BigInt(segmentBytes);
+  return names
+    .filter(name => {
+      const match = WAL_SEGMENT_NAME.exec(name);
+      if (!match) return /^[0-9A-F]{8}\.history$/.test(name);
+      const number = BigInt(`0x${match[2]}`) * segmentsPerFile + BigInt(`0x${match[3]}`);
+      return Number.parseInt(match[1] ?? '', 16) <= timeline && number >= first;
+    })
+    .sort();
+}
+
+/**
+ * True for a segment that PostgreSQL has preallocated or recycled for later use, of which there can be up to
+ * max_wal_size. The address in its first page does not match its name.
+ */
+async function isPreallocated(walDirectory: string, name: string, segmentBytes: number): Promise<boolean> {
+  if (!WAL_SEGMENT_NAME.test(name)) return false;
+  const file = await open(join(walDirectory, name));
+  const { buffer } = await file.read(Buffer.alloc(16), 0, 16, 0).finally(() => file.close());
+  return walSegmentName(0, buffer.readBigUInt64LE(8), segmentBytes).slice(8) !== name.slice(8, 24);
+}
+
+async function removeOldest(divergedDirectory: string): Promise<void> {
+  const archives = await Promise.all(
+    (await readdir(divergedDirectory)).map(async name => ({
+      name,
+      at: (await stat(join(divergedDirectory, name))).mtimeMs,
+    })),
+  );
+  for (const { name } of archives.sort((a, b) => b.at - a.at).slice(ARCHIVES_KEPT)) {
+    await rm(join(divergedDirectory, name), { recursive: true, force: true });
+  }
+}

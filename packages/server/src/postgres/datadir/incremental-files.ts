@@ -1,0 +1,106 @@
+// Reconstructs a full data directory from an incremental base backup (PostgreSQL 17 and later) and the full backup that
+// it is based on.
+
+import { type FileHandle, open, readFile, rename, rm, stat, writeFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import { PostgresError } from '../os/errors.ts';
+
+/** The block size and the blocks per relation segment of the builds that incremental backups are taken from. */
+export const BLOCK_BYTES = 8192;
+export const BLOCKS_PER_SEGMENT = 131_072;
+
+/** INCREMENTAL_MAGIC in basebackup_incremental.h. */
+const MAGIC = 0xd3ae1f0d;
+const FIXED_HEADER_BYTES = 12;
+/** Up to this many adjacent blocks are copied in one operation. */
+const MAX_RUN_BLOCKS = 128;
+/** Matches the prefix of an incremental relation file, in a database directory or among the shared catalogs. */
+const INCREMENTAL_PREFIX = /(?<=^(?:global|base\/\d+|pg_tblspc\/\d+\/[^/]+\/\d+)\/)INCREMENTAL\./;
+
+/** The header of a file that contains only changed blocks (sendFile in basebackup.c). */
+interface IncrementalHeader {
+  /** The truncation length: this many blocks of the earlier file are still valid. */
+  readonly keptBlocks: number;
+  /** The numbers of the blocks that follow, in ascending order. */
+  readonly blocks: readonly number[];
+  readonly startBytes: number;
+}
+
+/**
+ * Turns an unpacked incremental backup into a full one, in place, as pg_combinebackup does. `paths` lists its files.
+ * Files of `earlier`, the unpacked full backup that it is based on, are moved rather than copied. Throws
+ * `clone-unverified`.
+ *
+ * A changed table does not inherit the earlier backup's visibility map. Several releases of 17 and 18 miss changes to
+ * the map, and index-only scans would then return deleted rows. VACUUM rebuilds it.
+ */
+export async function combineBackups(
+  directory: string,
+  paths: Iterable<string>,
+  earlier: string,
+  signal?: AbortSignal,
+): Promise<void> {
+  const changed = new Set<string>();
+  const visibilityMaps: string[] = [];
+  for (const name of paths) {
+    signal?.throwIfAborted();
+    const path = name.replace(INCREMENTAL_PREFIX, '');
+    if (path !== name) await rename(join(earlier, path), join(directory, path));
+    if (path === name || (await applyIncrementalFile(join(directory, name), join(directory, path))))
+      changed.add(path.replace(/\.\d+$/, ''));
+    if (path !== name && path.endsWith('_vm')) visibilityMaps.push(path);
+  }
+  for (const map of visibilityMaps)
+    if (changed.has(map) || changed.has(map.slice(0, -'_vm'.length))) await rm(join(directory, map));
+  const label = join(directory, 'backup_label');
+  await writeFile(label, (await readFile(label, 'utf8')).replaceAll(/^INCREMENTAL FROM .*\n/gm, ''));
+}
+
+/** Applies an incremental file to the full file `to`, and deletes it. Returns false if it contained no changes. */
+async function applyIncrementalFile(from: string, to: string): Promise<boolean> {
+  const source = await open(from);
+  try {
+    const changes = await readIncrementalHeader(source, from);
+    if (changes.blocks.length === 0 && (await stat(to)).size === changes.keptBlocks * BLOCK_BYTES) return false;
+    const target = await open(to, 'r+');
+    await copyBlocks(source, changes, target).finally(() => target.close());
+    return true;
+  } finally {
+    await source.close();
+    await rm(from);
+  }
+}
+
+async function copyBlocks(
+  source: FileHandle,
+  { keptBlocks, blocks, startBytes }: IncrementalHeader,
+  target: FileHandle,
+): Promise<void> {
+  await target.truncate(keptBlocks * BLOCK_BYTES);
+  for (let first = 0, end = 1; first < blocks.length; first = end++) {
+    while (end - first < MAX_RUN_BLOCKS && blocks[end] === blocks[end - 1]! + 1) end += 1;
+    const run = await readAt(source, startBytes + first * BLOCK_BYTES, (end - first) * BLOCK_BYTES);
+    const position = blocks[first]! * BLOCK_BYTES;
+    for (let done = 0; done < run.length; )
+      done += (await target.write(run, done, run.length - done, position + done)).bytesWritten;
+  }
+}
+
+async function readIncrementalHeader(file: FileHandle, path: string): Promise<IncrementalHeader> {
+  const head = await readAt(file, 0, FIXED_HEADER_BYTES);
+  const count = head.readUInt32LE(4);
+  const startBytes =
+    count === 0 ? FIXED_HEADER_BYTES : Math.ceil((FIXED_HEADER_BYTES + 4 * count) / BLOCK_BYTES) * BLOCK_BYTES;
+  if (head.readUInt32LE(0) !== MAGIC || (await file.stat()).size !== startBytes + count * BLOCK_BYTES)
+    throw new PostgresError('clone-unverified', `${path} is not a file of an incremental backup`);
+  const numbers = await readAt(file, FIXED_HEADER_BYTES, 4 * count);
+  const blocks = Array.from({ length: count }, (_, i) => numbers.readUInt32LE(4 * i));
+  // For a truncated table, early releases store the length of the whole table in each of its segment files.
+  return { keptBlocks: Math.min(head.readUInt32LE(8), BLOCKS_PER_SEGMENT), blocks, startBytes };
+}
+
+async function readAt(file: FileHandle, position: number, bytes: number): Promise<Buffer> {
+  const { buffer, bytesRead } = await file.read(Buffer.allocUnsafe(bytes), 0, bytes, position);
+  if (bytesRead < bytes) throw new PostgresError('clone-unverified', 'a file of an incremental backup ends early');
+  return buffer;
+}

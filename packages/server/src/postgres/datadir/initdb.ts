@@ -1,0 +1,127 @@
+// Creates the data directory of a new cluster: runs initdb, and adds Understudy's roles, database and configuration.
+
+import { randomBytes } from 'node:crypto';
+import { rm } from 'node:fs/promises';
+import { join } from 'node:path';
+import { AGENT_DATABASE, AGENT_ROLE, agentLogin, type Credentials, ROUTER_ROLE } from '../client/credentials.ts';
+import { REPLICATION_ROLE, type ServerSettings } from '../config/settings.ts';
+import { installSettingsFiles } from '../config/settings-files.ts';
+import type { MemberPaths } from '../formats/layout.ts';
+import type { PostgresProvider } from '../install/provider.ts';
+import { AGENT_DATABASE_STATEMENTS, createScramVerifier, managedObjectStatements } from '../instance/managed-roles.ts';
+import { quoteLiteral, runSingleUser } from '../instance/single-user.ts';
+import type { Account } from '../os/account.ts';
+import { runCommand } from '../os/command.ts';
+import { PostgresError } from '../os/errors.ts';
+import { writeFileAtomically } from '../os/files.ts';
+import { makeDataDirectory, writeIsolatedSettings } from './create.ts';
+
+const INITDB_TIMEOUT_MS = 120_000;
+
+export interface InitdbOptions {
+  readonly provider: PostgresProvider;
+  readonly account: Account | null;
+  readonly paths: MemberPaths;
+  readonly settings: ServerSettings;
+  readonly credentials: Credentials;
+  readonly signal?: AbortSignal;
+}
+
+/**
+ * Creates a new database cluster with checksums, UTF-8, SCRAM for every connection, and Understudy's roles and
+ * settings. The work is done in a staging directory that is renamed into place at the end. The roles are created in
+ * single-user mode, so no client can connect meanwhile. Throws `data-directory-foreign` if the directory exists,
+ * `initdb-failed` or `disk-full`.
+ */
+export async function initializeDataDirectory(options: InitdbOptions): Promise<void> {
+  const { account, settings } = options;
+  await makeDataDirectory(options, async staging => {
+    await runInitdb(options, staging);
+    await createRoles(options, staging);
+    await installSettingsFiles(account, staging, settings.tlsDirectory === null ? 'password' : 'certificate');
+    await writeIsolatedSettings(options, staging);
+  });
+}
+
+/**
+ * Smaller than the default of 16 MB to speed up failover. Before the first commit of a new term can be acknowledged,
+ * the promotion copies one segment (XLogInitNewTimeline in xlog.c) and each replica creates one (XLogFileInit). A clone
+ * also carries one or two.
+ */
+const WAL_SEGMENT_MB = 4;
+
+async function runInitdb(options: InitdbOptions, directory: string): Promise<void> {
+  const { account, credentials, paths, provider } = options;
+  const passwordFile = join(paths.memberDirectory, `initdb-${randomBytes(4).toString('hex')}.tmp`);
+  await writeFileAtomically(account, passwordFile, `${credentials.superuser}\n`);
+  try {
+    const result = await runCommand(
+      account,
+      provider.initdb,
+      [
+        '-D',
+        directory,
+        '-U',
+        credentials.superuserRole,
+        `--pwfile=${passwordFile}`,
+        '--auth=scram-sha-256',
+        '--data-checksums',
+        `--wal-segsize=${WAL_SEGMENT_MB}`,
+        '--encoding=UTF8',
+        '--no-instructions',
+        // The directory is synced once, after Understudy's files have been added.
+        '--no-sync',
+        ...localeOptions(provider.version.major),
+      ],
+      { timeoutMs: INITDB_TIMEOUT_MS, ...(options.signal ? { signal: options.signal } : {}) },
+    );
+    if (result.exitCode === 0) return;
+    throw new PostgresError(
+      /No space left on device/.test(result.stderr) ? 'disk-full' : 'initdb-failed',
+      `initdb failed in ${directory}`,
+      { detail: result.stderr.trim() },
+    );
+  } finally {
+    await rm(passwordFile, { force: true });
+  }
+}
+
+/**
+ * Avoids operating system locales, so that text sorts the same on every machine and one member's indexes are valid on
+ * another.
+ */
+function localeOptions(major: number): readonly string[] {
+  return major >= 17 ? ['--locale=C', '--locale-provider=builtin', '--builtin-locale=C.UTF-8'] : ['--locale=C'];
+}
+
+async function createRoles(
+  { account, credentials, provider, signal }: InitdbOptions,
+  directory: string,
+): Promise<void> {
+  await runSingleUser({
+    account,
+    provider,
+    directory,
+    databases: ['postgres'],
+    statements: roleStatements(credentials),
+    ...(signal ? { signal } : {}),
+  });
+}
+
+function roleStatements(credentials: Credentials): readonly string[] {
+  const { replication, router } = credentials;
+  const agentVerifier = createScramVerifier(agentLogin(credentials).password);
+  return [
+    `CREATE ROLE ${AGENT_ROLE} SUPERUSER REPLICATION LOGIN PASSWORD '${agentVerifier}'`,
+    `CREATE ROLE ${REPLICATION_ROLE} LOGIN REPLICATION PASSWORD ${quoteLiteral(replication)}`,
+    `CREATE ROLE ${ROUTER_ROLE} LOGIN PASSWORD ${quoteLiteral(router)}`,
+    // Create the objects here and copy the database, because a second single-user run in the new database would take
+    // longer than all of this.
+    ...managedObjectStatements(agentVerifier),
+    `CREATE DATABASE ${AGENT_DATABASE} TEMPLATE postgres`,
+    'DROP SCHEMA understudy CASCADE',
+    // The role's privileges in this database would prevent it from being dropped later.
+    `DROP OWNED BY ${ROUTER_ROLE}`,
+    ...AGENT_DATABASE_STATEMENTS,
+  ];
+}

@@ -1,0 +1,126 @@
+// Restores a local base backup into a member's data directory. Also provides the statements that adjust roles and
+// subscriptions after any restore.
+
+import { createReadStream } from 'node:fs';
+import { readdir, readFile, rm, writeFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import { agentLogin, type Credentials, ROUTER_ROLE } from '../client/credentials.ts';
+import { computeRecoverySettings } from '../config/recovery-settings.ts';
+import { REPLICATION_ROLE } from '../config/settings.ts';
+import type { ServerSpec } from '../config/spec.ts';
+import { type FileDigest, findManifestMismatches, parseManifest } from '../formats/backup-manifest.ts';
+import { withInPlaceTablespaces } from '../formats/tablespace-records.ts';
+import { quoteLiteral, runSingleUser } from '../instance/single-user.ts';
+import { PostgresError } from '../os/errors.ts';
+import { makePrivateDirectory } from '../os/files.ts';
+import {
+  assertManifestMatches,
+  BACKUP_FILES,
+  type BackupInfo,
+  listBackupTablespaces,
+  readBackupInfo,
+} from './backup.ts';
+import { makeDataDirectory, writeIsolatedSettings } from './create.ts';
+import { unpackInPlaceTablespace, unpackStream } from './unpack.ts';
+
+/**
+ * Creates a member's data directory from a backup. It unpacks and verifies the backup, recovers to its end, and sets
+ * this cluster's passwords, all in a staging directory that is renamed into place at the end. Throws
+ * `data-directory-foreign`, `data-directory-version`, `clone-unverified` or `initdb-failed`.
+ */
+export async function restoreBackup(spec: ServerSpec, backup: string): Promise<BackupInfo> {
+  const { account, credentials, provider } = spec;
+  const info = await readBackupInfo(backup);
+  const major = Number.parseInt(info.serverVersion, 10);
+  if (major !== provider.version.major) {
+    throw new PostgresError(
+      'data-directory-version',
+      `${backup} is of PostgreSQL ${info.serverVersion}, the programs are ${provider.version.text}`,
+    );
+  }
+  return await makeDataDirectory(spec, async staging => {
+    await makePrivateDirectory(account, staging);
+    await unpack(spec, backup, staging);
+    // The file is present if the backup was taken from a replica.
+    await rm(join(staging, 'standby.signal'), { force: true });
+    await writeIsolatedSettings(spec, staging);
+    const settings = await computeRecoverySettings(spec, staging);
+    await runSingleUser({
+      account,
+      provider,
+      directory: staging,
+      statements: newClusterStatements(credentials),
+      settings,
+    });
+    return info;
+  });
+}
+
+/**
+ * Returns the statements that turn a copy of another cluster's data into an independent cluster: they set the
+ * superuser's password, and include postRestoreStatements.
+ */
+export function newClusterStatements(credentials: Credentials): readonly string[] {
+  const { superuser, superuserRole } = credentials;
+  return [passwordStatement({ user: superuserRole, password: superuser }), ...postRestoreStatements(credentials)];
+}
+
+/**
+ * Returns the statements to run after restoring earlier data. They set the current passwords on those of Understudy's
+ * roles that exist; the agent recreates any that were dropped or renamed. They also disable subscriptions, which would
+ * otherwise fetch changes that were already consumed, or that are meant for the original server.
+ */
+export function postRestoreStatements(credentials: Credentials): readonly string[] {
+  const { replication, router } = credentials;
+  const logins = [
+    agentLogin(credentials),
+    { user: REPLICATION_ROLE, password: replication },
+    { user: ROUTER_ROLE, password: router },
+  ];
+  return [
+    ...logins.map(passwordStatement),
+    'UPDATE pg_catalog.pg_subscription SET subenabled = false WHERE subenabled',
+  ];
+}
+
+function passwordStatement({ user, password }: { readonly user: string; readonly password: string }): string {
+  return `DO $$ BEGIN IF EXISTS (SELECT FROM pg_catalog.pg_authid WHERE rolname = '${user}') THEN ALTER ROLE "${user}" PASSWORD ${quoteLiteral(password)}; END IF; END $$`;
+}
+
+async function unpack({ account }: ServerSpec, backup: string, staging: string): Promise<void> {
+  const oids = await listBackupTablespaces(backup);
+  const digests = new Map<string, FileDigest>();
+  const addDigests = (found: ReadonlyMap<string, FileDigest>): void =>
+    found.forEach((digest, name) => digests.set(name, digest));
+  for (const oid of oids)
+    addDigests(await unpackInPlaceTablespace(createReadStream(join(backup, `${oid}.tar`)), staging, oid, account));
+  const inPlace = new Map(oids.map(oid => [oid, null]));
+  addDigests(await unpackStream(createReadStream(join(backup, BACKUP_FILES.archive)), staging, account, inPlace));
+  assertManifestMatches(
+    findManifestMismatches(parseManifest(await readFile(join(backup, BACKUP_FILES.manifest))), digests),
+  );
+  await patchTablespaceWal(staging);
+}
+
+/**
+ * Patches the WAL included in a backup, which may create a tablespace while the backup was running; see
+ * withInPlaceTablespaces.
+ */
+export async function patchTablespaceWal(directory: string): Promise<void> {
+  const wal = join(directory, 'pg_wal');
+  const names = (await readdir(wal)).filter(name => /^[0-9A-F]{24}$/.test(name)).sort();
+  let previous: Buffer | null = null;
+  for (const [i, name] of names.entries()) {
+    const next = names[i + 1];
+    const segment = await readFile(join(wal, name));
+    const original = Buffer.from(segment);
+    const before = previous;
+    const inPlace = await withInPlaceTablespaces(
+      segment,
+      async () => before,
+      async () => (next === undefined ? null : await readFile(join(wal, next))),
+    );
+    if (!inPlace.equals(original)) await writeFile(join(wal, name), inPlace);
+    previous = original;
+  }
+}

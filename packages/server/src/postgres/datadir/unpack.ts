@@ -1,0 +1,168 @@
+// Unpacks the tar archives of a base backup as they stream in, and hashes each file for verification against the
+// manifest.
+
+import { createHash } from 'node:crypto';
+import { closeSync, fchownSync, openSync, writeFileSync } from 'node:fs';
+import { mkdir, open, symlink } from 'node:fs/promises';
+import { dirname, join, normalize } from 'node:path';
+import type { Readable } from 'node:stream';
+import { pipeline } from 'node:stream/promises';
+import { type Extract, extract, type Header } from 'tar-stream';
+import type { FileDigest } from '../formats/backup-manifest.ts';
+import { type Account, chownToAccount } from '../os/account.ts';
+import { BlockWriter } from '../os/block-writer.ts';
+import { PostgresError } from '../os/errors.ts';
+import { tablespacePath } from './archive-digests.ts';
+
+/**
+ * An iterator over the entries of a tar stream. Obtain it before the first byte is written, because entries without a
+ * listener are lost.
+ */
+export type TarEntries = ReturnType<Extract[typeof Symbol.asyncIterator]>;
+
+/** Nearly all of a database's thousand files are smaller than this. */
+const SMALL_FILE_BYTES = 256 * 1024;
+
+/**
+ * Unpacks a tar stream into `directory` without syncing, and returns the digest of every file by path.
+ * `tablespacePaths` maps tablespace OIDs to the targets of their links, or to null for in-place tablespaces. Throws
+ * `clone-failed` on any other link, or on a path that leads outside the directory.
+ */
+export async function unpackArchive(
+  archive: Extract | TarEntries,
+  directory: string,
+  account: Account | null,
+  tablespacePaths: ReadonlyMap<string, string | null> = new Map(),
+): Promise<Map<string, FileDigest>> {
+  const digests = new Map<string, FileDigest>();
+  const blocks = new BlockWriter();
+  const entries = 'next' in archive ? archive : archive[Symbol.asyncIterator]();
+  for await (const entry of { [Symbol.asyncIterator]: () => entries }) {
+    const oid =
+      entry.header.type === 'symlink' ? (/^(?:\.\/)?pg_tblspc\/(\d+)\/?$/.exec(entry.header.name)?.[1] ?? '') : '';
+    const linkTarget = tablespacePaths.get(oid);
+    if (linkTarget !== undefined) {
+      await mkdir(join(directory, 'pg_tblspc'), { recursive: true, mode: 0o700 });
+      if (linkTarget !== null) await symlink(linkTarget, join(directory, 'pg_tblspc', oid));
+      entry.resume();
+      continue;
+    }
+    const path = safePath(entry.header);
+    const target = join(directory, path);
+    if (entry.header.type === 'directory') {
+      await makeDirectory(account, target);
+      entry.resume();
+      continue;
+    }
+    const content = entry as AsyncIterable<Buffer>;
+    const small = entry.header.size <= SMALL_FILE_BYTES;
+    digests.set(
+      path,
+      small
+        ? writeSmallFile(account, target, await readAll(content))
+        : await writeLargeFile(account, target, content, blocks),
+    );
+  }
+  return digests;
+}
+
+/**
+ * Like unpackArchive, but reads from a byte stream. No write is in progress when this settles, so the caller can delete
+ * the directory after an error.
+ */
+export async function unpackStream(
+  source: Readable,
+  directory: string,
+  account: Account | null,
+  tablespacePaths: ReadonlyMap<string, string | null> = new Map(),
+): Promise<Map<string, FileDigest>> {
+  const archive = extract();
+  const piping = pipeline(source, archive);
+  const unpacked = unpackArchive(archive, directory, account, tablespacePaths);
+  const [piped, digests] = await Promise.allSettled([piping, unpacked]);
+  // Prefer the unpacking error. It includes any error of the source, whereas the pipeline only reports that its
+  // consumer went away.
+  if (digests.status === 'rejected') throw digests.reason;
+  if (piped.status === 'rejected') throw piped.reason;
+  return digests.value;
+}
+
+/**
+ * Unpacks a tablespace's archive into pg_tblspc of the data directory, where PostgreSQL finds it without a link.
+ * Returns digests under the paths that the manifest uses.
+ */
+export async function unpackInPlaceTablespace(
+  source: Readable,
+  directory: string,
+  oid: string,
+  account: Account | null,
+): Promise<Map<string, FileDigest>> {
+  const name = tablespacePath(oid);
+  for (const path of [dirname(name), name]) await makeDirectory(account, join(directory, path));
+  const digests = await unpackStream(source, join(directory, name), account);
+  return new Map([...digests].map(([path, digest]) => [`${name}/${path}`, digest]));
+}
+
+function safePath(header: Header): string {
+  const path = normalize(header.name).replace(/\/$/, '');
+  if (path.startsWith('/') || path === '..' || path.startsWith('../'))
+    throw new PostgresError('clone-failed', `the backup holds a path outside of it: ${header.name}`);
+  if (header.type !== 'file' && header.type !== 'directory') {
+    throw new PostgresError(
+      'clone-failed',
+      `the backup holds ${header.name}, which is neither a file nor a directory but a ${header.type}`,
+    );
+  }
+  return path;
+}
+
+async function makeDirectory(account: Account | null, path: string): Promise<void> {
+  await mkdir(path, { recursive: true, mode: 0o700 });
+  await chownToAccount(account, path);
+}
+
+async function readAll(content: AsyncIterable<Buffer>): Promise<Buffer> {
+  const chunks: Buffer[] = [];
+  for await (const chunk of content) chunks.push(chunk);
+  return Buffer.concat(chunks);
+}
+
+/**
+ * Synchronous, because it takes four calls into the page cache, and the thread pool would make them twenty times
+ * slower.
+ */
+function writeSmallFile(account: Account | null, path: string, content: Buffer): FileDigest {
+  const fd = openSync(path, 'w', 0o600);
+  try {
+    if (account) fchownSync(fd, account.uid, account.gid);
+    writeFileSync(fd, content);
+  } finally {
+    closeSync(fd);
+  }
+  return { size: content.length, sha256: createHash('sha256').update(content).digest('hex') };
+}
+
+async function writeLargeFile(
+  account: Account | null,
+  path: string,
+  content: AsyncIterable<Buffer>,
+  blocks: BlockWriter,
+): Promise<FileDigest> {
+  const hash = createHash('sha256');
+  let size = 0;
+  const file = await open(path, 'w', 0o600);
+  blocks.begin(file);
+  try {
+    if (account) await file.chown(account.uid, account.gid);
+    for await (const chunk of content) {
+      hash.update(chunk);
+      size += chunk.length;
+      await blocks.write(chunk);
+    }
+    await blocks.end();
+  } finally {
+    await blocks.settle();
+    await file.close();
+  }
+  return { size, sha256: hash.digest('hex') };
+}

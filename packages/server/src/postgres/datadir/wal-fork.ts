@@ -1,0 +1,31 @@
+// Determines from a stopped server's files whether its WAL has diverged from the primary's.
+
+import { findLastCommonLsn, type Lsn, type WalPosition } from '@understudy/core/cluster';
+import { readControlFile } from '../formats/control-file.ts';
+import { readDataTimeline, readTimelineHistory } from '../formats/timeline-files.ts';
+import { readWalEnd } from '../formats/wal-reader.ts';
+
+const MAX_LSN = 2n ** 64n;
+
+/**
+ * Where a stopped server's WAL diverges from the cluster's, and where it ends. `endLsn` is null if the end is
+ * uncertain.
+ */
+export interface WalFork {
+  readonly fromLsn: Lsn;
+  readonly endLsn: Lsn | null;
+}
+
+/**
+ * Finds the fork point of a server that cannot be queried. Returns null if it has no WAL that the primary lacks. Throws
+ * if its files cannot be read.
+ */
+export async function readWalFork(dataDirectory: string, primary: Omit<WalPosition, 'lsn'>): Promise<WalFork | null> {
+  const timeline = await readDataTimeline(dataDirectory, await readControlFile(dataDirectory));
+  if (timeline === primary.timeline) return null;
+  const history = await readTimelineHistory(dataDirectory, timeline);
+  const fromLsn = findLastCommonLsn({ timeline, history, lsn: MAX_LSN }, { ...primary, lsn: MAX_LSN });
+  const end = await readWalEnd(dataDirectory).catch(() => null);
+  if (end !== null && (end.timeline !== timeline || end.lsn <= fromLsn)) return null;
+  return { fromLsn, endLsn: end?.lsn ?? null };
+}

@@ -1,0 +1,168 @@
+// Reads and patches global/pg_control directly, because the embedded binaries do not include pg_controldata.
+
+import { readFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import type { Lsn } from '@understudy/core/cluster';
+import { errnoOf, PostgresError } from '../os/errors.ts';
+import { crc32c } from './crc32c.ts';
+
+/** The values of DBState in pg_control.h, in order. */
+const STATES = [
+  'starting',
+  'shut-down',
+  'shut-down-in-recovery',
+  'shutting-down',
+  'in-crash-recovery',
+  'in-archive-recovery',
+  'in-production',
+] as const;
+
+type ControlState = (typeof STATES)[number];
+
+/** The contents of pg_control, which can be read whether or not the server is running. */
+export interface ControlFile {
+  /** The system identifier in decimal, as PostgreSQL shows it. */
+  readonly systemId: string;
+  readonly state: ControlState;
+  /** Where the latest checkpoint record begins. */
+  readonly checkpointLsn: Lsn;
+  /** Where recovery from that checkpoint begins. */
+  readonly redoLsn: Lsn;
+  readonly timeline: number;
+  /**
+   * The values that the server which wrote the latest WAL had for the settings that must be at least as high on a
+   * standby. Null if the layout of this PostgreSQL version is unknown.
+   */
+  readonly requiredSettings: Readonly<Record<string, number>> | null;
+  /** Null if the layout of this PostgreSQL version is unknown. */
+  readonly recovery: {
+    /** minRecoveryPoint: a standby's data files contain no change beyond this position. 0 on a primary. */
+    readonly minimumLsn: Lsn;
+    readonly minimumTimeline: number;
+    /** True if the data came from a base backup and replay has not reached the end of that backup yet. */
+    readonly isWithinBackup: boolean;
+    /** wal_log_hints on the server that wrote the latest WAL. */
+    readonly logsHints: boolean;
+    readonly hasChecksums: boolean;
+    /** The offset of nextXid within a checkpoint record (struct CheckPoint) in this version. */
+    readonly nextXidOffset: number;
+  } | null;
+}
+
+/** The offsets in ControlFileData that differ between versions. */
+interface ControlLayout {
+  readonly nextXid: number;
+  readonly minRecoveryPoint: number;
+  readonly checksumVersion: number;
+}
+
+const CHECKPOINT_OFFSET = 40;
+/** Keyed by pg_control_version, for PostgreSQL 14 to 16, 17, 18 and 19. */
+const LAYOUTS: Readonly<Record<number, ControlLayout>> = {
+  1300: { nextXid: 64, minRecoveryPoint: 136, checksumVersion: 252 },
+  1700: { nextXid: 64, minRecoveryPoint: 136, checksumVersion: 252 },
+  1800: { nextXid: 64, minRecoveryPoint: 136, checksumVersion: 252 },
+  1905: { nextXid: 72, minRecoveryPoint: 144, checksumVersion: 268 },
+};
+/** Offsets relative to minRecoveryPoint, which are the same in all these versions. */
+const FIELD_OFFSETS = { timeline: 8, backupStart: 16, logsHints: 40, requiredSettings: 44 };
+/** PG_CONTROL_MAX_SAFE_SIZE: the rest of the file is padding. */
+const USED_BYTES = 512;
+
+const findLayout = (bytes: Buffer): ControlLayout | null =>
+  bytes.length < USED_BYTES ? null : (LAYOUTS[bytes.readUInt32LE(8)] ?? null);
+
+const STANDBY_SETTING_NAMES = [
+  'max_connections',
+  'max_worker_processes',
+  'max_wal_senders',
+  'max_prepared_transactions',
+  'max_locks_per_transaction',
+] as const;
+/**
+ * The upper bound of max_connections and similar settings (MAX_BACKENDS in postmaster.h). A higher value, or zero
+ * connections, means that the wrong bytes were read.
+ */
+const MAX_BACKENDS = 262_143;
+
+function parseRequiredSettings(bytes: Buffer): ControlFile['requiredSettings'] {
+  const layout = findLayout(bytes);
+  if (layout === null) return null;
+  const values = STANDBY_SETTING_NAMES.map(
+    (name, i) => [name, bytes.readInt32LE(layout.minRecoveryPoint + FIELD_OFFSETS.requiredSettings + 4 * i)] as const,
+  );
+  const isPlausible =
+    values.every(([, value]) => value >= 0 && value <= MAX_BACKENDS) && values[0]![1] > 0 && values[4]![1] >= 10;
+  return isPlausible ? Object.fromEntries(values) : null;
+}
+
+function parseRecoveryFields(bytes: Buffer): ControlFile['recovery'] {
+  const layout = findLayout(bytes);
+  if (layout === null) return null;
+  const at = layout.minRecoveryPoint;
+  return {
+    minimumLsn: bytes.readBigUInt64LE(at),
+    minimumTimeline: bytes.readUInt32LE(at + FIELD_OFFSETS.timeline),
+    isWithinBackup: bytes.readBigUInt64LE(at + FIELD_OFFSETS.backupStart) !== 0n,
+    logsHints: bytes[at + FIELD_OFFSETS.logsHints] === 1,
+    hasChecksums: bytes.readUInt32LE(layout.checksumVersion) === 1,
+    nextXidOffset: layout.nextXid - CHECKPOINT_OFFSET,
+  };
+}
+
+/**
+ * pg_control_version is 1300 for PostgreSQL 13 to 16, 1700 for 17, and 1800 for 18. The first fields are the same in
+ * all of them.
+ */
+const OLDEST_CONTROL_VERSION = 1300;
+
+/**
+ * Parses global/pg_control (struct ControlFileData). The file uses native byte order, which is little-endian on every
+ * platform that has binaries. Throws `data-directory-corrupt`.
+ */
+export function parseControlFile(bytes: Buffer): ControlFile {
+  const version = bytes.length >= 56 ? bytes.readUInt32LE(8) : 0;
+  const state = bytes.length >= 56 ? STATES[bytes.readInt32LE(16)] : undefined;
+  if (version < OLDEST_CONTROL_VERSION || version > 9999 || state === undefined) {
+    throw new PostgresError('data-directory-corrupt', 'pg_control is not readable');
+  }
+  return {
+    systemId: bytes.readBigUInt64LE(0).toString(),
+    state,
+    checkpointLsn: bytes.readBigUInt64LE(32),
+    redoLsn: bytes.readBigUInt64LE(40),
+    timeline: bytes.readUInt32LE(48),
+    requiredSettings: parseRequiredSettings(bytes),
+    recovery: parseRecoveryFields(bytes),
+  };
+}
+
+/** Reads a data directory's pg_control. Throws `data-directory-corrupt` if it is missing or invalid. */
+export async function readControlFile(dataDirectory: string): Promise<ControlFile> {
+  const path = join(dataDirectory, 'global', 'pg_control');
+  try {
+    return parseControlFile(await readFile(path));
+  } catch (error) {
+    if (error instanceof PostgresError || errnoOf(error) !== 'ENOENT') throw error;
+    throw new PostgresError('data-directory-corrupt', `${path} is missing`, { cause: error });
+  }
+}
+
+/**
+ * Returns a copy of pg_control, changed to that of a standby which becomes consistent once it has replayed up to `end`.
+ * Throws `data-directory-corrupt` if the input's checksum is wrong.
+ */
+export function withMinRecoveryPoint(bytes: Buffer, end: { readonly timeline: number; readonly lsn: Lsn }): Buffer {
+  const at = findLayout(bytes)?.minRecoveryPoint ?? USED_BYTES;
+  // The checksum is the last field, and its offset depends on the version, so search for it.
+  for (let crcAt = at; crcAt < USED_BYTES; crcAt += 4) {
+    if (crc32c(bytes.subarray(0, crcAt)) !== bytes.readUInt32LE(crcAt)) continue;
+    const changed = Buffer.from(bytes);
+    changed.writeInt32LE(STATES.indexOf('in-archive-recovery'), 16);
+    changed.writeBigUInt64LE(end.lsn, at);
+    changed.writeUInt32LE(end.timeline, at + FIELD_OFFSETS.timeline);
+    changed.writeUInt32LE(crc32c(changed.subarray(0, crcAt)), crcAt);
+    return changed;
+  }
+  throw new PostgresError('data-directory-corrupt', 'pg_control is not readable');
+}

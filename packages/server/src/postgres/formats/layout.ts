@@ -1,0 +1,118 @@
+// The layout of a member's directory, and the choice of where a cluster's data is stored.
+
+import { readFile } from 'node:fs/promises';
+import { join } from 'node:path';
+import type { PostgresProvider } from '../install/provider.ts';
+import { type Account, canAccess } from '../os/account.ts';
+import { PostgresError } from '../os/errors.ts';
+import { exists } from '../os/files.ts';
+
+/** The paths of one member's files. They are all in one directory, so that renames between them are atomic. */
+export interface MemberPaths {
+  readonly memberDirectory: string;
+  readonly dataDirectory: string;
+  readonly logFile: string;
+  /** Holds the walreceiver's password, in one file per application_name; see passfilePath. */
+  readonly passfileDirectory: string;
+  /** Holds WAL that only a former primary had, saved for the operator. */
+  readonly divergedDirectory: string;
+  /**
+   * The path of postgresql.conf if it is outside the data directory, as with an adopted Debian server. Otherwise null.
+   */
+  readonly configFile: string | null;
+  /** The path of pg_hba.conf, which may be outside the data directory. */
+  readonly hbaFile: string;
+}
+
+/** The location of an adopted server's data and configuration. */
+export type ServerLocation = Pick<MemberPaths, 'dataDirectory' | 'configFile' | 'hbaFile'>;
+
+/**
+ * Returns the paths of a member. `location` is given for an adopted server, and null for one that Understudy created.
+ */
+export function memberPaths(memberDirectory: string, location: ServerLocation | null = null): MemberPaths {
+  const dataDirectory = location?.dataDirectory ?? join(memberDirectory, 'data');
+  return {
+    memberDirectory,
+    dataDirectory,
+    configFile: location?.configFile ?? null,
+    hbaFile: location?.hbaFile ?? join(dataDirectory, 'pg_hba.conf'),
+    logFile: join(memberDirectory, 'postgres.log'),
+    passfileDirectory: join(memberDirectory, 'pass'),
+    divergedDirectory: join(memberDirectory, 'diverged'),
+  };
+}
+
+/** Returns the arguments that point `postgres` to its data directory and configuration file. */
+export function dataDirectoryArgs({ dataDirectory, configFile }: Omit<ServerLocation, 'hbaFile'>): readonly string[] {
+  return ['-D', dataDirectory, ...(configFile === null ? [] : ['-c', `config_file=${configFile}`])];
+}
+
+/** The suffix of a data directory that is still being built. The next attempt removes any leftover. */
+const STAGING_SUFFIX = '.unfinished';
+
+/** Returns the directory in which a data directory is built before it is renamed into place. */
+export function stagingDirectoryPath(paths: MemberPaths): string {
+  return `${paths.dataDirectory}${STAGING_SUFFIX}`;
+}
+
+export interface ClusterDirectory {
+  readonly path: string;
+  /**
+   * The reason why the default directory could not be used. Null if it is used, or if the path was given explicitly.
+   */
+  readonly movedBecause: string | null;
+}
+
+/**
+ * Chooses the directory for a cluster's data. An explicit directory is used as given, or rejected with
+ * `data-directory-unreachable` if PostgreSQL's account cannot enter it. An inaccessible default is replaced by
+ * /var/lib/understudy/<cluster>.
+ */
+export async function chooseClusterDirectory(options: {
+  readonly explicit: string | null;
+  readonly defaultDirectory: string;
+  readonly cluster: string;
+  readonly account: Account | null;
+}): Promise<ClusterDirectory> {
+  const { explicit, defaultDirectory, cluster, account } = options;
+  if (explicit !== null) {
+    if (await canAccess(account, explicit, 'enter')) return { path: explicit, movedBecause: null };
+    throw new PostgresError(
+      'data-directory-unreachable',
+      `the account ${account?.name ?? 'of this process'}, which runs PostgreSQL, cannot enter ${explicit}`,
+    );
+  }
+  if (await canAccess(account, defaultDirectory, 'enter')) return { path: defaultDirectory, movedBecause: null };
+  return {
+    path: join('/var/lib/understudy', cluster),
+    movedBecause: `the account ${account?.name ?? 'of this process'}, which runs PostgreSQL, cannot enter ${defaultDirectory}`,
+  };
+}
+
+/**
+ * True if the member has a data directory. Unfinished ones have another name and do not count. Throws
+ * `data-directory-foreign` if Understudy does not manage it, or `data-directory-version` if it belongs to another major
+ * version.
+ */
+export async function hasDataDirectory(paths: MemberPaths, provider: PostgresProvider): Promise<boolean> {
+  const [isPresent, version, isManaged] = await Promise.all([
+    exists(paths.dataDirectory),
+    readFile(join(paths.dataDirectory, 'PG_VERSION'), 'utf8').catch(() => null),
+    exists(join(paths.dataDirectory, 'understudy.conf')),
+  ]);
+  if (!isPresent) return false;
+  if (version === null || !isManaged) {
+    throw new PostgresError(
+      'data-directory-foreign',
+      `${paths.dataDirectory} is not a data directory made by Understudy`,
+    );
+  }
+  if (Number(version.trim()) !== provider.version.major) {
+    throw new PostgresError(
+      'data-directory-version',
+      `${paths.dataDirectory} was made by PostgreSQL ${version.trim()}, the binaries are PostgreSQL ${provider.version.text}`,
+    );
+  }
+  return true;
+}

@@ -1,0 +1,143 @@
+// Reads timeline history files, and controls which timeline number a promotion takes.
+
+import { readdir, readFile, rm } from 'node:fs/promises';
+import { join } from 'node:path';
+import { parseLsn, type TimelineEnd, type TimelineHistory } from '@understudy/core/cluster';
+import type { Account } from '../os/account.ts';
+import { errnoOf, PostgresError } from '../os/errors.ts';
+import { writeFileAtomically } from '../os/files.ts';
+import type { ControlFile } from './control-file.ts';
+
+/** Formats a timeline number as the eight hexadecimal digits used in file names. */
+function timelineName(timeline: number): string {
+  return timeline.toString(16).toUpperCase().padStart(8, '0');
+}
+
+/**
+ * Parses a NNNNNNNN.history file (timeline.c), which has one line per ancestor, oldest first: `number TAB switch LSN
+ * TAB reason`. Throws RangeError on a malformed line.
+ */
+export function parseTimelineHistory(text: string): TimelineHistory {
+  const history: TimelineEnd[] = [];
+  for (const line of text.split('\n')) {
+    if (line.trim() === '' || line.trimStart().startsWith('#')) continue;
+    const match = /^\s*(\d+)\s+([0-9A-Fa-f]+\/[0-9A-Fa-f]+)(?:\s|$)/.exec(line);
+    if (!match?.[1] || !match[2]) throw new RangeError(`not a line of a timeline history: ${JSON.stringify(line)}`);
+    history.push({ timeline: Number(match[1]), endLsn: parseLsn(match[2]) });
+  }
+  return history;
+}
+
+/**
+ * Reads the ancestors of a timeline from the data directory. Throws `data-directory-corrupt` if the file is missing or
+ * malformed.
+ */
+export async function readTimelineHistory(dataDirectory: string, timeline: number): Promise<TimelineHistory> {
+  if (timeline === 1) return [];
+  const path = join(dataDirectory, 'pg_wal', `${timelineName(timeline)}.history`);
+  try {
+    return parseTimelineHistory(await readFile(path, 'utf8'));
+  } catch (error) {
+    throw new PostgresError(
+      'data-directory-corrupt',
+      `the history of timeline ${timeline} cannot be read from ${path}`,
+      { cause: error },
+    );
+  }
+}
+
+/**
+ * The content of a placeholder history file. A promotion takes the first timeline number after its own that has no
+ * history file (findNewestTimeLine in timeline.c), so placeholders make it skip numbers. They must not be deleted
+ * afterwards, because replicas fetch every history file in between from the new primary.
+ */
+const SKIPPED_TIMELINE_TEXT = '# understudy: this timeline was never written\n';
+
+interface HistoryFiles {
+  /** The newest timeline with a real history file, or 1 if there is none. */
+  readonly newest: number;
+  readonly skipped: readonly number[];
+}
+
+/** Reads the history files in pg_wal for timelines above `after`. A cluster has one for each past failover. */
+export async function listHistoryFiles(dataDirectory: string, after = 0): Promise<HistoryFiles> {
+  const directory = join(dataDirectory, 'pg_wal');
+  const names = (await readdir(directory)).filter(name => HISTORY_FILE.test(name) && Number.parseInt(name, 16) > after);
+  const files = await Promise.all(
+    names.map(async name => ({ timeline: Number.parseInt(name, 16), text: await readIfExists(join(directory, name)) })),
+  );
+  const skipped = files.filter(({ text }) => text === SKIPPED_TIMELINE_TEXT).map(({ timeline }) => timeline);
+  const written = files
+    .filter(({ text }) => text !== null && text !== SKIPPED_TIMELINE_TEXT)
+    .map(({ timeline }) => timeline);
+  return { newest: Math.max(1, ...written), skipped };
+}
+
+const HISTORY_FILE = /^[0-9A-F]{8}\.history$/;
+
+async function readIfExists(path: string): Promise<string | null> {
+  return await readFile(path, 'utf8').catch((error: unknown) => {
+    if (errnoOf(error) === 'ENOENT') return null;
+    throw error;
+  });
+}
+
+/**
+ * Returns the timeline that a stopped primary was writing. After a fast promotion, pg_control shows the old timeline
+ * until the next checkpoint, but the new history file is written before any WAL. A primary only has the histories of
+ * its own promotions and their ancestors.
+ */
+export async function readPrimaryTimeline(dataDirectory: string, checkpointTimeline: number): Promise<number> {
+  const { newest } = await listHistoryFiles(dataDirectory, checkpointTimeline);
+  if (newest <= checkpointTimeline) return checkpointTimeline;
+  const ancestors = await readTimelineHistory(dataDirectory, newest);
+  return ancestors.some(end => end.timeline === checkpointTimeline) ? newest : checkpointTimeline;
+}
+
+/**
+ * Returns the newest timeline whose changes may be in a stopped server's data files. Its last checkpoint may be on an
+ * older one.
+ */
+export async function readDataTimeline(
+  dataDirectory: string,
+  { state, timeline, recovery }: ControlFile,
+): Promise<number> {
+  const isStandby = state === 'shut-down-in-recovery' || state === 'in-archive-recovery';
+  return isStandby
+    ? Math.max(timeline, recovery?.minimumTimeline ?? 0)
+    : await readPrimaryTimeline(dataDirectory, timeline);
+}
+
+/**
+ * Writes placeholder histories, so that the next promotion of a server on `current` takes timeline `wanted`. Throws
+ * `timeline-unavailable` unless that number is above all known timelines.
+ */
+export async function reserveTimeline(
+  account: Account | null,
+  dataDirectory: string,
+  current: number,
+  wanted: number,
+): Promise<void> {
+  const { newest } = await listHistoryFiles(dataDirectory, current);
+  const after = Math.max(current, newest);
+  if (wanted <= after)
+    throw new PostgresError('timeline-unavailable', `timeline ${wanted} cannot follow timeline ${after}`);
+  for (let timeline = after + 1; timeline < wanted; timeline += 1) {
+    await writeFileAtomically(
+      account,
+      join(dataDirectory, 'pg_wal', `${timelineName(timeline)}.history`),
+      SKIPPED_TIMELINE_TEXT,
+    );
+  }
+}
+
+/**
+ * Removes placeholders left by a promotion that never happened, or by a partly fetched set of histories. PostgreSQL
+ * refuses to start if its newest timeline is a placeholder, because that is not a child of its own timeline.
+ */
+export async function dropUnusedTimelines(dataDirectory: string): Promise<void> {
+  const { newest, skipped } = await listHistoryFiles(dataDirectory);
+  for (const timeline of skipped.filter(number => number > newest)) {
+    await rm(join(dataDirectory, 'pg_wal', `${timelineName(timeline)}.history`), { force: true });
+  }
+}

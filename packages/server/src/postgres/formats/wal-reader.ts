@@ -1,0 +1,239 @@
+// A minimal WAL reader, modelled on xlogreader.c. It is used to find the WAL end of a server that cannot be queried,
+// and to analyze diverged WAL for a rewind.
+
+import { open, readdir } from 'node:fs/promises';
+import { join } from 'node:path';
+import { walSegmentName } from '@understudy/core/archive';
+import type { Lsn } from '@understudy/core/cluster';
+import { errnoOf } from '../os/errors.ts';
+import { readControlFile } from './control-file.ts';
+import { crc32c } from './crc32c.ts';
+import { listHistoryFiles, readTimelineHistory } from './timeline-files.ts';
+import type { WalEnd } from './wal-end.ts';
+import { readWalSegmentBytes } from './wal-segments.ts';
+
+/** XLOG_BLCKSZ of every packaged PostgreSQL. WAL with another page size is not read. */
+const PAGE_BYTES = 8192;
+const PAGE_HEADER_BYTES = 24;
+const FIRST_PAGE_HEADER_BYTES = 40;
+/** The high byte of XLOG_PAGE_MAGIC in all releases since 9.3. */
+const MAGIC = 0xd1;
+/**
+ * Flags in xlp_info: the page starts with the continuation of a record, or it overwrites the continuation of an aborted
+ * record.
+ */
+const CONTINUES = 0x01;
+const OVERWRITES_RECORD = 0x08;
+
+const RECORD_HEADER_BYTES = 24;
+const CRC_OFFSET = 20;
+/** The XLOG_SWITCH record, after which the rest of the segment is unused. */
+const SWITCH = 0x40;
+
+/**
+ * Finds the WAL end of an isolated standby from its files alone. It reads from the latest restartpoint to the end of
+ * the last complete record, with the same checks as recovery (xlogreader.c). Returns null if the end is uncertain.
+ */
+export async function readWalEnd(dataDirectory: string): Promise<WalEnd | null> {
+  const { redoLsn, systemId } = await readControlFile(dataDirectory);
+  const { newest } = await listHistoryFiles(dataDirectory);
+  const lineage = [...(await readTimelineHistory(dataDirectory, newest)), { timeline: newest, endLsn: null }];
+  const directory = join(dataDirectory, 'pg_wal');
+  const segmentBytes = await readWalSegmentBytes(directory, await readdir(directory));
+  const end = await findEndOfRecords(new WalPageReader(directory, lineage, systemId, segmentBytes), redoLsn);
+  // A concurrent restartpoint may have removed segments that had not been read yet.
+  const isUnchanged = (await readControlFile(dataDirectory)).redoLsn === redoLsn;
+  return end !== null && isUnchanged && isOnLineage(lineage, end) ? end : null;
+}
+
+/** A timeline and its ancestors, oldest first. The newest has no end. */
+type Lineage = readonly { readonly timeline: number; readonly endLsn: Lsn | null }[];
+
+/**
+ * True if the end position is within the range of the timeline whose file contains it: after that timeline's start, and
+ * not past the point where the cluster left it.
+ */
+function isOnLineage(lineage: Lineage, { timeline, lsn }: WalEnd): boolean {
+  const index = lineage.findIndex(one => one.timeline === timeline);
+  const [begin, end] = [lineage[index - 1]?.endLsn ?? 0n, lineage[index]?.endLsn ?? null];
+  return lsn > begin && (end === null || lsn <= end);
+}
+
+/** Returns null if there is no valid record at `from`. */
+async function findEndOfRecords(pages: WalPageReader, from: Lsn): Promise<WalEnd | null> {
+  let end: WalEnd | null = null;
+  for await (const { next } of readWalRecords(pages, from)) end = { timeline: pages.timeline, lsn: next };
+  return end;
+}
+
+/** A WAL record with a valid checksum (XLogRecord in xlogrecord.h). */
+export interface WalRecord {
+  readonly lsn: Lsn;
+  /** The start of the previous record. */
+  readonly previous: Lsn;
+  /** The end of this record. */
+  readonly next: Lsn;
+  readonly xid: number;
+  /** xl_rmid and xl_info. */
+  readonly resourceManager: number;
+  readonly info: number;
+  /** The bytes after the header. A long body is truncated, but not below {@link BODY_BYTES}. */
+  readonly body: Buffer;
+  readonly bodyBytes: number;
+}
+
+/**
+ * Enough for all block references of a record, and for the whole of a small record. A record can be a gigabyte long.
+ */
+const BODY_BYTES = 1024;
+
+/** Yields the records from this position on, as long as they are complete and correctly linked. */
+export async function* readWalRecords(pages: WalPageReader, from: Lsn): AsyncGenerator<WalRecord, void> {
+  let previous: Lsn | null = null;
+  for (let at = from; ; ) {
+    const record = await readRecord(pages, at, previous);
+    if (record === null) return;
+    at = record.next;
+    if (record.lsn === null) continue;
+    previous = record.lsn;
+    yield record;
+  }
+}
+
+/** A record, or the position to resume at after an aborted record. */
+type RecordOrGap = WalRecord | { readonly lsn: null; readonly next: Lsn };
+
+/** Returns the record at `at`, or null if there is no complete record that links back to `previous`. */
+async function readRecord(pages: WalPageReader, at: Lsn, previous: Lsn | null): Promise<RecordOrGap | null> {
+  let pageLsn = at - (at % BigInt(PAGE_BYTES));
+  let page = await pages.read(pageLsn);
+  if (page === null) return null;
+  let offset = Math.max(Number(at - pageLsn), pages.headerBytes(pageLsn));
+  const lsn = pageLsn + BigInt(offset);
+  const length = page.readUInt32LE(offset);
+  if (length < RECORD_HEADER_BYTES) return null;
+  const header = Buffer.allocUnsafe(RECORD_HEADER_BYTES);
+  const body: Buffer[] = [];
+  let crc = 0;
+  let done = 0;
+  for (;;) {
+    const part = page.subarray(offset, Math.min(PAGE_BYTES, offset + length - done));
+    const headerPartBytes = Math.min(part.length, Math.max(0, RECORD_HEADER_BYTES - done));
+    part.copy(header, done, 0, headerPartBytes);
+    const bodyPart = part.subarray(headerPartBytes);
+    crc = crc32c(bodyPart, crc);
+    if (done < RECORD_HEADER_BYTES + BODY_BYTES) body.push(bodyPart);
+    done += part.length;
+    offset += part.length;
+    if (done === length) break;
+    pageLsn += BigInt(PAGE_BYTES);
+    page = await pages.read(pageLsn);
+    if (page === null) return null;
+    if (page.readUInt16LE(2) & OVERWRITES_RECORD) return { lsn: null, next: pageLsn };
+    if (!(page.readUInt16LE(2) & CONTINUES) || page.readUInt32LE(16) !== length - done) return null;
+    offset = pages.headerBytes(pageLsn);
+  }
+  if (crc32c(header.subarray(0, CRC_OFFSET), crc) !== header.readUInt32LE(CRC_OFFSET)) return null;
+  if (previous !== null && header.readBigUInt64LE(8) !== previous) return null;
+  const end = pageLsn + BigInt((offset + 7) & ~7);
+  const isSwitch = header[17] === 0 && (header[16]! & 0xf0) === SWITCH;
+  return {
+    lsn,
+    previous: header.readBigUInt64LE(8),
+    next: isSwitch ? pages.segmentEnd(end) : end,
+    xid: header.readUInt32LE(4),
+    resourceManager: header[17]!,
+    info: header[16]!,
+    body: body.length === 1 ? body[0]! : Buffer.concat(body),
+    bodyBytes: length - RECORD_HEADER_BYTES,
+  };
+}
+
+/** The read size. No segment is smaller, and segment sizes are powers of two. */
+const CHUNK_BYTES = 1_048_576n;
+
+interface Chunk {
+  readonly lsn: Lsn;
+  readonly timeline: number;
+  readonly bytes: Buffer;
+}
+
+/** Reads WAL pages along the history that leads to the newest timeline. */
+export class WalPageReader {
+  readonly #directory: string;
+  readonly #lineage: Lineage;
+  readonly #systemId: string;
+  readonly #segmentBytes: bigint;
+  #chunk: Chunk | null = null;
+  #timeline = 0;
+
+  constructor(directory: string, lineage: Lineage, systemId: string, segmentBytes: number) {
+    this.#directory = directory;
+    this.#lineage = lineage;
+    this.#systemId = systemId;
+    this.#segmentBytes = BigInt(segmentBytes);
+  }
+
+  /** The timeline of the file that contained the last page read. */
+  get timeline(): number {
+    return this.#timeline;
+  }
+
+  /**
+   * Returns the page that starts at `lsn`, or null if there is none. Stale pages in a recycled file are recognized by
+   * their address.
+   */
+  async read(lsn: Lsn): Promise<Buffer | null> {
+    const chunkLsn = lsn - (lsn % CHUNK_BYTES);
+    if (this.#chunk?.lsn !== chunkLsn) this.#chunk = await this.#readChunk(chunkLsn);
+    if (this.#chunk === null) return null;
+    const { bytes, timeline } = this.#chunk;
+    const offset = Number(lsn - chunkLsn);
+    const page = bytes.subarray(offset, offset + PAGE_BYTES);
+    if (page.length < PAGE_BYTES || page[1] !== MAGIC || page.readBigUInt64LE(8) !== lsn) return null;
+    const isFirst = lsn % this.#segmentBytes === 0n;
+    if (isFirst && (page.readBigUInt64LE(24).toString() !== this.#systemId || page.readUInt32LE(36) !== PAGE_BYTES))
+      return null;
+    this.#timeline = timeline;
+    return page;
+  }
+
+  /** Reads from the newest timeline that has this segment, as recovery does (XLogFileReadAnyTLI). */
+  async #readChunk(lsn: Lsn): Promise<Chunk | null> {
+    const segment = lsn / this.#segmentBytes;
+    for (const [index, { timeline }] of [...this.#lineage.entries()].reverse()) {
+      const begin = this.#lineage[index - 1]?.endLsn ?? 0n;
+      if (segment < begin / this.#segmentBytes) continue;
+      const bytes = await readPart(
+        join(this.#directory, walSegmentName(timeline, lsn, Number(this.#segmentBytes))),
+        Number(lsn % this.#segmentBytes),
+      );
+      if (bytes !== null) return { lsn, timeline, bytes };
+    }
+    return null;
+  }
+
+  headerBytes(pageLsn: Lsn): number {
+    return pageLsn % this.#segmentBytes === 0n ? FIRST_PAGE_HEADER_BYTES : PAGE_HEADER_BYTES;
+  }
+
+  /** Returns the end of the segment that contains the byte before `lsn`. */
+  segmentEnd(lsn: Lsn): Lsn {
+    return ((lsn + this.#segmentBytes - 1n) / this.#segmentBytes) * this.#segmentBytes;
+  }
+}
+
+/** Returns null if the file does not exist. */
+async function readPart(path: string, offset: number): Promise<Buffer | null> {
+  const file = await open(path, 'r').catch((error: unknown) => {
+    if (errnoOf(error) === 'ENOENT') return null;
+    throw error;
+  });
+  if (file === null) return null;
+  try {
+    const { buffer, bytesRead } = await file.read(Buffer.alloc(Number(CHUNK_BYTES)), 0, Number(CHUNK_BYTES), offset);
+    return buffer.subarray(0, bytesRead);
+  } finally {
+    await file.close();
+  }
+}

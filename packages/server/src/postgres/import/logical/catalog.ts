@@ -1,0 +1,86 @@
+// Catalog queries and query helpers for a logical import.
+
+import pg from 'pg';
+import { type Endpoint, type Row, withConnection } from '../../client/connection.ts';
+import { AGENT_DATABASE } from '../../client/credentials.ts';
+
+const QUERY_TIMEOUT_MS = 60_000;
+
+/**
+ * Runs statements one at a time in an ordinary session, and returns the rows of the last. If a signal is given, there
+ * is no timeout. Throws the same errors as withConnection.
+ */
+export async function runStatements(
+  endpoint: Endpoint,
+  statements: readonly string[],
+  signal?: AbortSignal,
+): Promise<readonly Row[]> {
+  const limit = signal ? { timeoutMs: null, signal } : { timeoutMs: QUERY_TIMEOUT_MS };
+  return await withConnection(
+    { ...endpoint, protocol: 'sql' },
+    { applicationName: 'understudy_copy', ...limit },
+    async connection => {
+      let rows: readonly Row[] = [];
+      for (const statement of statements) [rows = []] = await connection.query(statement);
+      return rows;
+    },
+  );
+}
+
+/** Runs a query and returns the values of its first column. */
+export async function queryColumn(endpoint: Endpoint, sql: string): Promise<readonly string[]> {
+  return (await runStatements(endpoint, [sql])).map(row => Object.values(row)[0] ?? '');
+}
+
+/** Databases that belong to PostgreSQL, Understudy or a hosting provider, and are not imported. */
+const SYSTEM_DATABASES = [
+  'template0',
+  'template1',
+  AGENT_DATABASE,
+  'rdsadmin',
+  'cloudsqladmin',
+  'azure_maintenance',
+  'azure_sys',
+];
+
+export const USER_DATABASES_SQL: string = `SELECT datname FROM pg_database WHERE datname <> ALL ('{${SYSTEM_DATABASES.join()}}') ORDER BY oid`;
+
+/** User tables: OIDs from FirstNormalObjectId on, excluding temporary tables and those of extensions. */
+const USER_TABLES_FROM = `pg_class c WHERE c.oid >= 16384 AND relkind = 'r' AND relpersistence <> 't'
+  AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')`;
+
+/**
+ * Lists user tables with `name`, `bytes`, `hidden` (the role cannot see all rows) and `followed` (the table can be
+ * published). Publishing a table without a replica identity makes the application's UPDATEs fail. From PostgreSQL 18
+ * on, so does a generated column in that identity (CheckCmdReplicaIdentity in execReplication.c).
+ */
+export const USER_TABLES_SQL: string = `SELECT c.oid::regclass::text AS name, pg_table_size(c.oid) AS bytes,
+  row_security_active(c.oid) OR NOT has_table_privilege(c.oid, 'SELECT') AS hidden, relpersistence = 'p' AND EXISTS (
+    SELECT FROM pg_index WHERE indrelid = c.oid AND indimmediate AND indisvalid
+      AND CASE relreplident WHEN 'i' THEN indisreplident WHEN 'n' THEN false ELSE indisprimary END
+      AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> '' AND (relreplident = 'f' OR attnum = ANY (indkey)))
+  ) AS followed FROM ${USER_TABLES_FROM} ORDER BY 2 DESC, 1`;
+
+/**
+ * A hash of all user columns. It also changes with DDL that alters rows but leaves the same schema, such as dropping
+ * and recreating a table, or ALTER COLUMN … TYPE … USING.
+ */
+export const COLUMNS_DIGEST_SQL: string = `SELECT sha256(convert_to(string_agg(concat_ws(' ', attrelid, attnum, xmin), ',' ORDER BY attrelid, attnum), 'UTF8'))
+  FROM pg_attribute WHERE attnum > 0 AND attrelid IN (SELECT c.oid FROM ${USER_TABLES_FROM})`;
+
+export const POPULATED_MATVIEWS_SQL =
+  "SELECT oid::regclass::text FROM pg_class WHERE relkind = 'm' AND relispopulated ORDER BY oid";
+
+/**
+ * Returns a query for the statements that `drop` and later `add` the constraints that would block the import. These are
+ * NOT VALID constraints, which old rows may violate, and foreign keys of `deferredTables`, which would forbid a
+ * TRUNCATE.
+ */
+export function blockingConstraintsSql(deferredTables: readonly string[]): string {
+  return `SELECT format('ALTER %s %s DROP CONSTRAINT %I', kind, name, conname) AS drop,
+      format('ALTER %s %s ADD CONSTRAINT %I %s; COMMENT ON CONSTRAINT %3$I ON %5$s %2$s IS %6$L', kind, name, conname, pg_get_constraintdef(oid), nullif(kind, 'TABLE'), obj_description(oid, 'pg_constraint')) AS add
+    FROM pg_constraint, LATERAL (SELECT 'TABLE', conrelid::regclass::text WHERE conrelid <> 0 UNION SELECT 'DOMAIN', contypid::regtype::text WHERE contypid <> 0) owner (kind, name)
+    WHERE coninhcount = 0 AND conparentid = 0 AND CASE contype WHEN 'f' THEN EXISTS (
+      SELECT FROM unnest(ARRAY[${deferredTables.map(name => pg.escapeLiteral(name)).join()}]::regclass[]) late WHERE conrelid = late OR conrelid IN (SELECT pg_partition_ancestors(late))
+    ) ELSE NOT convalidated END`;
+}

@@ -1,0 +1,143 @@
+// Finds and runs pg_dump, pg_dumpall and psql for a logical import.
+
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { delimiter, join } from 'node:path';
+import { Readable } from 'node:stream';
+import type { Endpoint } from '../../client/connection.ts';
+import { type Conninfo, formatConninfo } from '../../client/conninfo.ts';
+import { SUPERUSER } from '../../client/credentials.ts';
+import { sourceTlsConninfo } from '../../config/settings.ts';
+import { ensureCondaBinaries, findCondaInstaller } from '../../install/conda.ts';
+import { detectVersion, type PostgresProvider } from '../../install/provider.ts';
+import type { Account } from '../../os/account.ts';
+import { postgresEnvironment } from '../../os/command.ts';
+import { PostgresError } from '../../os/errors.ts';
+
+const OUTPUT_TAIL_CHARS = 4000;
+
+/**
+ * Returns a directory with a pg_dump that is new enough to read the source, but not newer than the cluster's
+ * PostgreSQL. Throws `binaries-not-found`.
+ */
+export async function findDumpPrograms(
+  sourceMajor: number,
+  { binDirectory, version }: PostgresProvider,
+  account: Account | null,
+): Promise<string> {
+  const majors = Array.from({ length: version.major - sourceMajor + 1 }, (_, i) => version.major - i);
+  const installed = majors.flatMap(major => [`/usr/lib/postgresql/${major}/bin`, `/usr/pgsql-${major}/bin`]);
+  for (const directory of [binDirectory, ...installed, ...(process.env['PATH'] ?? '').split(delimiter)]) {
+    const found = await detectVersion(join(directory, 'pg_dump'), null).catch(() => null);
+    if (found !== null && majors.includes(found.major)) return directory;
+  }
+  if (findCondaInstaller() !== null) return await ensureCondaBinaries(sourceMajor, account);
+  throw new PostgresError(
+    'binaries-not-found',
+    `a logical copy needs pg_dump ${majors.join(' or ')}: install it (on Debian: postgresql-client-${version.major}), or install micromamba, which fetches it`,
+  );
+}
+
+/**
+ * Builds a connection string for the endpoint, without the password. `settings` are session settings in the form
+ * `name=value`.
+ */
+export function buildConninfo(
+  { host, port, user = SUPERUSER, database = 'postgres', tls }: Endpoint,
+  settings: readonly string[],
+): Conninfo {
+  return {
+    host,
+    port: String(port),
+    user,
+    dbname: database,
+    application_name: 'understudy_copy',
+    connect_timeout: '30',
+    keepalives_idle: '30',
+    options: ['statement_timeout=0', 'role=none', ...settings].map(setting => `-c ${setting}`).join(' '),
+    ...(tls && 'mode' in tls ? sourceTlsConninfo(tls) : {}),
+  };
+}
+
+/** Triggers must not fire, because the restored rows have already been through them on the source. */
+const RESTORE_SETTINGS = ['session_replication_role=replica', 'default_transaction_read_only=off'];
+
+const PSQL_ARGS = ['-X', '-q', '-v', 'ON_ERROR_STOP=1'];
+
+/**
+ * Runs pg_dump, pg_dumpall and psql. All methods throw `clone-failed` with the program's error output, or the signal's
+ * reason.
+ */
+export class DumpPrograms {
+  readonly #directory: string;
+  readonly #signal: AbortSignal | undefined;
+
+  constructor(directory: string, signal: AbortSignal | undefined) {
+    this.#directory = directory;
+    this.#signal = signal;
+  }
+
+  /** Returns a dump as an SQL script. */
+  async dump(name: 'pg_dump' | 'pg_dumpall', from: Endpoint, args: readonly string[]): Promise<string> {
+    const { output, ended } = this.#start(name, from, [], ['--encoding=UTF8', ...args], Readable.from([]));
+    const [chunks] = await Promise.all([output.toArray(), ended]);
+    return Buffer.concat(chunks).toString();
+  }
+
+  async runScript(to: Endpoint, script: string): Promise<void> {
+    const { output, ended } = this.#start('psql', to, RESTORE_SETTINGS, PSQL_ARGS, Readable.from([script]));
+    output.resume();
+    await ended;
+  }
+
+  /**
+   * Pipes pg_dump into psql, because pg_restore 18 rejects a newer server. Tablespaces are omitted, since their paths
+   * belong to another machine.
+   */
+  async transfer(from: Endpoint, to: Endpoint, dumpArgs: readonly string[]): Promise<void> {
+    const dump = this.#start('pg_dump', from, [], ['--no-tablespaces', ...dumpArgs], Readable.from([]));
+    const restore = this.#start('psql', to, RESTORE_SETTINGS, PSQL_ARGS, dump.output);
+    restore.output.resume();
+    const restored = restore.ended.then(
+      () => dump.output.unpipe().resume(),
+      (error: unknown) => {
+        dump.output.destroy();
+        throw error;
+      },
+    );
+    const failures = (await Promise.allSettled([dump.ended, restored])).flatMap(end =>
+      end.status === 'rejected' ? [end.reason as Error] : [],
+    );
+    this.#signal?.throwIfAborted();
+    // When one program fails, the other fails too, so report both.
+    if (failures.length > 0) throw new PostgresError('clone-failed', failures.map(({ message }) => message).join('; '));
+  }
+
+  #start(
+    name: string,
+    endpoint: Endpoint,
+    settings: readonly string[],
+    args: readonly string[],
+    input: Readable,
+  ): { output: Readable; ended: Promise<void> } {
+    const child = spawn(
+      join(this.#directory, name),
+      ['--no-password', '--dbname', formatConninfo(buildConninfo(endpoint, settings)), ...args],
+      {
+        env: { ...postgresEnvironment(), PGPASSWORD: endpoint.password },
+        signal: this.#signal,
+      },
+    );
+    // Ignore EPIPE: a program that stops reading reports the reason on stderr.
+    input.pipe(child.stdin).on('error', () => undefined);
+    let stderrTail = '';
+    child.stderr.setEncoding('utf8').on('data', (text: string) => {
+      stderrTail = (stderrTail + text).slice(-OUTPUT_TAIL_CHARS);
+    });
+    const ended = once(child, 'close').then(([code]) => {
+      if (code !== 0)
+        throw new PostgresError('clone-failed', stderrTail.trim().replaceAll(/\s+/g, ' ') || `${name} was interrupted`);
+    });
+    return { output: child.stdout, ended };
+  }
+}

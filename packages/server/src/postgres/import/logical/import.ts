@@ -1,0 +1,281 @@
+// Logical import: fills a new cluster from an external server by dump and restore, and can keep it up to date by
+// logical replication until the cutover. It is used across major versions, and for hosted servers that allow no base
+// backup.
+
+import { createHash } from 'node:crypto';
+import { hostname } from 'node:os';
+import { formatBytes } from '@understudy/core/cluster';
+import type { Endpoint } from '../../client/connection.ts';
+import { AGENT_DATABASE } from '../../client/credentials.ts';
+import { grantStreaming, passfilePath, revokeStreaming } from '../../config/passfile.ts';
+import type { ServerSpec } from '../../config/spec.ts';
+import { type FollowOptions, shutDownPostmaster } from '../../datadir/follow-source.ts';
+import { initializeDataDirectory } from '../../datadir/initdb.ts';
+import { removeMemberDirectory } from '../../instance/fence.ts';
+import { logTail } from '../../instance/log-file.ts';
+import { spawnPostmaster } from '../../instance/postmaster.ts';
+import { PostgresError } from '../../os/errors.ts';
+import { syncTree } from '../../os/files.ts';
+import { pollUntil } from '../../os/wait.ts';
+import { queryColumn, runStatements, USER_DATABASES_SQL } from './catalog.ts';
+import { DumpPrograms } from './dump-programs.ts';
+import { countClientSessions, followUntilCutover, waitForInitialSync } from './follow.ts';
+import { canReadPasswords, dumpRoles, isSameDump } from './roles.ts';
+import { changedDuringImportError, DatabaseSubscription } from './subscription.ts';
+
+const START_TIMEOUT_MS = 120_000;
+const PROGRESS_INTERVAL_MS = 2000;
+const MAX_LISTED_TABLES = 10;
+
+interface LogicalImportOptions {
+  /** The directory that contains pg_dump, as returned by findDumpPrograms. */
+  readonly dumpPrograms: string;
+  /**
+   * How to follow the source until the cutover. If null, each database reflects the moment at which its dump starts.
+   */
+  readonly following: FollowOptions | null;
+  /** Reports the current size of the copy. */
+  readonly onBytes: (bytes: number) => void;
+  /** Reports something that the operator must know, as a sentence without the final period. */
+  readonly onNote: (note: string) => void;
+  readonly signal: AbortSignal;
+}
+
+interface ImportContext extends LogicalImportOptions {
+  readonly spec: ServerSpec;
+  readonly source: Endpoint;
+  readonly target: Endpoint;
+  readonly databases: readonly string[];
+  readonly programs: DumpPrograms;
+}
+
+/** Checks that the role can connect to every database to be imported. Throws the errors of withConnection. */
+export async function assertDatabasesReadable(source: Endpoint): Promise<void> {
+  for (const database of await queryColumn(source, USER_DATABASES_SQL))
+    await runStatements({ ...source, database }, []);
+}
+
+/**
+ * Checks that the source is a primary that is configured for logical replication. Throws `clone-failed`, and the errors
+ * of withConnection.
+ */
+export async function assertCanPublish(source: Endpoint): Promise<void> {
+  const [row] = await runStatements(source, [
+    `SELECT current_setting('wal_level') AS level, pg_is_in_recovery() AS replica,
+    least(current_setting('max_replication_slots')::int, current_setting('max_wal_senders')::int) AS room`,
+  ]);
+  const needed = (await queryColumn(source, USER_DATABASES_SQL)).length + 1;
+  if (Number(row?.['room']) < needed)
+    throw new PostgresError('clone-failed', `it needs ${needed} free max_replication_slots and max_wal_senders`);
+  if (row?.['replica'] === 't') throw new PostgresError('clone-failed', 'it is a replica: name its primary');
+  if (row?.['level'] !== 'logical')
+    throw new PostgresError('clone-failed', 'to be followed it needs wal_level = logical, and a restart for that');
+}
+
+/**
+ * Creates a member's data directory by dump and restore and, if the source is to be followed, by logical replication.
+ * Nothing is left behind on error.
+ *
+ * @returns The number of client sessions still open on the source, or null if it was not followed.
+ * @throws PostgresError, and the signal's reason.
+ */
+export async function importLogically(
+  spec: ServerSpec,
+  source: Endpoint,
+  options: LogicalImportOptions,
+): Promise<number | null> {
+  const { account, credentials, paths, provider, settings } = spec;
+  const { signal } = options;
+  const databases = await queryColumn(source, USER_DATABASES_SQL);
+  const target = {
+    host: '127.0.0.1',
+    port: settings.port,
+    user: credentials.superuserRole,
+    password: credentials.superuser,
+    database: AGENT_DATABASE,
+  };
+  const postmasterExit = new AbortController();
+  const workSignal = AbortSignal.any([signal, postmasterExit.signal]);
+  const context = {
+    ...options,
+    spec,
+    source,
+    target,
+    databases,
+    signal: workSignal,
+    programs: new DumpPrograms(options.dumpPrograms, workSignal),
+  };
+  try {
+    await initializeDataDirectory({ ...spec, signal });
+    const postmaster = await spawnPostmaster(
+      provider,
+      account,
+      paths,
+      [],
+      bulkLoadArgs(databases.length, provider.version.major),
+    );
+    void postmaster.exited.then(() => postmasterExit.abort());
+    const explainFailure = async (error: unknown): Promise<never> => {
+      if (!postmasterExit.signal.aborted) throw error;
+      throw new PostgresError('clone-failed', 'the PostgreSQL of the copy has ended', {
+        detail: await logTail(paths.logFile, 0),
+      });
+    };
+    const sessions = await importDatabases(context)
+      .catch(explainFailure)
+      .finally(() => shutDownPostmaster(postmaster));
+    await syncTree(paths.dataDirectory);
+    return sessions;
+  } catch (error) {
+    await removeMemberDirectory(paths.memberDirectory);
+    throw signal.aborted ? signal.reason : error;
+  }
+}
+
+/**
+ * Postmaster arguments for the import. They allow a worker and a replication origin per database, plus some for the
+ * initial table sync. fsync is off, because the directory is synced afterwards.
+ */
+function bulkLoadArgs(databases: number, major: number): readonly string[] {
+  const limitSettings = [
+    'max_logical_replication_workers',
+    major >= 18 ? 'max_active_replication_origins' : 'max_replication_slots',
+  ];
+  return [
+    'listen_addresses=127.0.0.1',
+    'synchronous_standby_names=',
+    'fsync=off',
+    'archive_mode=off',
+    // pg_cron jobs are still running on the source.
+    'cron.launch_active_jobs=off',
+    'wal_receiver_timeout=10min',
+    'wal_retrieve_retry_interval=1s',
+    `max_worker_processes=${databases + 16}`,
+    ...limitSettings.map(name => `${name}=${databases + 8}`),
+  ].flatMap(setting => ['-c', setting]);
+}
+
+async function importDatabases(context: ImportContext): Promise<number | null> {
+  const { spec, source, target, databases, programs, following, onNote, signal } = context;
+  if (
+    (await pollUntil(() => runStatements(target, []).catch(() => null), {
+      intervalMs: 100,
+      timeoutMs: START_TIMEOUT_MS,
+      signal,
+    })) === null
+  )
+    throw new PostgresError('start-failed', 'PostgreSQL did not start for the copy', {
+      detail: await logTail(spec.paths.logFile, 0),
+    });
+  const roles = await dumpRoles(programs, source);
+  await programs.runScript(target, roles);
+  if (!(await canReadPasswords(source)))
+    onNote(
+      'Roles are copied without their passwords, which the server does not show: set them with ALTER ROLE name PASSWORD',
+    );
+  if (following === null) {
+    for (const database of databases)
+      await loadDatabase(context, database, () => createDatabase(context, database, []));
+    return null;
+  }
+  const sessions = await followDatabases(context, following);
+  if ((await queryColumn(source, USER_DATABASES_SQL)).join() !== databases.join())
+    throw changedDuringImportError('the list of databases');
+  if (!isSameDump(await dumpRoles(programs, source), roles)) throw changedDuringImportError('a role');
+  return sessions;
+}
+
+function createDatabase(
+  { source, target, programs }: ImportContext,
+  database: string,
+  dumpArgs: readonly string[],
+): Promise<void> {
+  // `postgres` is the only database that already exists on the target.
+  return programs.transfer({ ...source, database }, target, [
+    '--create',
+    ...(database === 'postgres' ? ['--clean'] : []),
+    ...dumpArgs,
+  ]);
+}
+
+/** Reports the size while `work` fills a database, and runs ANALYZE afterwards. */
+async function loadDatabase(
+  { target, onBytes, signal }: ImportContext,
+  database: string,
+  work: () => Promise<void>,
+): Promise<void> {
+  const done = new AbortController();
+  const reportSize = async (): Promise<null> => {
+    onBytes(Number((await queryColumn(target, 'SELECT sum(pg_database_size(oid)) FROM pg_database'))[0]));
+    return null;
+  };
+  const reporting = pollUntil(reportSize, {
+    intervalMs: PROGRESS_INTERVAL_MS,
+    timeoutMs: Number.POSITIVE_INFINITY,
+    signal: done.signal,
+  }).catch(() => null);
+  try {
+    await work();
+    await runStatements({ ...target, database }, ['ANALYZE'], signal);
+  } finally {
+    done.abort();
+    await reporting;
+  }
+}
+
+async function followDatabases(context: ImportContext, following: FollowOptions): Promise<number> {
+  const { spec, source, target, programs, onNote, signal } = context;
+  const { account, paths } = spec;
+  const subscriptions = new Map<string, DatabaseSubscription>();
+  grantStreaming(account, paths.passfileDirectory, 'source', source.password);
+  try {
+    for (const database of context.databases) {
+      // The name is deterministic, so that the next attempt can clean up if this one is killed.
+      const name = `understudy_copy_${createHash('sha256').update([hostname(), paths.dataDirectory, database].join()).digest('hex').slice(0, 12)}`;
+      const subscription = new DatabaseSubscription({
+        source: { ...source, database },
+        target: { ...target, database },
+        name,
+        programs,
+        major: spec.provider.version.major,
+        onNote,
+        signal,
+      });
+      subscriptions.set(name, subscription);
+      await subscription.cleanUp();
+      const deferredTables = await subscription.inspectSource();
+      if (deferredTables.length > 0) onNote(formatDeferredTables(deferredTables));
+      await loadDatabase(context, database, async () => {
+        await createDatabase(context, database, ['--schema-only']);
+        await subscription.subscribe(passfilePath(paths.passfileDirectory, 'source'));
+        await waitForInitialSync(subscription, paths.logFile, signal);
+      });
+    }
+    // Checkpoint now, so that little is left to sync while the application waits for the cutover.
+    await runStatements(target, ['CHECKPOINT'], signal);
+    following.onBegin();
+    const sessions = await followUntilCutover(source, [...subscriptions.values()], paths.logFile, {
+      ...following,
+      signal,
+    });
+    for (const subscription of subscriptions.values()) await subscription.finish();
+    return Math.max(sessions, await countClientSessions(source));
+  } finally {
+    for (const [name, subscription] of subscriptions)
+      await subscription
+        .cleanUp()
+        .catch((error: Error) =>
+          onNote(
+            `Drop the replication slot and the publication ${name} on the old server, or the slot fills its disk. That failed here: ${error.message}`,
+          ),
+        );
+    revokeStreaming(paths.passfileDirectory);
+  }
+}
+
+function formatDeferredTables(tables: readonly { readonly name: string; readonly bytes: number }[]): string {
+  const names = tables.slice(0, MAX_LISTED_TABLES).map(({ name }) => name);
+  const more = tables.length > names.length ? ` and ${tables.length - names.length} more` : '';
+  const size = formatBytes(tables.reduce((sum, { bytes }) => sum + bytes, 0));
+  return `These tables are unlogged or have no usable primary key, and are copied during the switch (${size}): ${names.join(', ')}${more}`;
+}

@@ -1,0 +1,40 @@
+// Dumps the source's roles for a logical import, and compares dumps to detect changes during the import.
+
+import type { Endpoint } from '../../client/connection.ts';
+import { AGENT_ROLE, ROUTER_ROLE, SUPERUSER } from '../../client/credentials.ts';
+import { REPLICATION_ROLE } from '../../config/settings.ts';
+import { queryColumn } from './catalog.ts';
+import type { DumpPrograms } from './dump-programs.ts';
+
+const MANAGED_ROLES_PATTERN = [AGENT_ROLE, ROUTER_ROLE, REPLICATION_ROLE].join('|');
+
+/** True if the role can read pg_authid. Managed services usually do not allow it. */
+export async function canReadPasswords(source: Endpoint): Promise<boolean> {
+  return (await queryColumn(source, "SELECT has_table_privilege('pg_authid', 'SELECT')"))[0] === 't';
+}
+
+/**
+ * Returns a script that creates the source's roles in a new cluster. Roles that already exist there keep their
+ * passwords and attributes. Memberships are granted by the superuser, because from PostgreSQL 16 on any other grantor
+ * needs the ADMIN option, which earlier versions did not record.
+ */
+export async function dumpRoles(programs: DumpPrograms, source: Endpoint): Promise<string> {
+  const passwords = (await canReadPasswords(source)) ? [] : ['--no-role-passwords'];
+  const script = await programs.dump('pg_dumpall', source, [
+    '--roles-only',
+    `--database=${source.database ?? 'postgres'}`,
+    ...passwords,
+  ]);
+  return script
+    .replaceAll(new RegExp(`^(?:CREATE|ALTER) ROLE (?:${SUPERUSER}|${MANAGED_ROLES_PATTERN})(?: WITH .*)?;$`, 'gm'), '')
+    .replaceAll(/^(GRANT .*) GRANTED BY (?:\w+|(?:"[^"]*")+);$/gm, '$1;');
+}
+
+/**
+ * True if two dumps are equivalent. Ignores psql's random restrict key and the version comments. Also ignores LOGIN and
+ * CONNECTION LIMIT, which operators change to lock a role out for the cutover.
+ */
+export function isSameDump(a: string, b: string): boolean {
+  const ignored = /^(?:\\(?:un)?restrict |-- Dumped ).*$| (?:(?:NO)?LOGIN|CONNECTION LIMIT \d+)(?<=^ALTER ROLE .*)/gm;
+  return a.replaceAll(ignored, '') === b.replaceAll(ignored, '');
+}

@@ -1,0 +1,231 @@
+// The publication and subscription that replicate one database during a logical import, and the final copy of
+// everything that logical replication does not cover.
+
+import pg from 'pg';
+import type { Endpoint } from '../../client/connection.ts';
+import { formatConninfo } from '../../client/conninfo.ts';
+import { PostgresError } from '../../os/errors.ts';
+import {
+  blockingConstraintsSql,
+  COLUMNS_DIGEST_SQL,
+  POPULATED_MATVIEWS_SQL,
+  queryColumn,
+  runStatements,
+  USER_TABLES_SQL,
+} from './catalog.ts';
+import { buildConninfo, type DumpPrograms } from './dump-programs.ts';
+import { isSameDump } from './roles.ts';
+
+/** Identifies one database on the source and the target. */
+export interface SubscriptionOptions {
+  readonly source: Endpoint;
+  readonly target: Endpoint;
+  /** The name of the publication, the slot and the subscription. */
+  readonly name: string;
+  readonly programs: DumpPrograms;
+  /** The target's major version. */
+  readonly major: number;
+  readonly onNote: (note: string) => void;
+  readonly signal: AbortSignal;
+}
+
+/**
+ * row_security=off turns a policy that would silently omit rows into an error. Values are sent as text, and a
+ * PostgreSQL 14 subscriber does not request unambiguous formats by itself.
+ */
+const PUBLISHER_SETTINGS = [
+  'row_security=off',
+  'datestyle=ISO',
+  'intervalstyle=postgres',
+  'extra_float_digits=3',
+  'wal_sender_timeout=10min',
+  'idle_in_transaction_session_timeout=0',
+];
+
+const SLOW_WARNING_MS = 30_000;
+
+/** Keeps the imported event triggers from firing on the import's own DDL. */
+const DISABLE_TRIGGERS_SQL = 'SET session_replication_role = replica';
+
+/** Replicates one database's tables by logical replication where possible. Everything else is copied at the cutover. */
+export class DatabaseSubscription {
+  readonly #options: SubscriptionOptions;
+  #schema = '';
+  #columnsDigest: string | undefined;
+  #publishedTables: readonly string[] = [];
+  /**
+   * Statements that re-enable the ALWAYS and REPLICA triggers. These are disabled meanwhile, because their effects
+   * already arrive from the source.
+   */
+  #enableTriggerStatements: readonly string[] = [];
+  #deferredTables: readonly string[] = [];
+  #addConstraintStatements: readonly string[] = [];
+
+  constructor(subscriptionOptions: SubscriptionOptions) {
+    this.#options = subscriptionOptions;
+  }
+
+  /** The slot's name, or null if the database has no table that can be published. */
+  get slot(): string | null {
+    return this.#publishedTables.length > 0 ? this.#options.name : null;
+  }
+
+  /**
+   * Records the source's schema and tables. Call it before copying the schema. Returns the tables that cannot be
+   * published, largest first.
+   */
+  async inspectSource(): Promise<readonly { readonly name: string; readonly bytes: number }[]> {
+    const { source } = this.#options;
+    [this.#columnsDigest] = await queryColumn(source, COLUMNS_DIGEST_SQL);
+    this.#schema = await this.#dumpSchema();
+    const tables = await runStatements(source, [USER_TABLES_SQL]);
+    const hidden = tables.find(table => table['hidden'] === 't');
+    if (hidden)
+      throw new PostgresError(
+        'clone-failed',
+        `the role cannot read all rows of ${source.database}.${hidden['name']}: it needs SELECT, and BYPASSRLS where there are policies`,
+      );
+    this.#deferredTables = tables.filter(({ followed }) => followed !== 't').map(({ name }) => name!);
+    this.#publishedTables = tables.filter(({ followed }) => followed === 't').map(({ name }) => name!);
+    return tables
+      .filter(({ followed }) => followed !== 't')
+      .map(({ name, bytes }) => ({ name: `${source.database}.${name}`, bytes: Number(bytes) }));
+  }
+
+  /**
+   * Creates the publication and the subscription, which waits for transactions that are open on the source. `passfile`
+   * holds the source's password.
+   */
+  async subscribe(passfile: string): Promise<void> {
+    const { source, target, name, major, onNote, signal } = this.#options;
+    const constraints = await runStatements(target, [blockingConstraintsSql(this.#deferredTables)]);
+    await runStatements(target, [DISABLE_TRIGGERS_SQL, ...constraints.map(({ drop }) => drop!)]);
+    this.#addConstraintStatements = constraints.map(({ add }) => add!);
+    const firing = "pg_trigger WHERE tgenabled IN ('A', 'R')";
+    this.#enableTriggerStatements = await queryColumn(
+      target,
+      `SELECT format('UPDATE pg_trigger SET tgenabled = %L WHERE oid = %s', tgenabled, oid) FROM ${firing}`,
+    );
+    await runStatements(target, [`UPDATE pg_trigger SET tgenabled = 'D' WHERE oid IN (SELECT oid FROM ${firing})`]);
+    if (this.slot === null) return;
+    await runStatements(
+      source,
+      [`CREATE PUBLICATION ${name} FOR TABLE ${this.#publishedTables.map(table => `ONLY ${table}`).join(', ')}`],
+      signal,
+    );
+    const conninfo = pg.escapeLiteral(formatConninfo({ ...buildConninfo(source, PUBLISHER_SETTINGS), passfile }));
+    // Apply changes as the superuser, like pg_restore, because a table's owner may be subject to its policies.
+    const options = major >= 16 ? 'streaming = off, run_as_owner = true' : 'streaming = off';
+    const slowTimer = setTimeout(
+      onNote,
+      SLOW_WARNING_MS,
+      'The copy waits for transactions that are open on the old server: see pg_stat_activity and pg_prepared_xacts there',
+    );
+    await runStatements(
+      target,
+      [
+        DISABLE_TRIGGERS_SQL,
+        `CREATE SUBSCRIPTION ${name} CONNECTION ${conninfo} PUBLICATION ${name} WITH (${options})`,
+      ],
+      signal,
+    ).finally(() => clearTimeout(slowTimer));
+  }
+
+  /** Returns the number of tables whose initial sync is not complete. */
+  async countUnsyncedTables(): Promise<number> {
+    return Number(
+      (await queryColumn(this.#options.target, "SELECT count(*) FROM pg_subscription_rel WHERE srsubstate <> 'r'"))[0],
+    );
+  }
+
+  /** A schema check that is cheap enough to run periodically. Throws `clone-unverified`. */
+  async assertColumnsUnchanged(): Promise<void> {
+    if ((await queryColumn(this.#options.source, COLUMNS_DIGEST_SQL))[0] !== this.#columnsDigest)
+      throw this.#schemaChangedError();
+  }
+
+  /**
+   * Completes the import after the subscription has caught up: copies sequences, large objects and the unpublished
+   * tables, and refreshes materialized views. Throws `clone-unverified` if the schema has changed.
+   */
+  async finish(): Promise<void> {
+    const { source, target, name, programs, signal } = this.#options;
+    // Stop replication first, so that no row is newer than its sequence.
+    await runStatements(target, [DISABLE_TRIGGERS_SQL, `DROP SUBSCRIPTION IF EXISTS ${name}`]);
+    await this.assertColumnsUnchanged();
+    if (!isSameDump(await this.#dumpSchema(), this.#schema)) throw this.#schemaChangedError();
+    await programs.transfer(source, target, [
+      '--data-only',
+      '--encoding=UTF8',
+      ...this.#publishedTables.map(table => `--exclude-table-data=${table}`),
+    ]);
+    await runStatements(
+      target,
+      [
+        DISABLE_TRIGGERS_SQL,
+        ...this.#enableTriggerStatements,
+        ...this.#addConstraintStatements,
+        ...this.#deferredTables.map(table => `ANALYZE ${table}`),
+      ],
+      signal,
+    );
+    await this.#refreshViews(await queryColumn(source, POPULATED_MATVIEWS_SQL));
+  }
+
+  /** Removes the subscription, slot and publication of this import, or of an earlier one that was killed. */
+  async cleanUp(): Promise<void> {
+    const { source, target, name } = this.#options;
+    // This also drops the slots of tables that are still syncing. The database may not exist yet.
+    await runStatements(target, [`DROP SUBSCRIPTION IF EXISTS ${name}`]).catch(() => undefined);
+    const slot = `FROM pg_replication_slots WHERE slot_name = '${name}'`;
+    await runStatements(source, [
+      `SELECT pg_terminate_backend(active_pid, 10000) ${slot}`,
+      `SELECT pg_drop_replication_slot(slot_name) ${slot}`,
+    ]);
+    if ((await queryColumn(source, `SELECT oid FROM pg_publication WHERE pubname = '${name}'`)).length > 0)
+      await runStatements(source, [`DROP PUBLICATION ${name}`]);
+  }
+
+  /**
+   * Refreshes materialized views in repeated passes, because a view that reads another, perhaps through a function,
+   * fails until that one is populated. No search path is guessed, since it could resolve to the wrong tables.
+   */
+  async #refreshViews(views: readonly string[]): Promise<void> {
+    const { target, onNote, signal } = this.#options;
+    const failures = new Map<string, Error>();
+    for (const view of views)
+      await runStatements(
+        target,
+        [DISABLE_TRIGGERS_SQL, `REFRESH MATERIALIZED VIEW ${view}`, `ANALYZE ${view}`],
+        signal,
+      ).catch((error: Error) => failures.set(view, error));
+    signal.throwIfAborted();
+    if (failures.size < views.length) return await this.#refreshViews([...failures.keys()]);
+    // Reading an unpopulated view is an error, so no client gets wrong results meanwhile.
+    for (const [view, { message }] of failures)
+      onNote(`Refresh the materialized view ${target.database}.${view} yourself. It failed here: ${message}`);
+  }
+
+  /**
+   * Dumps the schema without the database's own settings and privileges, because operators change those to lock the
+   * application out before the cutover.
+   */
+  #dumpSchema(): Promise<string> {
+    return this.#options.programs.dump('pg_dump', this.#options.source, ['--schema-only', '--no-publications']);
+  }
+
+  #schemaChangedError(): PostgresError {
+    return changedDuringImportError(`the schema of ${this.#options.source.database}`);
+  }
+}
+
+/**
+ * Returns the error for a change on the source that logical replication does not carry. `what` names the changed
+ * object.
+ */
+export function changedDuringImportError(what: string): PostgresError {
+  return new PostgresError(
+    'clone-unverified',
+    `${what} changed during the copy, and logical replication does not carry that. Start again, and run no migration until the switch`,
+  );
+}

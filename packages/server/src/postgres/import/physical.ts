@@ -1,0 +1,200 @@
+// Physical import: fills a new cluster from a base backup of an external server, and can keep streaming from that
+// server until the cutover. The external server keeps running independently.
+
+import { randomBytes } from 'node:crypto';
+import { rm } from 'node:fs/promises';
+import { join } from 'node:path';
+import { type Connection, type Endpoint, openConnection, withConnection } from '../client/connection.ts';
+import { SUPERUSER } from '../client/credentials.ts';
+import { installSettingsFiles } from '../config/settings-files.ts';
+import type { ServerSpec } from '../config/spec.ts';
+import { type CloneProgress, receiveBaseBackup, toCloneError } from '../datadir/clone.ts';
+import { makeDataDirectory, writeIsolatedSettings } from '../datadir/create.ts';
+import { type FollowOptions, followSource } from '../datadir/follow-source.ts';
+import { newClusterStatements } from '../datadir/restore.ts';
+import { stagingDirectoryPath } from '../formats/layout.ts';
+import { createScramVerifier } from '../instance/managed-roles.ts';
+import { adoptPostmaster, findPostmaster } from '../instance/postmaster.ts';
+import { runSingleUser } from '../instance/single-user.ts';
+import { PostgresError } from '../os/errors.ts';
+import { makePrivateDirectory, writeFileAtomically } from '../os/files.ts';
+
+const QUERY_TIMEOUT_MS = 10_000;
+
+/** The properties of an external server that matter for importing it. */
+export interface ExternalServerInfo {
+  readonly major: number;
+  /** The total size of its databases. */
+  readonly bytes: number;
+  /** Its max_prepared_transactions. Replaying its WAL needs at least the same value. */
+  readonly preparedTransactions: number;
+  /**
+   * True if its synchronous_standby_names contains `*`, so that any standby, including the copy, could acknowledge its
+   * commits.
+   */
+  readonly countsAnyStandby: boolean;
+  /** The locales that must be installed to open its databases. */
+  readonly locales: readonly string[];
+  /**
+   * The glibc version that its text indexes are sorted by, such as `2.36`. Null if PostgreSQL's own rules are used or
+   * the version is unknown.
+   */
+  readonly libcVersion: string | null;
+  /** True if its text indexes are sorted by the operating system's rules. */
+  readonly sortsByLibc: boolean;
+}
+
+/** SQL condition for the C and POSIX locales, which exist everywhere and never change. */
+const isBuiltinLocaleSql = (column: string): string => `${column} IN ('C', 'POSIX') OR ${column} LIKE 'C.%'`;
+
+/**
+ * Checks that the role may take a base backup and, if `isFollowed`, open a physical replication connection. Throws
+ * `clone-failed` and connection errors.
+ */
+export async function assertCanBaseBackup(endpoint: Endpoint, isFollowed: boolean): Promise<void> {
+  const options = { timeoutMs: QUERY_TIMEOUT_MS };
+  if (isFollowed)
+    await withConnection({ ...endpoint, protocol: 'replication' }, options, connection =>
+      connection.query('IDENTIFY_SYSTEM'),
+    );
+  // Managed services accept other roles too, but only for logical replication.
+  const sql = 'SELECT rolname FROM pg_catalog.pg_roles WHERE rolname = current_user AND (rolsuper OR rolreplication)';
+  const [rows = []] = await withConnection(endpoint, options, connection => connection.query(sql));
+  if (rows.length === 0) throw new PostgresError('clone-failed', 'the role does not have REPLICATION');
+}
+
+/** Reads the version, size and locale requirements of the server to import. Throws connection errors. */
+export async function inspectExternalServer(endpoint: Endpoint): Promise<ExternalServerInfo> {
+  return await withConnection(
+    { ...endpoint, protocol: 'sql' },
+    { timeoutMs: QUERY_TIMEOUT_MS },
+    async (connection: Connection) => {
+      const [server] = await connection.query(
+        `SELECT pg_catalog.current_setting('server_version_num') AS version, pg_catalog.current_setting('max_prepared_transactions') AS prepared,
+          pg_catalog.current_setting('synchronous_standby_names') AS standbys,
+          (SELECT pg_catalog.sum(pg_catalog.pg_database_size(oid)) FROM pg_catalog.pg_database
+            WHERE pg_catalog.has_database_privilege(oid, 'CONNECT') OR pg_catalog.pg_has_role('pg_read_all_stats', 'USAGE')) AS bytes,
+          (SELECT pg_catalog.pg_collation_actual_version(oid) FROM pg_catalog.pg_collation
+            WHERE collprovider = 'c' AND NOT (${isBuiltinLocaleSql('collcollate')}) ORDER BY oid LIMIT 1) AS libc`,
+      );
+      const row = server?.[0];
+      const major = Math.floor(Number(row?.['version']) / 10_000);
+      const [databases] = await connection.query(
+        `SELECT datcollate AS collate, datctype AS ctype, ${major >= 15 ? "datlocprovider = 'c'" : 'true'} AND NOT (${isBuiltinLocaleSql('datcollate')}) AS by_libc
+        FROM pg_catalog.pg_database WHERE datallowconn`,
+      );
+      return {
+        major,
+        bytes: Number(row?.['bytes']),
+        preparedTransactions: Number(row?.['prepared']),
+        countsAnyStandby: row?.['standbys']?.includes('*') ?? false,
+        locales: [...new Set((databases ?? []).flatMap(({ collate, ctype }) => [collate ?? 'C', ctype ?? 'C']))],
+        libcVersion: row?.['libc'] ?? null,
+        sortsByLibc: (databases ?? []).some(database => database['by_libc'] === 't'),
+      };
+    },
+  );
+}
+
+export interface PhysicalImportOptions {
+  readonly onProgress: (progress: CloneProgress) => void;
+  /**
+   * How to keep following the source after the base backup. If null, the copy reflects the moment at which the backup
+   * ends.
+   */
+  readonly following: FollowOptions | null;
+  /** The source's max_prepared_transactions. */
+  readonly preparedTransactions: number;
+  readonly signal?: AbortSignal;
+}
+
+/**
+ * Creates a member's data directory from a physical copy of an external server. The copy has all databases and roles as
+ * of the end of the backup or, when following, as of the cutover. The source's configuration is discarded, because it
+ * was written for another machine. The role `postgres` is created or given this cluster's password. Nothing is left
+ * behind on error.
+ *
+ * @returns The number of client sessions still open on the source, or null if it was not followed.
+ * @throws The errors of cloneServer, and `initdb-failed`.
+ */
+export async function importPhysically(
+  spec: ServerSpec,
+  source: Endpoint,
+  options: PhysicalImportOptions,
+): Promise<number | null> {
+  const { account, credentials, paths, provider, settings } = spec;
+  const { following, preparedTransactions, signal } = options;
+  await stopLeftoverPostmaster(stagingDirectoryPath(paths));
+  const walRetention = following === null ? null : await retainWal(source);
+  const fill = async (staging: string): Promise<number | null> => {
+    await makePrivateDirectory(account, staging);
+    await receiveBaseBackup(spec, source, { ...options, systemId: null, slotName: null }, staging);
+    // The file is present if the source is a replica.
+    await rm(join(staging, 'standby.signal'), { force: true });
+    for (const name of ['postgresql.conf', 'pg_ident.conf'])
+      await writeFileAtomically(account, join(staging, name), '');
+    // Unless the operator has set a value, write it as ALTER SYSTEM would, so that it overrides every other file.
+    const needsPreparedSetting =
+      preparedTransactions > 0 && settings.operator['max_prepared_transactions'] === undefined;
+    const prepared = needsPreparedSetting ? `max_prepared_transactions = ${preparedTransactions}\n` : '';
+    await writeFileAtomically(account, join(staging, 'postgresql.auto.conf'), prepared);
+    await installSettingsFiles(account, staging, settings.tlsDirectory === null ? 'password' : 'certificate');
+    const sessionsLeft =
+      following === null ? null : await followSource(spec, source, staging, following, () => walRetention?.close());
+    await writeIsolatedSettings(spec, staging);
+    // Archive recovery makes the copy start a new timeline, while the source continues on the old one.
+    await writeFileAtomically(account, join(staging, 'recovery.signal'), '');
+    await runSingleUser({
+      account,
+      provider,
+      directory: staging,
+      statements: [
+        ...newClusterStatements(credentials),
+        superuserStatement(createScramVerifier(credentials.superuser)),
+      ],
+      // fsync can be off, because the whole directory is synced afterwards.
+      settings: ['restore_command=false', 'hot_standby=off', 'fsync=off'],
+      ...(signal && { signal }),
+    });
+    return sessionsLeft;
+  };
+  try {
+    return await makeDataDirectory(spec, fill, signal);
+  } catch (error) {
+    throw toCloneError(error, signal);
+  } finally {
+    walRetention?.close();
+  }
+}
+
+/**
+ * Makes the source retain WAL until the connection is closed or lost. The slot is temporary, so it cannot be left
+ * behind.
+ */
+async function retainWal(source: Endpoint): Promise<{ close(): void }> {
+  const connection = await openConnection(source, { timeoutMs: QUERY_TIMEOUT_MS });
+  try {
+    await connection.query(
+      `CREATE_REPLICATION_SLOT "understudy_copy_${randomBytes(4).toString('hex')}" TEMPORARY PHYSICAL RESERVE_WAL`,
+    );
+    return connection;
+  } catch (error) {
+    connection.close();
+    throw error;
+  }
+}
+
+function superuserStatement(verifier: string): string {
+  const attributes = `SUPERUSER LOGIN CONNECTION LIMIT -1 VALID UNTIL 'infinity' PASSWORD '${verifier}'`;
+  return `DO $$ BEGIN
+    IF EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = '${SUPERUSER}') THEN ALTER ROLE ${SUPERUSER} ${attributes};
+    ELSE CREATE ROLE ${SUPERUSER} ${attributes}; END IF; END $$`;
+}
+
+/** Stops a copy that is still following its source although the process that started it was killed. */
+async function stopLeftoverPostmaster(directory: string): Promise<void> {
+  const postmaster = await findPostmaster(directory);
+  if (postmaster === null) return;
+  process.kill(postmaster.pid, 'SIGQUIT');
+  await adoptPostmaster(postmaster).exited;
+}

@@ -1,0 +1,76 @@
+// Copies the embedded PostgreSQL binaries to another directory, for when they cannot be run from where npm installed
+// them.
+
+import { createHash, randomBytes } from 'node:crypto';
+import { cp, lstat, mkdir, readdir, readFile, rename, rm } from 'node:fs/promises';
+import { extname, join } from 'node:path';
+import { errnoOf, PostgresError } from '../os/errors.ts';
+import { exists } from '../os/files.ts';
+import { createMissingSymlinks } from './symlinks.ts';
+
+/** Static libraries and build files are a third of the package and of no use to a running server. */
+function isNeeded(source: string): boolean {
+  return extname(source) !== '.a' && !source.endsWith('/pkgconfig');
+}
+
+/**
+ * Copies the `native` folder of an embedded package into `<copyDirectory>/<version>-<hash>`, and returns the copied
+ * folder. The copy is staged and then renamed into place, so a partial copy is never used. The hash covers file names
+ * and sizes, so a different build never reuses an old copy. Throws `binaries-unusable`.
+ */
+export async function copyBinaries(packageDirectory: string, copyDirectory: string): Promise<string> {
+  const manifest = JSON.parse(await readFile(join(packageDirectory, 'package.json'), 'utf8')) as { version: string };
+  const fingerprint = await fingerprintTree(join(packageDirectory, 'native'));
+  const copy = join(copyDirectory, `${manifest.version}-${fingerprint.slice(0, 16)}`);
+  if ((await exists(copy)) && (await fingerprintTree(join(copy, 'native'))) === fingerprint)
+    return join(copy, 'native');
+
+  const staging = `${copy}.${randomBytes(4).toString('hex')}.tmp`;
+  try {
+    await mkdir(staging, { recursive: true, mode: 0o755 });
+    await cp(join(packageDirectory, 'native'), join(staging, 'native'), {
+      recursive: true,
+      verbatimSymlinks: true,
+      filter: isNeeded,
+    });
+    await createMissingSymlinks(staging);
+    if ((await fingerprintTree(join(staging, 'native'))) !== fingerprint) {
+      throw new PostgresError('binaries-unusable', `the copy of the PostgreSQL binaries in ${staging} is not complete`);
+    }
+    await replaceDirectory(staging, copy);
+  } finally {
+    await rm(staging, { recursive: true, force: true });
+  }
+  return join(copy, 'native');
+}
+
+/**
+ * Renames `staging` to `final`. If `final` exists, because it is damaged or another process has just created it, it is
+ * moved away first.
+ */
+async function replaceDirectory(staging: string, final: string): Promise<void> {
+  try {
+    await rename(staging, final);
+  } catch (error) {
+    if (errnoOf(error) !== 'ENOTEMPTY' && errnoOf(error) !== 'EEXIST') throw error;
+    const displaced = `${staging}.old`;
+    await rename(final, displaced);
+    await rename(staging, final);
+    await rm(displaced, { recursive: true, force: true });
+  }
+}
+
+/**
+ * Hashes the names and sizes of all regular files that a copy must contain. Links are left out, because they are
+ * recreated from the package's list.
+ */
+async function fingerprintTree(root: string): Promise<string> {
+  const hash = createHash('sha256');
+  const entries = await readdir(root, { recursive: true, withFileTypes: true });
+  const files = entries.filter(entry => entry.isFile()).map(entry => join(entry.parentPath, entry.name));
+  for (const file of files.sort()) {
+    if (!isNeeded(file) || file.includes('/pkgconfig/')) continue;
+    hash.update(`${file.slice(root.length)}\0${(await lstat(file)).size}\n`);
+  }
+  return hash.digest('hex');
+}

@@ -1,0 +1,99 @@
+// Installs PostgreSQL from conda-forge with micromamba, mamba or conda.
+
+import { existsSync } from 'node:fs';
+import { mkdir, readlink, rename, rm, symlink } from 'node:fs/promises';
+import { homedir } from 'node:os';
+import { basename, delimiter, dirname, join } from 'node:path';
+import type { Account } from '../os/account.ts';
+import { type CommandResult, runCommand } from '../os/command.ts';
+import { PostgresError } from '../os/errors.ts';
+
+/** All three take the same arguments. */
+const INSTALLERS = ['micromamba', 'mamba', 'conda'];
+const INSTALL_TIMEOUT_MS = 600_000;
+
+/**
+ * Returns the path of the conda environment for this major version. When running as root it is under /var/lib, because
+ * PostgreSQL's account cannot enter root's home directory.
+ */
+export function condaEnvironmentPath(major: number, account: Account | null): string {
+  const parent =
+    account === null
+      ? join(process.env['XDG_CACHE_HOME'] ?? join(homedir(), '.cache'), 'understudy')
+      : '/var/lib/understudy';
+  return join(parent, `conda-postgres-${major}`);
+}
+
+/** Returns the first known installer that is on the PATH, or null. */
+export function findCondaInstaller(): string | null {
+  const directories = (process.env['PATH'] ?? '').split(delimiter).filter(directory => directory !== '');
+  return INSTALLERS.find(name => directories.some(directory => existsSync(join(directory, name)))) ?? null;
+}
+
+/**
+ * Returns the bin directory of conda-forge's PostgreSQL for this major version, installing the newest release on first
+ * use. An existing installation is never updated automatically. Throws `binaries-not-found`.
+ */
+export async function ensureCondaBinaries(major: number, account: Account | null): Promise<string> {
+  const environment = condaEnvironmentPath(major, account);
+  const programs = join(environment, 'bin');
+  if (!existsSync(join(programs, 'postgres'))) await installInto(environment, `postgresql=${major}`);
+  return programs;
+}
+
+/**
+ * A conda environment embeds its own path, so it cannot be renamed into place when it is complete. A symbolic link to
+ * it is renamed instead.
+ */
+async function installInto(environment: string, packageSpec: string): Promise<void> {
+  const prefix = `${environment}.${process.pid}`;
+  const link = `${prefix}.link`;
+  try {
+    await mkdir(dirname(environment), { recursive: true });
+    await rm(prefix, { recursive: true, force: true });
+    await install(prefix, packageSpec);
+    await symlink(basename(prefix), link);
+    // Remove a dangling link to an installation that was deleted.
+    await rm(environment, { force: true });
+    await rename(link, environment);
+  } finally {
+    await rm(link, { force: true });
+    const used = await readlink(environment).catch(() => null);
+    if (used !== basename(prefix)) await rm(prefix, { recursive: true, force: true });
+  }
+}
+
+async function install(directory: string, packageSpec: string): Promise<void> {
+  const installer = findCondaInstaller();
+  if (installer === null) {
+    const reason = `none of ${INSTALLERS.join(', ')} is installed, and one of them is needed for --provider conda`;
+    throw new PostgresError('binaries-not-found', reason);
+  }
+  const args = [
+    'create',
+    '--yes',
+    '--prefix',
+    directory,
+    '--override-channels',
+    '--channel',
+    'conda-forge',
+    packageSpec,
+  ];
+  const result = await runCommand(null, installer, args, { timeoutMs: INSTALL_TIMEOUT_MS, env: process.env });
+  if (result.exitCode !== 0) {
+    throw new PostgresError(
+      'binaries-not-found',
+      `${installer} could not install ${packageSpec} from conda-forge: ${extractFailureReason(result)}`,
+    );
+  }
+}
+
+/** Returns the first error line of the installer's output, plus the two lines that explain it. */
+function extractFailureReason({ stderr, timedOut }: CommandResult): string {
+  if (timedOut) return `it took more than ${INSTALL_TIMEOUT_MS / 1000} s`;
+  const lines = stderr.split('\n').map(line => line.replace(/^[\s│├└─]+/, '').trim());
+  const start = lines.findIndex(line => /error|critical/i.test(line));
+  const [first = '', ...others] = lines.slice(Math.max(0, start)).filter(line => line !== '');
+  const reason = [first.replace(/^(?:error|critical)\s+(?:libmamba\s+)?/i, ''), ...others.slice(0, 2)].join(' ');
+  return reason.replace(/[.:\s]+$/, '') || 'it gave no reason';
+}

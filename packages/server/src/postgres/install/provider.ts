@@ -1,0 +1,152 @@
+// Locates and validates the PostgreSQL binaries to run: either those of the embedded npm package, or a system
+// installation.
+
+import { existsSync, readFileSync } from 'node:fs';
+import { createRequire } from 'node:module';
+import { dirname, join } from 'node:path';
+import { type Account, canAccess } from '../os/account.ts';
+import { runCommand } from '../os/command.ts';
+import { PostgresError } from '../os/errors.ts';
+import { copyBinaries } from './binary-copy.ts';
+import { embeddedPackageName, ensureEmbeddedPackage } from './npm-binaries.ts';
+import { createMissingSymlinks, findMissingSymlinks } from './symlinks.ts';
+
+export interface PostgresVersion {
+  readonly major: number;
+  /** As the program prints it, e.g. `18.4` or `15.18 (Debian 15.18-0+deb12u1)`. */
+  readonly text: string;
+}
+
+/** A PostgreSQL installation: the paths of its programs, and its version. */
+export interface PostgresProvider {
+  readonly kind: 'embedded' | 'system';
+  readonly binDirectory: string;
+  readonly postgres: string;
+  readonly initdb: string;
+  readonly version: PostgresVersion;
+}
+
+const OLDEST_MAJOR = 14;
+const NEWEST_MAJOR = 19;
+
+/** Reads the output of `postgres --version`. Returns null on anything else. */
+export function parseVersion(output: string): PostgresVersion | null {
+  const match = /^postgres \(PostgreSQL\) ((\d+)\S*(?: .*)?)$/m.exec(output.trim());
+  return match?.[1] && match[2] ? { major: Number(match[2]), text: match[1] } : null;
+}
+
+/** Returns the version in the form of server_version_num: 18.4 is 180004, and a beta counts as minor version 0. */
+export function versionNumber({ major, text }: PostgresVersion): number {
+  return major * 10_000 + Number(/^\d+\.(\d+)/.exec(text)?.[1] ?? 0);
+}
+
+/**
+ * Runs `postgres --version` as the account, which also proves that the account can reach and load the binaries.
+ * Throws `binaries-unusable` or `version-unsupported`.
+ */
+export async function detectVersion(postgres: string, account: Account | null): Promise<PostgresVersion> {
+  const result = await runCommand(account, postgres, ['--version'], { timeoutMs: 10_000 }).catch((error: unknown) => {
+    throw new PostgresError('binaries-unusable', `${postgres} does not start${account ? ` as ${account.name}` : ''}`, {
+      cause: error,
+    });
+  });
+  const version = result.exitCode === 0 ? parseVersion(result.stdout) : null;
+  if (!version) throw new PostgresError('binaries-unusable', `${postgres} --version failed`, { detail: result.stderr });
+  if (version.major < OLDEST_MAJOR || version.major > NEWEST_MAJOR) {
+    throw new PostgresError(
+      'version-unsupported',
+      `PostgreSQL ${version.text} is outside ${OLDEST_MAJOR} to ${NEWEST_MAJOR}`,
+    );
+  }
+  return version;
+}
+
+/**
+ * Returns the provider for a PostgreSQL installation in `binDirectory`. Throws `binaries-not-found`,
+ * `binaries-unusable` or `version-unsupported`.
+ */
+export async function systemProvider(binDirectory: string, account: Account | null): Promise<PostgresProvider> {
+  return await createProvider('system', binDirectory, account);
+}
+
+export interface EmbeddedProviderOptions {
+  readonly account: Account | null;
+  /**
+   * The parent directory for copies of the binaries, such as /var/lib/understudy/bin. Used only if the package cannot
+   * be run in place.
+   */
+  readonly copyDirectory: string;
+  /**
+   * The major version. Defaults to that of the package installed with Understudy. Any other version is downloaded and
+   * reported as a `system` provider, so that other processes find it by its directory.
+   */
+  readonly major?: number | undefined;
+}
+
+/**
+ * Returns the provider for this platform's npm package, which contains initdb, pg_ctl and postgres. The package is used
+ * in place if possible. A verified copy is made if the account cannot access it, or if its symbolic links are missing
+ * and cannot be created. Throws `binaries-not-found` or `binaries-unusable`.
+ */
+export async function embeddedProvider(options: EmbeddedProviderOptions): Promise<PostgresProvider> {
+  const installedPackage = embeddedPackageDirectory();
+  const isInstalled = options.major === undefined || options.major === readPackageMajor(installedPackage);
+  const kind = isInstalled ? 'embedded' : 'system';
+  const packageDirectory = isInstalled ? installedPackage : await ensureEmbeddedPackage(options.major);
+  const native = join(packageDirectory, 'native');
+  const reachable = await canAccess(options.account, join(native, 'bin'), 'enter');
+  if (reachable && (await tryCreateSymlinks(packageDirectory))) {
+    return await createProvider(kind, join(native, 'bin'), options.account);
+  }
+  const copy = await copyBinaries(packageDirectory, options.copyDirectory);
+  return await createProvider(kind, join(copy, 'bin'), options.account);
+}
+
+async function tryCreateSymlinks(packageDirectory: string): Promise<boolean> {
+  if ((await findMissingSymlinks(packageDirectory)).length === 0) return true;
+  return await createMissingSymlinks(packageDirectory).then(
+    () => true,
+    () => false,
+  );
+}
+
+/**
+ * Returns the path of the embedded package's package.json, which changes when other binaries are installed. Throws
+ * `binaries-not-found`.
+ */
+export function embeddedPackageJsonPath(): string {
+  return join(embeddedPackageDirectory(), 'package.json');
+}
+
+function readPackageMajor(directory: string): number {
+  const { version } = JSON.parse(readFileSync(join(directory, 'package.json'), 'utf8')) as { version: string };
+  return Number.parseInt(version, 10);
+}
+
+function embeddedPackageDirectory(): string {
+  const name = embeddedPackageName();
+  try {
+    return dirname(dirname(createRequire(import.meta.url).resolve(name)));
+  } catch (error) {
+    throw new PostgresError(
+      'binaries-not-found',
+      `there are no embedded binaries for this platform (npm package ${name})`,
+      {
+        cause: error,
+      },
+    );
+  }
+}
+
+async function createProvider(
+  kind: PostgresProvider['kind'],
+  binDirectory: string,
+  account: Account | null,
+): Promise<PostgresProvider> {
+  const program = (name: string): string => join(binDirectory, process.platform === 'win32' ? `${name}.exe` : name);
+  for (const name of ['postgres', 'initdb']) {
+    if (!existsSync(program(name))) throw new PostgresError('binaries-not-found', `${binDirectory} holds no ${name}`);
+  }
+  const version = await detectVersion(program('postgres'), account);
+  return { kind, binDirectory, postgres: program('postgres'), initdb: program('initdb'), version };
+}

@@ -1,0 +1,48 @@
+// Creates the symbolic links of the embedded PostgreSQL package, for when its npm install script did not run.
+
+import { lstat, readFile, symlink } from 'node:fs/promises';
+import { dirname, join, relative } from 'node:path';
+import { errnoOf } from '../os/errors.ts';
+
+/** One entry of native/pg-symlinks.json, which lists the links because npm packages cannot contain any. */
+interface SymlinkEntry {
+  /** The file that exists, relative to the package. */
+  readonly source: string;
+  /** The link to make, relative to the package. */
+  readonly target: string;
+}
+
+async function readEntries(packageDirectory: string): Promise<readonly SymlinkEntry[]> {
+  try {
+    return JSON.parse(await readFile(join(packageDirectory, 'native', 'pg-symlinks.json'), 'utf8')) as SymlinkEntry[];
+  } catch (error) {
+    // The Windows package needs no links and has no list.
+    if (errnoOf(error) === 'ENOENT') return [];
+    throw error;
+  }
+}
+
+/** Returns the links of the embedded package that do not exist yet. */
+export async function findMissingSymlinks(packageDirectory: string): Promise<readonly SymlinkEntry[]> {
+  const missing: SymlinkEntry[] = [];
+  for (const entry of await readEntries(packageDirectory)) {
+    const found = await lstat(join(packageDirectory, entry.target)).catch(() => null);
+    if (!found) missing.push(entry);
+  }
+  return missing;
+}
+
+/**
+ * Creates the missing links. Safe to run in two processes at once. Throws the system error if the package is not
+ * writable.
+ */
+export async function createMissingSymlinks(packageDirectory: string): Promise<void> {
+  for (const { source, target } of await findMissingSymlinks(packageDirectory)) {
+    const link = join(packageDirectory, target);
+    try {
+      await symlink(relative(dirname(link), join(packageDirectory, source)), link);
+    } catch (error) {
+      if (errnoOf(error) !== 'EEXIST') throw error;
+    }
+  }
+}

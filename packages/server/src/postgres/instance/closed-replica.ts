@@ -1,0 +1,105 @@
+// Observes and promotes a "closed" replica: a standby that has reached consistency but accepts no connections. Such a
+// standby can only be inspected through its files.
+
+import { join } from 'node:path';
+import type { ReplicaServer, ServerReport } from '@understudy/core/cluster';
+import { loadReplicationSettings } from '../config/settings-files.ts';
+import { readControlFile } from '../formats/control-file.ts';
+import type { MemberPaths } from '../formats/layout.ts';
+import { readTimelineHistory, reserveTimeline } from '../formats/timeline-files.ts';
+import { readWalEnd } from '../formats/wal-reader.ts';
+import type { Account } from '../os/account.ts';
+import { exists, writeFileAtomically } from '../os/files.ts';
+import { readLog } from './log-file.ts';
+
+/**
+ * Tracks one postmaster run of a standby through its files while it accepts no connections. A consistent standby stays
+ * closed while it waits for the end of a transaction with more subtransactions than PostgreSQL tracks in memory,
+ * because it cannot build a snapshot until then (ProcArrayApplyRecoveryInfo in procarray.c). It cannot be queried, but
+ * it has all of its data.
+ */
+export class ClosedReplica {
+  readonly #paths: MemberPaths;
+  /** The offset in the log file at which this run starts. */
+  readonly #logOffset: number;
+  /** True if the standby was started without an upstream and has not been given one since. */
+  #isIsolated: boolean;
+  #isConsistent = false;
+  #cachedReport: ReplicaServer | null = null;
+
+  constructor(paths: MemberPaths, logOffset: number, isIsolated: boolean) {
+    this.#paths = paths;
+    this.#logOffset = logOffset;
+    this.#isIsolated = isIsolated;
+  }
+
+  /**
+   * Call when the standby gets an upstream or exits. From then on, the WAL end read from its files is no longer
+   * reliable.
+   */
+  endIsolation(): void {
+    this.#isIsolated = false;
+  }
+
+  async isConsistent(): Promise<boolean> {
+    const { dataDirectory, logFile } = this.#paths;
+    this.#isConsistent ||=
+      (await exists(join(dataDirectory, 'standby.signal'))) && (await isConsistentByLog(logFile, this.#logOffset));
+    return this.#isConsistent;
+  }
+
+  /**
+   * Reports the standby as a replica, with its WAL end, only if it is certain to receive no WAL. Otherwise reports it
+   * as starting.
+   */
+  async observe(): Promise<ReplicaServer | Extract<ServerReport, { kind: 'starting' }>> {
+    const { dataDirectory } = this.#paths;
+    if (this.#isIsolated) {
+      const report = this.#cachedReport ?? (await observeIsolated(dataDirectory));
+      if (report.walEnd !== null) this.#cachedReport = report;
+      // The standby may have been given an upstream during the read.
+      if (this.#isIsolated) return report;
+    }
+    // The standby has an upstream, so its WAL may grow at any moment.
+    const { upstream } = await loadReplicationSettings(dataDirectory);
+    return { kind: 'starting', sinceMs: 0, closed: { followsAs: upstream?.applicationName ?? null } };
+  }
+}
+
+async function isConsistentByLog(logFile: string, offset: number): Promise<boolean> {
+  const { text } = await readLog(logFile, offset);
+  const start = text.lastIndexOf('starting PostgreSQL');
+  return start >= 0 && text.includes('consistent recovery state reached', start);
+}
+
+async function observeIsolated(dataDirectory: string): Promise<ReplicaServer> {
+  const end = await readWalEnd(dataDirectory);
+  const timeline = end?.timeline ?? (await readControlFile(dataDirectory)).timeline;
+  const history = await readTimelineHistory(dataDirectory, timeline);
+  const walEnd = end && { ...end, history };
+  return {
+    kind: 'replica',
+    timeline,
+    history,
+    walEnd,
+    receiveLsn: null,
+    replayLsn: null,
+    receiver: null,
+    replayPaused: false,
+    followsAs: null,
+  };
+}
+
+/**
+ * Promotes a replica that accepts no connections, as pg_ctl does: writes the `promote` file and signals the postmaster.
+ */
+export async function requestPromotion(
+  account: Account | null,
+  dataDirectory: string,
+  postmasterPid: number,
+  timelines: { readonly current: number; readonly wanted: number | null },
+): Promise<void> {
+  if (timelines.wanted !== null) await reserveTimeline(account, dataDirectory, timelines.current, timelines.wanted);
+  await writeFileAtomically(account, join(dataDirectory, 'promote'), '');
+  process.kill(postmasterPid, 'SIGUSR1');
+}

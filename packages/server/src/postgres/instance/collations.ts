@@ -1,0 +1,21 @@
+// Detects collation version mismatches, which silently corrupt indexes on text.
+
+import type { Connection } from '../client/connection.ts';
+
+/**
+ * Returns a message naming the databases whose default collation has a different version on this machine than when
+ * their indexes were built, or null if there are none. Another operating system release may sort text differently, and
+ * an index then misses rows without any error. PostgreSQL records the version per database since 15
+ * (pg_database_collation_actual_version).
+ */
+export async function findCollationMismatch(connection: Connection, major: number): Promise<string | null> {
+  if (major < 15) return null;
+  const [rows] = await connection.query(
+    `SELECT d.datname AS name, d.datcollversion AS built, v.version AS here
+      FROM pg_catalog.pg_database d, LATERAL pg_catalog.pg_database_collation_actual_version(d.oid) v(version)
+      WHERE d.datallowconn AND d.datcollversion <> v.version ORDER BY d.datname LIMIT 10`,
+  );
+  if (!rows?.[0]) return null;
+  const { built, here } = rows[0];
+  return `The indexes of ${rows.map(row => row['name']).join(', ')} were built with collation version ${built}, and this machine has ${here}`;
+}

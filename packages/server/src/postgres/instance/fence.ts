@@ -1,0 +1,76 @@
+// Fencing: kills all processes of a server, so that it certainly cannot write or acknowledge anything more. Also used
+// before a member's files are removed.
+
+import { rm } from 'node:fs/promises';
+import { memberPaths, stagingDirectoryPath } from '../formats/layout.ts';
+import { readPostmasterFile } from '../formats/postmaster-pid.ts';
+import { PostgresError } from '../os/errors.ts';
+import { listServerProcesses, type ProcessInfo } from '../os/processes.ts';
+import { pollUntil } from '../os/wait.ts';
+
+const POLL_MS = 5;
+
+/**
+ * Kills every process of the server in this data directory, waits until they are gone, and returns their number. This
+ * also works on stopped processes and on the orphans of a dead postmaster.
+ *
+ * Killing the process group is not enough, because each PostgreSQL child has its own session (setsid in
+ * fork_process.c). The postmaster gets SIGSTOP first, so that it cannot fork while its children are being killed.
+ *
+ * @throws `fence-incomplete` if a process is still alive after `timeoutMs`. A process that is blocked on a disk dies
+ *   only when the disk responds.
+ */
+export async function fenceServer(dataDirectory: string, timeoutMs: number): Promise<number> {
+  const killed = new Set<string>();
+  const postmaster = await readPostmasterFile(dataDirectory).catch(() => null);
+  let remaining: readonly ProcessInfo[] = [];
+  const done = await pollUntil(
+    async () => {
+      remaining = await listServerProcesses(dataDirectory);
+      if (remaining.length === 0) return true;
+      const first = remaining.find(info => info.pid === postmaster?.pid);
+      if (first) trySignal(first.pid, 'SIGSTOP');
+      for (const info of first ? await listServerProcesses(dataDirectory) : remaining) {
+        killed.add(`${info.pid} ${info.startedAt}`);
+        trySignal(info.pid, 'SIGKILL');
+      }
+      return null;
+    },
+    { intervalMs: POLL_MS, timeoutMs },
+  );
+  if (done === null) {
+    throw new PostgresError(
+      'fence-incomplete',
+      `${remaining.length} processes of ${dataDirectory} did not die within ${timeoutMs} ms: ${remaining.map(info => info.pid).join(', ')}`,
+    );
+  }
+  return killed.size;
+}
+
+function trySignal(pid: number, name: 'SIGSTOP' | 'SIGKILL'): void {
+  try {
+    process.kill(pid, name);
+  } catch {
+    // The process has already exited, which the next poll confirms.
+  }
+}
+
+const KILL_TIMEOUT_MS = 10_000;
+
+/**
+ * Kills any server that is still running in this directory, such as one that outlived a killed command while building
+ * it. Throws `fence-incomplete`.
+ */
+export async function killLeftoverServer(directory: string): Promise<void> {
+  await fenceServer(directory, KILL_TIMEOUT_MS);
+}
+
+/**
+ * Deletes a member's directory, complete or not, after killing any server that is still running there. Throws
+ * `fence-incomplete`.
+ */
+export async function removeMemberDirectory(memberDirectory: string): Promise<void> {
+  const paths = memberPaths(memberDirectory);
+  for (const directory of [paths.dataDirectory, stagingDirectoryPath(paths)]) await killLeftoverServer(directory);
+  await rm(memberDirectory, { recursive: true, force: true });
+}

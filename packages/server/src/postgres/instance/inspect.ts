@@ -1,0 +1,163 @@
+// Collects the facts about a running server that decide whether it can be adopted. Core's adoption checks evaluate the
+// result.
+
+import { readFile, stat } from 'node:fs/promises';
+import { connect } from 'node:net';
+import { dirname, join } from 'node:path';
+import type { InspectedServer } from '@understudy/core/adoption';
+import type { Connection, Row } from '../client/connection.ts';
+import type { Credentials } from '../client/credentials.ts';
+import { COMPRESSION_SETTINGS } from '../config/validate.ts';
+import { matchesVerifier } from './managed-roles.ts';
+import { observeServer } from './observe.ts';
+
+const INSPECTED_SETTINGS = [
+  'config_file',
+  'hba_file',
+  'data_directory',
+  'listen_addresses',
+  'port',
+  'unix_socket_directories',
+  'wal_level',
+  'hot_standby',
+  'fsync',
+  'synchronous_commit',
+  'max_wal_senders',
+  'max_replication_slots',
+  'wal_log_hints',
+  'data_checksums',
+  'synchronous_standby_names',
+  'archive_mode',
+  'restore_command',
+  'recovery_min_apply_delay',
+  'promote_trigger_file',
+  'primary_slot_name',
+  'logging_collector',
+  'ssl',
+  'server_version',
+  ...COMPRESSION_SETTINGS,
+];
+
+const quoteList = (names: readonly string[]): string => names.map(name => `'${name}'`).join(', ');
+
+const SETTINGS_SQL = `SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN (${quoteList(INSPECTED_SETTINGS)})`;
+const PATRONI_SESSIONS_SQL =
+  "SELECT count(*) AS sessions FROM pg_catalog.pg_stat_activity WHERE application_name ILIKE 'patroni%'";
+const MD5_ROLES_SQL =
+  "SELECT rolname AS name FROM pg_catalog.pg_authid WHERE rolcanlogin AND rolpassword LIKE 'md5%' ORDER BY 1 LIMIT 100";
+const WAL_SENDERS_SQL = `SELECT application_name, client_addr, state FROM pg_catalog.pg_stat_replication WHERE state IN ('streaming', 'catchup') ORDER BY 1, 2 LIMIT 100`;
+/**
+ * Two kinds of reported error are harmless and are filtered out. A setting that only awaits a restart also shows as
+ * "could not be applied". An HBA rule that cannot match, such as a TLS rule while TLS is off, is still loaded.
+ */
+const CONFIG_ERRORS_SQL = `SELECT f.sourcefile || ' line ' || f.sourceline || ': ' || coalesce(f.name || ': ', '') || f.error AS fault
+    FROM pg_catalog.pg_file_settings f LEFT JOIN pg_catalog.pg_settings s ON s.name = pg_catalog.lower(f.name)
+    WHERE f.error IS NOT NULL AND s.context IS DISTINCT FROM 'postmaster'
+  UNION ALL SELECT pg_catalog.current_setting('hba_file') || ' line ' || line_number || ': ' || error FROM pg_catalog.pg_hba_file_rules WHERE error IS NOT NULL AND type IS NULL LIMIT 20`;
+
+/** Returns the errors in a running server's configuration files and pg_hba.conf, as they are on disk now. */
+export async function findConfigErrors(connection: Connection): Promise<readonly string[]> {
+  return (await queryRows(connection, CONFIG_ERRORS_SQL)).map(row => row['fault'] ?? '');
+}
+
+export interface InspectOptions {
+  readonly dataDirectory: string;
+  readonly credentials: Credentials;
+  /** The address at which other members will connect to this server. */
+  readonly host: string;
+  readonly port: number;
+}
+
+/**
+ * Reads everything about a running server that its adoption depends on, without changing anything. Needs a superuser
+ * connection, and throws its errors.
+ */
+export async function inspectServer(
+  connection: Connection,
+  { dataDirectory, credentials, host, port }: InspectOptions,
+): Promise<InspectedServer> {
+  const major = Math.floor(
+    Number((await queryRows(connection, "SELECT current_setting('server_version_num') AS v"))[0]?.['v']) / 10_000,
+  );
+  const observation = await observeServer(connection, dataDirectory, major);
+  const settings = Object.fromEntries(
+    (await queryRows(connection, SETTINGS_SQL)).map(row => [row['name'] ?? '', row['setting'] ?? '']),
+  );
+  const [info, parent] = await Promise.all([stat(dataDirectory), stat(dirname(dataDirectory))]);
+  const senders = (await queryRows(connection, WAL_SENDERS_SQL)).map(row => ({
+    name: row['application_name'] ?? '',
+    address: row['client_addr'] ?? '',
+    state: row['state'] ?? '',
+  }));
+  return {
+    replication:
+      observation.kind === 'primary'
+        ? { kind: 'primary', timeline: observation.timeline, senders }
+        : {
+            kind: 'replica',
+            timeline: observation.timeline,
+            walEnd: observation.walEnd,
+            isStreaming: observation.receiver?.streaming === true,
+          },
+    major,
+    version: settings['server_version'] ?? '',
+    systemId: observation.systemId,
+    dataDirectory,
+    isMountPoint: info.dev !== parent.dev,
+    owner: { uid: info.uid, name: await accountName(info.uid) },
+    settings,
+    slots: observation.slots.map(({ name, kind, active, failover }) => ({ name, kind, active, failover })),
+    patroniSessions: Number((await queryRows(connection, PATRONI_SESSIONS_SQL))[0]?.['sessions']),
+    superuser: await checkSuperuser(connection, credentials),
+    md5Roles: (await queryRows(connection, MD5_ROLES_SQL)).map(row => row['name'] ?? ''),
+    configErrors: await findConfigErrors(connection),
+    unreachable: await findConnectError(host, port),
+    autoStartFile: await findDebianAutostartFile(settings['config_file'] ?? '', dataDirectory),
+  };
+}
+
+async function queryRows(connection: Connection, text: string): Promise<readonly Row[]> {
+  return (await connection.query(text))[0] ?? [];
+}
+
+async function checkSuperuser(
+  connection: Connection,
+  { superuser, superuserRole }: Credentials,
+): Promise<InspectedServer['superuser']> {
+  const sql = `SELECT rolsuper, rolpassword FROM pg_catalog.pg_authid WHERE rolname = '${superuserRole}'`;
+  const [role] = await queryRows(connection, sql);
+  if (!role) return 'absent';
+  if (role['rolsuper'] !== 't') return 'not-superuser';
+  const secret = role['rolpassword'];
+  if (secret == null) return 'without-password';
+  return matchesVerifier(secret, superuser) ? 'ours' : 'another-password';
+}
+
+const CONNECT_TIMEOUT_MS = 3000;
+
+async function findConnectError(host: string, port: number): Promise<string | null> {
+  return await new Promise(resolve => {
+    const socket = connect({ host, port });
+    const end = (why: string | null): void => {
+      socket.destroy();
+      resolve(why);
+    };
+    socket.setTimeout(CONNECT_TIMEOUT_MS, () => end(`no answer within ${CONNECT_TIMEOUT_MS} ms`));
+    socket.once('connect', () => end(null));
+    socket.once('error', error => end(error.message));
+  });
+}
+
+async function accountName(uid: number): Promise<string> {
+  const passwd = await readFile('/etc/passwd', 'utf8').catch(() => '');
+  const line = passwd.split('\n').find(each => each.split(':')[2] === String(uid));
+  return line?.split(':')[0] ?? String(uid);
+}
+
+/** Returns the path of Debian's start.conf if it starts the server at boot, or else null. */
+async function findDebianAutostartFile(configFile: string, dataDirectory: string): Promise<string | null> {
+  if (dirname(configFile) === dataDirectory) return null;
+  const path = join(dirname(configFile), 'start.conf');
+  const text = await readFile(path, 'utf8').catch(() => '');
+  return /^\s*auto\b/m.test(text) ? path : null;
+}

@@ -1,0 +1,82 @@
+// Opens, rotates and reads a server's log file.
+
+import { copyFile, type FileHandle, lstat, open, rm, stat, symlink, truncate } from 'node:fs/promises';
+import { type Account, chownToAccount } from '../os/account.ts';
+
+/** The log is kept in two files of about this size at most. */
+const LOG_LIMIT_BYTES: number = 16 * 1024 * 1024;
+
+/**
+ * Opens the log for a postmaster. It is a file rather than a pipe, because PostgreSQL must keep running when its agent
+ * is dead, and must not block in write(2) when its agent is stopped. Append mode lets rotateLog truncate it while the
+ * server runs.
+ */
+export async function openLog(account: Account | null, path: string): Promise<FileHandle> {
+  if ((await lstat(path).catch(() => null))?.isSymbolicLink()) await rm(path);
+  const file = await open(path, 'a', 0o600);
+  await chownToAccount(account, path);
+  return file;
+}
+
+/**
+ * If the log was deleted or renamed, the server keeps writing to the old file. On Linux, this links the log's path to
+ * that file, so that it is still read and rotated, and cannot fill the disk unnoticed.
+ */
+export async function relinkLog(path: string, postmasterPid: number): Promise<void> {
+  if ((await lstat(path).catch(() => null)) !== null) return;
+  const output = `/proc/${postmasterPid}/fd/2`;
+  if ((await stat(output).catch(() => null)) !== null) await symlink(output, path);
+}
+
+/** If the log exceeds the limit, copies it to `.1` and truncates it. Call this periodically. */
+export async function rotateLog(path: string, limitBytes: number = LOG_LIMIT_BYTES): Promise<void> {
+  if ((await logSize(path)) <= limitBytes) return;
+  await copyFile(path, `${path}.1`);
+  await truncate(path, 0);
+}
+
+export async function logSize(path: string): Promise<number> {
+  return await stat(path).then(
+    info => info.size,
+    () => 0,
+  );
+}
+
+/** Returns at most the last 4 KiB of what was logged from `offset` on. */
+export async function logTail(path: string, offset: number): Promise<string> {
+  const size = await logSize(path);
+  const from = Math.max(size - 4096, offset > size ? 0 : offset);
+  const file = await open(path, 'r').catch(() => null);
+  if (!file) return '';
+  try {
+    const { buffer, bytesRead } = await file.read(Buffer.alloc(size - from), 0, size - from, from);
+    return buffer.toString('utf8', 0, bytesRead).trim();
+  } finally {
+    await file.close();
+  }
+}
+
+/** The maximum that is read from a log at once. Older text is skipped. */
+const READ_LIMIT_BYTES = 256 * 1024;
+
+/**
+ * Returns the text logged from `offset` on, and the offset for the next call. With a null offset, returns no text and
+ * the current end.
+ */
+export async function readLog(
+  path: string,
+  offset: number | null,
+): Promise<{ readonly text: string; readonly end: number }> {
+  const size = await logSize(path);
+  if (offset === null || size === offset) return { text: '', end: size };
+  // An offset beyond the end means that the log has been rotated.
+  const from = Math.max(offset > size ? 0 : offset, size - READ_LIMIT_BYTES);
+  const file = await open(path, 'r').catch(() => null);
+  if (!file) return { text: '', end: size };
+  try {
+    const { buffer, bytesRead } = await file.read(Buffer.alloc(size - from), 0, size - from, from);
+    return { text: buffer.toString('utf8', 0, bytesRead), end: from + bytesRead };
+  } finally {
+    await file.close();
+  }
+}

@@ -1,0 +1,243 @@
+// Creates and repairs the roles, database and functions that Understudy needs inside PostgreSQL. The primary's agent
+// reconciles them periodically, so that changes by an administrator cannot lock agents, replicas or routers out.
+
+import { randomBytes } from 'node:crypto';
+import { formatVerifier, makeVerifier, parseVerifier } from '@understudy/wire';
+import type { Connection, Row } from '../client/connection.ts';
+import { AGENT_DATABASE, AGENT_ROLE, agentLogin, type Credentials, ROUTER_ROLE } from '../client/credentials.ts';
+import { REPLICATION_ROLE } from '../config/settings.ts';
+
+const SECRET_QUERY =
+  'SELECT a.rolpassword, a.rolvaliduntil, a.rolcanlogin FROM pg_catalog.pg_authid a WHERE a.rolname = user_name';
+
+/** The catalogs that the router reads for each client login. */
+const LOGIN_CATALOGS = ['pg_roles', 'pg_database', 'pg_db_role_setting'].map(name => `pg_catalog.${name}`);
+
+/**
+ * Idempotent statements that set up the router's role in the database that it connects to.
+ * `understudy.user_secret(name)` returns a user's SCRAM verifier. Only superusers can read pg_authid, so the function
+ * is SECURITY DEFINER with a fixed search_path, and only the router may call it.
+ */
+const ROUTER_OBJECTS: readonly string[] = [
+  `GRANT pg_monitor TO ${ROUTER_ROLE}`,
+  'CREATE SCHEMA IF NOT EXISTS understudy',
+  'REVOKE ALL ON SCHEMA understudy FROM PUBLIC',
+  `CREATE OR REPLACE FUNCTION understudy.user_secret(user_name pg_catalog.name, OUT verifier pg_catalog.text, OUT valid_until pg_catalog.timestamptz, OUT can_login pg_catalog.bool)
+     RETURNS SETOF pg_catalog.record LANGUAGE sql STABLE STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+     AS $$${SECRET_QUERY}$$`,
+  'REVOKE ALL ON FUNCTION understudy.user_secret(pg_catalog.name) FROM PUBLIC',
+  `GRANT USAGE ON SCHEMA understudy TO ${ROUTER_ROLE}`,
+  `GRANT EXECUTE ON FUNCTION understudy.user_secret(pg_catalog.name) TO ${ROUTER_ROLE}`,
+  // PUBLIC can read these by default, but a hardening script may revoke that.
+  `GRANT USAGE ON SCHEMA pg_catalog TO ${ROUTER_ROLE}`,
+  `GRANT SELECT ON ${LOGIN_CATALOGS.join(', ')} TO ${ROUTER_ROLE}`,
+];
+
+/**
+ * Returns the statements that set up the agent database: the router's objects, owned by the agent role, and
+ * `understudy.restore_agent()`, which makes that role a superuser again. The function runs as the bootstrap superuser
+ * (OID 10), whose privileges PostgreSQL does not allow to be removed. Only roles that need one of Understudy's
+ * passwords may call it.
+ */
+export function managedObjectStatements(agentVerifier: string): readonly string[] {
+  return [
+    ...ROUTER_OBJECTS,
+    `ALTER SCHEMA understudy OWNER TO ${AGENT_ROLE}`,
+    `ALTER FUNCTION understudy.user_secret(pg_catalog.name) OWNER TO ${AGENT_ROLE}`,
+    // This lets the agent observe the server even while its role is not a superuser.
+    `GRANT pg_monitor TO ${AGENT_ROLE}`,
+    `CREATE OR REPLACE FUNCTION understudy.restore_agent() RETURNS pg_catalog.void LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+       AS $$ALTER ROLE ${AGENT_ROLE} SUPERUSER REPLICATION LOGIN PASSWORD '${agentVerifier}'$$`,
+    'REVOKE ALL ON FUNCTION understudy.restore_agent() FROM PUBLIC',
+    `GRANT USAGE ON SCHEMA understudy TO ${REPLICATION_ROLE}`,
+    `GRANT EXECUTE ON FUNCTION understudy.restore_agent() TO ${AGENT_ROLE}, ${REPLICATION_ROLE}`,
+    `DO $$ BEGIN EXECUTE pg_catalog.format('ALTER FUNCTION understudy.restore_agent() OWNER TO %I', pg_catalog.pg_get_userbyid(10)); END $$`,
+  ];
+}
+
+/**
+ * Sets the owner and privileges of the agent database. Marking it as a template keeps it, and therefore its owner, from
+ * being dropped by mistake.
+ */
+export const AGENT_DATABASE_STATEMENTS: readonly string[] = [
+  `ALTER DATABASE ${AGENT_DATABASE} OWNER TO ${AGENT_ROLE}`,
+  `ALTER DATABASE ${AGENT_DATABASE} ALLOW_CONNECTIONS true CONNECTION LIMIT -1 IS_TEMPLATE true`,
+  `ALTER DATABASE ${AGENT_DATABASE} RESET ALL`,
+  `REVOKE ALL ON DATABASE ${AGENT_DATABASE} FROM PUBLIC`,
+  `GRANT CONNECT ON DATABASE ${AGENT_DATABASE} TO ${REPLICATION_ROLE}, ${ROUTER_ROLE}`,
+];
+
+interface ManagedRole {
+  readonly name: string;
+  readonly attributes: string;
+  /** An SQL condition on pg_authid that holds if the role has these attributes. */
+  readonly check: string;
+  readonly password: string;
+}
+
+function managedRoles(credentials: Credentials): readonly ManagedRole[] {
+  const { replication, router } = credentials;
+  return [
+    {
+      name: AGENT_ROLE,
+      attributes: 'SUPERUSER REPLICATION',
+      check: 'r.rolsuper AND r.rolreplication',
+      password: agentLogin(credentials).password,
+    },
+    { name: REPLICATION_ROLE, attributes: 'REPLICATION', check: 'r.rolreplication', password: replication },
+    { name: ROUTER_ROLE, attributes: 'INHERIT', check: 'r.rolinherit', password: router },
+  ];
+}
+
+const IS_SUPERUSER_SQL = 'SELECT rolsuper AS yes FROM pg_catalog.pg_roles WHERE rolname = current_user';
+
+/**
+ * Commits do not wait for replicas, because a replica that is locked out can only reconnect after these changes. Lock
+ * waits are kept short.
+ */
+const SESSION_SQL = "SET synchronous_commit = local; SET lock_timeout = '500ms'";
+
+const rolesCheckSql = (roles: readonly ManagedRole[]): string => `SELECT r.rolname AS name, r.rolpassword AS secret,
+    r.rolcanlogin AND r.rolconnlimit = -1 AND coalesce(r.rolvaliduntil = 'infinity', true)
+      AND NOT EXISTS (SELECT FROM pg_catalog.pg_db_role_setting s WHERE s.setrole = r.oid)
+      AND CASE r.rolname ${roles.map(({ name, check }) => `WHEN '${name}' THEN ${check}`).join(' ')} END AS well
+  FROM pg_catalog.pg_authid r WHERE r.rolname IN (${roles.map(({ name }) => `'${name}'`).join(', ')})`;
+
+/** The roles must exist before this query runs. */
+const DATABASE_CHECK_SQL = `SELECT pg_catalog.current_database() = d.datname AS here, d.datallowconn AND d.datconnlimit = -1 AND d.datistemplate AND d.datdba = '${AGENT_ROLE}'::pg_catalog.regrole
+      AND pg_catalog.has_database_privilege('${ROUTER_ROLE}', d.oid, 'CONNECT') AND pg_catalog.has_database_privilege('${REPLICATION_ROLE}', d.oid, 'CONNECT')
+      AND NOT EXISTS (SELECT FROM pg_catalog.pg_db_role_setting s WHERE s.setdatabase = d.oid AND s.setrole = 0) AS well
+  FROM pg_catalog.pg_database d WHERE d.datname = '${AGENT_DATABASE}'`;
+
+const FUNCTIONS_CHECK_SQL = `SELECT pg_catalog.pg_has_role('${ROUTER_ROLE}', 'pg_monitor', 'USAGE') AND pg_catalog.has_schema_privilege('${ROUTER_ROLE}', 'pg_catalog', 'USAGE')
+    AND ${LOGIN_CATALOGS.map(name => `pg_catalog.has_table_privilege('${ROUTER_ROLE}', '${name}', 'SELECT')`).join(' AND ')} AND EXISTS (
+    SELECT FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace
+    WHERE n.nspname = 'understudy' AND p.proname = 'restore_agent' AND p.prosecdef AND p.proowner = 10) AND EXISTS (
+    SELECT FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace
+    WHERE n.nspname = 'understudy' AND p.proname = 'user_secret' AND p.prosrc = $$${SECRET_QUERY}$$ AND p.prosecdef AND p.proowner = '${AGENT_ROLE}'::pg_catalog.regrole
+      AND pg_catalog.has_schema_privilege('${ROUTER_ROLE}', n.oid, 'USAGE') AND pg_catalog.has_function_privilege('${ROUTER_ROLE}', p.oid, 'EXECUTE')) AS well,
+    (SELECT max(pg_catalog.split_part(p.prosrc, '''', 2)) FROM pg_catalog.pg_proc p WHERE p.proname = 'restore_agent' AND p.pronamespace = pg_catalog.to_regnamespace('understudy')) AS secret`;
+
+/**
+ * Reconciles Understudy's three roles, its database and its functions. It undoes external changes, such as resetting
+ * every role's password, restoring another cluster's roles or running a hardening script. It also creates objects that
+ * are missing, as in a cluster from an earlier release.
+ */
+export class ManagedObjects {
+  readonly #credentials: Credentials;
+  /** Caches the verifiers found to be correct, because checking one against a password takes milliseconds. */
+  readonly #verifiedSecrets = new Map<string, string>();
+
+  constructor(credentials: Credentials) {
+    this.#credentials = credentials;
+  }
+
+  /**
+   * Repairs the objects, on a primary. Returns descriptions of what was restored. `needsReconnect` is true if the
+   * remaining checks need a new connection to the agent database. Throws connection errors.
+   */
+  async reconcile(
+    connection: Connection,
+  ): Promise<{ readonly restored: readonly string[]; readonly needsReconnect: boolean }> {
+    if ((await queryOne(connection, IS_SUPERUSER_SQL))?.['yes'] !== 't') {
+      await connection.query('SELECT understudy.restore_agent()');
+      return { restored: [`the role ${AGENT_ROLE}`], needsReconnect: true };
+    }
+    const roles = managedRoles(this.#credentials);
+    const rows = (await connection.query(`${SESSION_SQL}; ${rolesCheckSql(roles)}`)).at(-1) ?? [];
+    const restored: string[] = [];
+    for (const role of roles) {
+      const row = rows.find(({ name }) => name === role.name);
+      if (row && this.#isCorrect(row, role)) continue;
+      if (role.name === AGENT_ROLE) await rotateSuperuser(connection, this.#credentials, row?.['secret'] ?? '');
+      await restoreRole(connection, role, row !== undefined);
+      restored.push(`the role ${role.name}`);
+    }
+    const database = await queryOne(connection, DATABASE_CHECK_SQL);
+    if (database?.['well'] !== 't') {
+      if (!database) await connection.query(`CREATE DATABASE ${AGENT_DATABASE} TEMPLATE template0`);
+      for (const statement of AGENT_DATABASE_STATEMENTS) await connection.query(statement);
+      restored.push(`the database ${AGENT_DATABASE}`);
+    }
+    if (database?.['here'] !== 't') return { restored, needsReconnect: true };
+    const functions = await queryOne(connection, FUNCTIONS_CHECK_SQL);
+    // restore_agent() must not reset the role to a password from before a rotation.
+    if (
+      !functions ||
+      !this.#isCorrect(functions, { name: 'restore_agent()', password: agentLogin(this.#credentials).password })
+    ) {
+      const drop = ['user_secret(pg_catalog.name)', 'restore_agent()'].map(
+        each => `DROP FUNCTION IF EXISTS understudy.${each}`,
+      );
+      for (const statement of [
+        ...drop,
+        ...managedObjectStatements(createScramVerifier(agentLogin(this.#credentials).password)),
+      ])
+        await connection.query(statement);
+      restored.push('the functions of the schema understudy, and who may use them');
+    }
+    return { restored, needsReconnect: false };
+  }
+
+  #isCorrect(row: Row, { name, password }: Pick<ManagedRole, 'name' | 'password'>): boolean {
+    const secret = row['secret'] ?? '';
+    if (this.#verifiedSecrets.get(name) !== secret) {
+      if (!matchesVerifier(secret, password)) return false;
+      this.#verifiedSecrets.set(name, secret);
+    }
+    return row['well'] === 't';
+  }
+}
+
+/**
+ * Applies a rotation of the superuser's password. That role belongs to people, so its password is set once rather than
+ * reconciled. The agent role's verifier shows whether this is still to be done: it is changed right afterwards, so the
+ * check also works across a crash or failover. A role that was dropped or has no password is left alone.
+ */
+async function rotateSuperuser(connection: Connection, credentials: Credentials, agentSecret: string): Promise<void> {
+  const { superuser, superuserRole, agentPasswordsBeforeSuperuser = [] } = credentials;
+  if (!agentPasswordsBeforeSuperuser.some(password => matchesVerifier(agentSecret, password))) return;
+  const secret = (
+    await queryOne(connection, `SELECT rolpassword FROM pg_catalog.pg_authid WHERE rolname = '${superuserRole}'`)
+  )?.['rolpassword'];
+  // Setting the same password with a new salt would invalidate the client keys that routers hold.
+  if (secret && !matchesVerifier(secret, superuser))
+    await connection.query(`ALTER ROLE "${superuserRole}" PASSWORD '${createScramVerifier(superuser)}'`);
+}
+
+async function restoreRole(
+  connection: Connection,
+  { name, attributes, password }: ManagedRole,
+  isPresent: boolean,
+): Promise<void> {
+  const options = `${attributes} LOGIN CONNECTION LIMIT -1 VALID UNTIL 'infinity' PASSWORD '${createScramVerifier(password)}'`;
+  await connection.query(`${isPresent ? 'ALTER' : 'CREATE'} ROLE ${name} ${options}`);
+  const [databases = []] = await connection.query(
+    `SELECT pg_catalog.quote_ident(d.datname) AS name FROM pg_catalog.pg_db_role_setting s JOIN pg_catalog.pg_database d ON d.oid = s.setdatabase
+       WHERE s.setrole = '${name}'::pg_catalog.regrole`,
+  );
+  await connection.query(`ALTER ROLE ${name} RESET ALL`);
+  for (const database of databases)
+    await connection.query(`ALTER ROLE ${name} IN DATABASE ${database['name']} RESET ALL`);
+}
+
+const SALT_BYTES = 16;
+const ITERATIONS = 4096;
+
+/**
+ * Returns a SCRAM verifier with a random salt. Statements contain verifiers, so that no password can reach the server
+ * log.
+ */
+export function createScramVerifier(password: string): string {
+  return formatVerifier(makeVerifier(password, randomBytes(SALT_BYTES), ITERATIONS));
+}
+
+/** True if the stored SCRAM verifier belongs to this password. */
+export function matchesVerifier(secret: string, password: string): boolean {
+  const stored = parseVerifier(secret);
+  return stored !== null && makeVerifier(password, stored.salt, stored.iterations).storedKey.equals(stored.storedKey);
+}
+
+async function queryOne(connection: Connection, sql: string): Promise<Row | undefined> {
+  return (await connection.query(sql))[0]?.[0];
+}

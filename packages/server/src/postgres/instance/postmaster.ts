@@ -1,0 +1,116 @@
+// Starts a postmaster as a child process, or attaches to one that an earlier agent left running, and reports when it
+// exits.
+
+import { spawn } from 'node:child_process';
+import { existsSync } from 'node:fs';
+import { readdir, realpath, rm } from 'node:fs/promises';
+import { join } from 'node:path';
+import { formatSocketDirectories, isSocketFile, socketDirectory } from '../client/unix-socket.ts';
+import { dataDirectoryArgs, type MemberPaths } from '../formats/layout.ts';
+import { readPostmasterFile } from '../formats/postmaster-pid.ts';
+import type { PostgresProvider } from '../install/provider.ts';
+import type { Account } from '../os/account.ts';
+import { postgresEnvironment, spawnOptionsForAccount } from '../os/command.ts';
+import { PostgresError } from '../os/errors.ts';
+import { findProcess, listServerProcesses, type ProcessInfo } from '../os/processes.ts';
+import { openLog } from './log-file.ts';
+
+/**
+ * How a postmaster exited. Exit code and signal are null for an adopted postmaster, because only the parent process
+ * learns them.
+ */
+export interface PostmasterExit {
+  readonly pid: number;
+  readonly exitCode: number | null;
+  readonly signal: NodeJS.Signals | null;
+}
+
+/** A handle to one postmaster process. */
+export interface Postmaster {
+  readonly pid: number;
+  /** Resolves when the process exits. Never rejects. */
+  readonly exited: Promise<PostmasterExit>;
+}
+
+const ADOPTED_POLL_MS = 20;
+
+/**
+ * Starts `postgres` directly, without pg_ctl, so that its exit is a child process event. It runs in its own session and
+ * outlives this process. `otherSockets` are socket directories in addition to the member's own, and `settings` are
+ * extra command-line arguments. Throws `start-failed` if the program cannot be run.
+ */
+export async function spawnPostmaster(
+  provider: PostgresProvider,
+  account: Account | null,
+  paths: MemberPaths,
+  otherSockets: readonly string[],
+  settings: readonly string[],
+): Promise<Postmaster> {
+  await removeSockets(paths.memberDirectory);
+  const memberSocketDirectory = socketDirectory(paths.memberDirectory);
+  // A missing directory, such as one under /run after a reboot, would keep the server from starting.
+  const others = otherSockets.filter(directory => directory !== memberSocketDirectory && existsSync(directory));
+  const sockets = formatSocketDirectories(memberSocketDirectory === null ? others : [memberSocketDirectory, ...others]);
+  const log = await openLog(account, paths.logFile);
+  try {
+    const child = spawn(
+      provider.postgres,
+      [...dataDirectoryArgs(paths), '-c', `unix_socket_directories=${sockets}`, ...settings],
+      {
+        ...spawnOptionsForAccount(account),
+        cwd: '/',
+        env: postgresEnvironment(),
+        detached: true,
+        stdio: ['ignore', log.fd, log.fd],
+      },
+    );
+    const pid = await new Promise<number>((resolve, reject) => {
+      child.once('error', error =>
+        reject(new PostgresError('start-failed', `${provider.postgres} cannot be run`, { cause: error })),
+      );
+      child.once('spawn', () => resolve(child.pid as number));
+    });
+    const exited = new Promise<PostmasterExit>(resolve => {
+      child.once('exit', (exitCode, signal) => resolve({ pid, exitCode, signal }));
+    });
+    child.unref();
+    return { pid, exited };
+  } finally {
+    await log.close();
+  }
+}
+
+/**
+ * Removes the socket and lock files of an earlier postmaster. PostgreSQL reuses a socket only if no process has the PID
+ * in its lock file, and that PID may have been reused.
+ */
+async function removeSockets(directory: string): Promise<void> {
+  const names = (await readdir(directory)).filter(isSocketFile);
+  await Promise.all(names.map(name => rm(join(directory, name), { force: true })));
+}
+
+/**
+ * Returns the live postmaster of this data directory, or null. The PID in postmaster.pid counts only if it is one of
+ * the server's processes.
+ */
+export async function findPostmaster(dataDirectory: string): Promise<ProcessInfo | null> {
+  const file = await readPostmasterFile(dataDirectory);
+  if (!file) return null;
+  const directory = await realpath(dataDirectory).catch(() => dataDirectory);
+  return (await listServerProcesses(directory)).find(info => info.pid === file.pid) ?? null;
+}
+
+/** Attaches to a postmaster that an earlier agent left running. Its exit is detected within 20 ms, by polling. */
+export function adoptPostmaster(found: ProcessInfo): Postmaster {
+  const exited = new Promise<PostmasterExit>(resolve => {
+    const timer = setInterval(() => {
+      void findProcess(found.pid).then(info => {
+        if (info?.startedAt === found.startedAt) return;
+        clearInterval(timer);
+        resolve({ pid: found.pid, exitCode: null, signal: null });
+      });
+    }, ADOPTED_POLL_MS);
+    timer.unref();
+  });
+  return { pid: found.pid, exited };
+}

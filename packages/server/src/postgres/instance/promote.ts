@@ -1,0 +1,99 @@
+// Promotes a replica onto a given timeline, and records the transaction ID boundary that routers need to resolve
+// commits that were in flight during the failover.
+
+import type { Lsn } from '@understudy/core/cluster';
+import type { Connection } from '../client/connection.ts';
+import { STAT_ACTIVITY_SQL } from '../client/stat-functions.ts';
+import type { ServerSpec } from '../config/spec.ts';
+import { readTimelineHistory, reserveTimeline } from '../formats/timeline-files.ts';
+import { PostgresError } from '../os/errors.ts';
+import { pollUntil } from '../os/wait.ts';
+import type { RunningServer } from './running-server.ts';
+
+const POLL_MS = 3;
+
+/** The result of a promotion. */
+export interface PromotionResult {
+  readonly timeline: number;
+  /** Where the new timeline begins. */
+  readonly switchLsn: Lsn;
+  /**
+   * The lowest transaction ID (xid8, in decimal) for which the replica had received no commit before its promotion.
+   * Null if it had not replayed all its WAL by then, so that the boundary is unknown.
+   */
+  readonly xidBoundary: string | null;
+}
+
+/**
+ * Returns a row if the startup process is waiting for more WAL, which means that all available records have been
+ * replayed (see wait_event_names.txt).
+ */
+const REPLAY_IDLE_SQL = `SELECT 1 AS yes FROM ${STAT_ACTIVITY_SQL}
+  WHERE backend_type = 'startup' AND wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval', 'RecoveryWalAll')`;
+/**
+ * This must be a separate statement: a snapshot taken before the previous query could miss a commit that was replayed
+ * in between.
+ */
+const XID_BOUNDARY_SQL = 'SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text AS xid';
+/** The longest that a promotion waits to determine the boundary. The remaining WAL has to be replayed in any case. */
+const BOUNDARY_WAIT_MS = 250;
+
+/**
+ * Promotes a running, isolated replica, and resolves when it accepts writes. `timeline` is the timeline that it must
+ * start, or null to let PostgreSQL choose. Set its synchronous names first, because they apply to the first commit.
+ * Throws `promote-timeout`, `timeline-unavailable` and connection errors.
+ */
+export async function promoteServer(
+  spec: ServerSpec,
+  running: RunningServer,
+  timeline: number | null,
+  timeoutMs: number,
+): Promise<PromotionResult> {
+  const { dataDirectory } = spec.paths;
+  return await running.withConnection(timeoutMs, async connection => {
+    const [system] = await connection.query('IDENTIFY_SYSTEM');
+    const current = Number(system?.[0]?.['timeline']);
+    if (timeline !== null) await reserveTimeline(spec.account, dataDirectory, current, timeline);
+    const xidBoundary = await readXidBoundary(connection);
+    await connection.query('SELECT pg_catalog.pg_promote(wait => false)');
+    return { ...(await awaitPromotion(connection, dataDirectory, timeline, timeoutMs)), xidBoundary };
+  });
+}
+
+/** Waits for a requested promotion to finish. Throws the same errors as promoteServer. */
+export async function awaitPromotion(
+  connection: Connection,
+  dataDirectory: string,
+  timeline: number | null,
+  timeoutMs: number,
+): Promise<Omit<PromotionResult, 'xidBoundary'>> {
+  const segment = await pollUntil(
+    async () => {
+      const [rows] = await connection.query(
+        'SELECT pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()) AS segment WHERE NOT pg_catalog.pg_is_in_recovery()',
+      );
+      return rows?.[0]?.['segment'] ?? null;
+    },
+    { intervalMs: POLL_MS, timeoutMs },
+  );
+  if (segment === null)
+    throw new PostgresError('promote-timeout', `the promotion did not finish within ${timeoutMs} ms`);
+  const promoted = Number.parseInt(segment.slice(0, 8), 16);
+  if (timeline !== null && promoted !== timeline) {
+    throw new PostgresError('timeline-unavailable', `the promotion took timeline ${promoted}, not ${timeline}`);
+  }
+  const last = (await readTimelineHistory(dataDirectory, promoted)).at(-1);
+  return { timeline: promoted, switchLsn: last?.endLsn ?? 0n };
+}
+
+/**
+ * Call this after the server has stopped receiving WAL and before it is promoted. After the promotion it may assign new
+ * transaction IDs.
+ */
+async function readXidBoundary(connection: Connection): Promise<string | null> {
+  const tryRead = async (): Promise<string | null> => {
+    const [hasReplayed, boundary] = await connection.query(`${REPLAY_IDLE_SQL}; ${XID_BOUNDARY_SQL}`);
+    return hasReplayed?.[0] ? (boundary?.[0]?.['xid'] ?? null) : null;
+  };
+  return await pollUntil(tryRead, { intervalMs: POLL_MS, timeoutMs: BOUNDARY_WAIT_MS });
+}

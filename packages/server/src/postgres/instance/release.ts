@@ -1,0 +1,190 @@
+// Implements `understudy release` for one server: turns its configuration into that of a plain PostgreSQL server
+// without a restart, and then removes Understudy's files.
+
+import { readFile, rm } from 'node:fs/promises';
+import { join } from 'node:path';
+import { parseReplicationName } from '@understudy/core/cluster';
+import type { Connection } from '../client/connection.ts';
+import { formatConninfo, parseConninfo } from '../client/conninfo.ts';
+import { AGENT_ROLE, ROUTER_ROLE } from '../client/credentials.ts';
+import { type AdoptionRecord, readAdoptionRecord, removeAdoptionRecord } from '../config/adoption-record.ts';
+import { renderReleasedAutoConf } from '../config/auto-conf.ts';
+import { withManagedBlock, withoutManagedBlock } from '../config/managed-block.ts';
+import { revokeStreaming } from '../config/passfile.ts';
+import { rewriteFile } from '../config/rewrite-file.ts';
+import { REPLICATION_ROLE, type Upstream } from '../config/settings.ts';
+import { loadReplicationSettings, managedHbaLines, renderHba } from '../config/settings-files.ts';
+import type { ServerSpec } from '../config/spec.ts';
+import { PostgresError } from '../os/errors.ts';
+import { exists, writeFileAtomically } from '../os/files.ts';
+import { pollUntil } from '../os/wait.ts';
+import { findConfigErrors } from './inspect.ts';
+import type { RunningServer } from './running-server.ts';
+import { dropSlot, listSlots } from './slots.ts';
+
+const DEFAULTS_FILE = 'understudy-defaults.conf';
+const RELEASED_BLOCK_COMMENT = 'left by `understudy release`: replicas stream under this role';
+const POLL_MS = 50;
+
+/**
+ * Settings from understudy.conf that only a restart can change. They are preserved, so that the next plain start uses
+ * the same values.
+ */
+const RESTART_ONLY_SETTINGS_SQL = `SELECT name, pg_catalog.current_setting(name) AS value FROM pg_catalog.pg_settings
+  WHERE sourcefile LIKE '%/understudy.conf' AND context = 'postmaster'`;
+
+/** synchronous_standby_names from the server's other files. No replica streams under those names any more. */
+const USER_SYNC_NAMES_SQL = `SELECT setting FROM pg_catalog.pg_file_settings WHERE name = 'synchronous_standby_names' AND sourcefile NOT LIKE '%/understudy.conf'
+  ORDER BY seqno DESC LIMIT 1`;
+
+/**
+ * Turns a running server's configuration into that of a plain server, and reloads it. The server is not restarted: the
+ * settings that it was started with are written to postgresql.auto.conf, as ALTER SYSTEM would do. A replica keeps
+ * streaming, with the password in its primary_conninfo, and commits no longer wait for any standby. Idempotent. Throws
+ * `release-failed`.
+ */
+export async function releaseServer(spec: ServerSpec, running: RunningServer, timeoutMs: number): Promise<void> {
+  const { paths, account } = spec;
+  const { upstream } = await loadReplicationSettings(paths.dataDirectory);
+  const record = await readAdoptionRecord(paths.memberDirectory);
+  const autoFile = join(paths.dataDirectory, 'postgresql.auto.conf');
+  await running.withConnection(timeoutMs, async connection => {
+    const settings = await computeStandaloneSettings(spec, record, upstream, connection);
+    const auto = (await exists(autoFile)) ? await readFile(autoFile, 'utf8') : '';
+    await writeFileAtomically(account, autoFile, renderReleasedAutoConf(auto, record?.originals.auto ?? '', settings));
+    await releaseFiles(spec, record);
+    const faults = await findConfigErrors(connection);
+    if (faults.length > 0)
+      throw new PostgresError('release-failed', `PostgreSQL rejected its config files: ${faults.join('; ')}`);
+  });
+  running.reload();
+  if (upstream !== null) await waitForStreaming(running, standaloneConninfo(spec, upstream), timeoutMs);
+  await running.withConnection(timeoutMs, connection => dropIdleSlots(connection, spec.provider.version.major));
+}
+
+/**
+ * Completes a release: removes Understudy's files from the data directory, and the server's records from the member
+ * directory.
+ */
+export async function removeManagedFiles({ paths }: ServerSpec): Promise<void> {
+  const { dataDirectory, memberDirectory, passfileDirectory } = paths;
+  const record = await readAdoptionRecord(memberDirectory);
+  if (record !== null) {
+    await editFile(record.hbaFile, text =>
+      withManagedBlock(
+        text,
+        'front',
+        RELEASED_BLOCK_COMMENT,
+        managedHbaLines({ streaming: 'password', roles: [REPLICATION_ROLE] }),
+      ),
+    );
+    if (record.startFile !== null)
+      await editFile(record.startFile, text => text.replace(/^(\s*)disabled\b/m, '$1auto'));
+  }
+  revokeStreaming(passfileDirectory);
+  await rm(join(memberDirectory, 'promise.json'), { force: true });
+  await removeAdoptionRecord(memberDirectory);
+  for (const name of ['understudy.conf', DEFAULTS_FILE, 'understudy.probe'])
+    await rm(join(dataDirectory, name), { force: true });
+}
+
+async function computeStandaloneSettings(
+  { credentials, settings }: ServerSpec,
+  record: AdoptionRecord | null,
+  upstream: Upstream | null,
+  connection: Connection,
+): Promise<ReadonlyMap<string, string>> {
+  const [fixed] = await connection.query(RESTART_ONLY_SETTINGS_SQL);
+  const [synchronous] = await connection.query(USER_SYNC_NAMES_SQL);
+  const plain = new Map<string, string>(record === null ? [] : Object.entries(settings.operator));
+  for (const row of fixed ?? []) plain.set(row['name'] ?? '', row['value'] ?? '');
+  if (synchronous?.[0]?.['setting']) plain.set('synchronous_standby_names', '');
+  if (upstream !== null) {
+    plain.set('primary_conninfo', standaloneConninfo({ credentials }, upstream));
+    plain.set('primary_slot_name', upstream.slotName ?? '');
+  }
+  return plain;
+}
+
+/**
+ * Builds primary_conninfo as pg_basebackup -R would. The member's ID becomes the application_name, as used by
+ * pg_stat_replication and synchronous_standby_names.
+ */
+function standaloneConninfo(
+  { credentials }: Pick<ServerSpec, 'credentials'>,
+  { host, port, applicationName }: Upstream,
+): string {
+  return formatConninfo({
+    host,
+    port: String(port),
+    user: REPLICATION_ROLE,
+    password: credentials.replication,
+    dbname: 'postgres',
+    application_name: parseReplicationName(applicationName)?.id ?? applicationName,
+    sslmode: 'prefer',
+  });
+}
+
+async function releaseFiles(
+  { paths, account, settings, credentials }: ServerSpec,
+  record: AdoptionRecord | null,
+): Promise<void> {
+  if (record !== null) {
+    await editFile(record.configFile, withoutManagedBlock);
+    // The agent must still be able to log in until the release is complete.
+    const roles = [REPLICATION_ROLE, AGENT_ROLE, credentials.superuserRole, ROUTER_ROLE];
+    await editFile(record.hbaFile, text =>
+      withManagedBlock(text, 'front', RELEASED_BLOCK_COMMENT, managedHbaLines({ streaming: 'password', roles })),
+    );
+    return;
+  }
+  const defaults = join(paths.dataDirectory, DEFAULTS_FILE);
+  const lines = (await exists(defaults)) ? (await readFile(defaults, 'utf8')).replace(/^#.*\n/, '') : '';
+  await editFile(join(paths.dataDirectory, 'postgresql.conf'), text => withoutIncludes(text, lines));
+  // Without the cluster's certificates no client can present one, so fall back to passwords.
+  if (settings.tlsDirectory !== null)
+    await writeFileAtomically(account, join(paths.dataDirectory, 'pg_hba.conf'), renderHba('password'));
+}
+
+/**
+ * Removes the include lines from the postgresql.conf of a server that Understudy created, and inlines `defaults` where
+ * they were included. Pure.
+ */
+export function withoutIncludes(config: string, defaults: string): string {
+  return config
+    .replace(/^# Added by Understudy.*\n/m, '')
+    .replace(/^include = 'understudy-defaults\.conf'\n/m, () => defaults)
+    .replace(/^include = 'understudy\.conf'\n/m, '');
+}
+
+async function editFile(path: string, change: (text: string) => string): Promise<void> {
+  await rewriteFile(path, change(await readFile(path, 'utf8')));
+}
+
+async function waitForStreaming(running: RunningServer, conninfo: string, timeoutMs: number): Promise<void> {
+  const name = parseConninfo(conninfo)['application_name'];
+  const sql = 'SELECT status, conninfo FROM pg_catalog.pg_stat_wal_receiver';
+  const streams = await pollUntil(
+    async () => {
+      const [rows] = await running.withConnection(timeoutMs, connection => connection.query(sql));
+      const row = rows?.[0];
+      return row?.['status'] === 'streaming' && parseConninfo(row['conninfo'] ?? '')['application_name'] === name
+        ? true
+        : null;
+    },
+    { intervalMs: POLL_MS, timeoutMs },
+  );
+  if (streams === null)
+    throw new PostgresError('release-failed', `it did not stream with its plain settings within ${timeoutMs} ms`);
+}
+
+/**
+ * Drops the inactive slots that were kept for other members, because they would retain WAL forever. Active slots stay.
+ */
+async function dropIdleSlots(connection: Connection, major: number): Promise<void> {
+  const slots = await listSlots(connection, major);
+  const idle = slots.filter(
+    ({ name, kind, active }) => kind === 'physical' && !active && name.startsWith('understudy_'),
+  );
+  for (const { name } of idle) await dropSlot(connection, name);
+}

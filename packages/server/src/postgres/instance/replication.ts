@@ -1,0 +1,248 @@
+// Changes a server's replication settings: its upstream, and its synchronous standby names. Failover safety depends on
+// these changes, so most functions here wait until the change is verifiably in effect.
+
+import type { Row } from '../client/connection.ts';
+import { STAT_ACTIVITY_SQL, STAT_REPLICATION_SQL } from '../client/stat-functions.ts';
+import { grantStreaming, passfilePath, revokeStreaming, updatePassfile } from '../config/passfile.ts';
+import type { ReplicationSettings, Upstream } from '../config/settings.ts';
+import { primaryConninfo } from '../config/settings.ts';
+import { changeSettings, loadReplicationSettings, syncSettings, writeSettings } from '../config/settings-files.ts';
+import type { ServerSpec } from '../config/spec.ts';
+import { haveWalSendersReloaded, renderSynchronousNames, type SynchronousNames } from '../config/synchronous-names.ts';
+import { errnoOf, PostgresError } from '../os/errors.ts';
+import { monotonicMs, pollUntil } from '../os/wait.ts';
+import type { RunningServer } from './running-server.ts';
+import { waitForSyncCommit } from './sync-commit-check.ts';
+
+const POLL_MS = 5;
+
+/**
+ * Writes all settings files of a stopped server, and creates or deletes the streaming password file to match. Takes
+ * effect at the next start.
+ */
+export async function writeReplicationSettings(spec: ServerSpec, replication: ReplicationSettings): Promise<void> {
+  await writeWith(writeSettings, spec, replication);
+}
+
+/**
+ * Like writeReplicationSettings, but for a running server: it rewrites only understudy.conf, without fsync. Takes
+ * effect at the next reload.
+ */
+async function changeReplicationSettings(spec: ServerSpec, replication: ReplicationSettings): Promise<void> {
+  await writeWith(changeSettings, spec, replication);
+}
+
+async function writeWith(
+  write: typeof writeSettings,
+  spec: ServerSpec,
+  replication: ReplicationSettings,
+): Promise<void> {
+  const { account, paths, provider, settings } = spec;
+  const { upstream } = replication;
+  if (upstream)
+    grantStreaming(account, paths.passfileDirectory, upstream.applicationName, streamingPassword(spec, upstream));
+  else revokeStreaming(paths.passfileDirectory);
+  const { major } = provider.version;
+  await write({
+    account,
+    dataDirectory: paths.dataDirectory,
+    major,
+    settings,
+    replication,
+    passfile: upstreamPassfile(spec, upstream),
+  });
+}
+
+/** Updates a replica's password file, so that its next connection to the upstream uses the current password. */
+export async function refreshStreamingPassword(spec: ServerSpec): Promise<void> {
+  const { upstream } = await loadReplicationSettings(spec.paths.dataDirectory);
+  if (upstream) updatePassfile(spec.account, upstreamPassfile(spec, upstream), streamingPassword(spec, upstream));
+}
+
+function streamingPassword({ credentials }: ServerSpec, { source }: Upstream): string {
+  return source ? (credentials.source ?? credentials.replication) : credentials.replication;
+}
+
+function upstreamPassfile({ paths }: ServerSpec, upstream: Upstream | null): string {
+  return passfilePath(paths.passfileDirectory, upstream?.applicationName ?? 'none');
+}
+
+/**
+ * Makes a running replica stream from this upstream, and blocks its synchronous names. Resolves when the postmaster has
+ * loaded the settings; the walreceiver then connects and retries by itself. Throws `settings-not-in-force`.
+ */
+export async function followUpstream(
+  spec: ServerSpec,
+  running: RunningServer,
+  upstream: Upstream,
+  timeoutMs: number,
+): Promise<void> {
+  await requestUpstream(spec, running, upstream);
+  const expected = primaryConninfo(upstream, upstreamPassfile(spec, upstream), spec.settings.tlsDirectory);
+  await pollServerUntil(
+    running,
+    timeoutMs,
+    "SELECT pg_catalog.current_setting('primary_conninfo') AS conninfo",
+    rows => rows[0]?.[0]?.['conninfo'] === expected,
+    `follow ${upstream.host}:${upstream.port}`,
+  );
+}
+
+/** Like followUpstream, but does not wait for the change. Used for a server that accepts no connections. */
+export async function requestUpstream(
+  spec: ServerSpec,
+  running: Pick<RunningServer, 'reload'>,
+  upstream: Upstream,
+): Promise<void> {
+  await changeReplicationSettings(spec, { synchronousNames: { kind: 'blocked' }, upstream });
+  running.reload();
+}
+
+const WAL_RECEIVERS_SQL = `SELECT pg_catalog.current_setting('primary_conninfo') AS conninfo,
+  (SELECT count(*) FROM ${STAT_ACTIVITY_SQL} WHERE backend_type = 'walreceiver') AS receivers,
+  (SELECT max(r.pid) FROM ${STAT_ACTIVITY_SQL} r, ${STAT_ACTIVITY_SQL} s
+    WHERE r.backend_type = 'walreceiver' AND s.backend_type = 'startup' AND s.wait_event = 'RecoveryApplyDelay') AS left_alone`;
+
+/**
+ * Guarantees that a running server receives no more WAL.
+ *
+ * The streaming password is deleted first, so that no new walreceiver can connect. The function then waits until no
+ * earlier walreceiver is left. It checks pg_stat_activity, which unlike pg_stat_wal_receiver also shows one that is
+ * still connecting. The startup process of a delayed replica does not stop its walreceiver while it waits, so that one
+ * is terminated here, as ShutdownWalRcv would do.
+ *
+ * @throws `isolate-timeout`, in which case nothing is guaranteed and the caller must fence the server.
+ */
+export async function isolateServer(spec: ServerSpec, running: RunningServer, timeoutMs: number): Promise<void> {
+  await changeReplicationSettings(spec, { synchronousNames: { kind: 'blocked' }, upstream: null });
+  running.reload();
+  await pollServerUntil(
+    running,
+    timeoutMs,
+    WAL_RECEIVERS_SQL,
+    ([rows]) => {
+      const row = rows?.[0];
+      if (row?.['conninfo'] !== '') return false;
+      if (row['left_alone'] != null) terminate(Number(row['left_alone']));
+      return row['receivers'] === '0';
+    },
+    'isolate the server',
+    'isolate-timeout',
+  );
+}
+
+function terminate(pid: number): void {
+  try {
+    process.kill(pid, 'SIGTERM');
+  } catch (error) {
+    if (errnoOf(error) !== 'ESRCH') throw error;
+  }
+}
+
+const SYNC_STATE_SQL = `SELECT pg_catalog.current_setting('synchronous_standby_names') AS names, pg_catalog.pg_is_in_recovery() AS in_recovery;
+  SELECT application_name, w.state, sync_priority FROM ${STAT_REPLICATION_SQL} LIMIT 200`;
+
+/**
+ * Sets the standbys whose acknowledgement commits wait for. Resolves only when the postmaster and every walsender have
+ * loaded the value. On a replica only the postmaster matters, because its walsenders release no commits.
+ *
+ * When there were no names before, it first sets blocked names and waits until a commit is seen to wait. Names that are
+ * set are therefore always enforced. Throws `settings-not-in-force`.
+ */
+export async function setSynchronousNames(
+  spec: ServerSpec,
+  running: RunningServer,
+  names: SynchronousNames,
+  timeoutMs: number,
+): Promise<void> {
+  const { synchronousNames: before } = await loadReplicationSettings(spec.paths.dataDirectory);
+  // Blocked names may be left over from an attempt that never saw a commit wait.
+  if (before.kind === 'none' ? names.kind !== 'none' : before.kind === 'blocked' && names.kind === 'quorum') {
+    await changeSynchronousNames(spec, running, { kind: 'blocked' }, timeoutMs);
+    await waitForSyncCommit(running, timeoutMs);
+  }
+  await changeSynchronousNames(spec, running, names, timeoutMs);
+}
+
+async function changeSynchronousNames(
+  spec: ServerSpec,
+  running: RunningServer,
+  names: SynchronousNames,
+  timeoutMs: number,
+): Promise<void> {
+  await requestSynchronousNames(spec, running, names);
+  const expected = renderSynchronousNames(names);
+  const isInEffect = ([setting, senders]: readonly (readonly Row[])[]): boolean => {
+    const row = setting?.[0];
+    if (row?.['names'] !== expected) return false;
+    return row['in_recovery'] === 't' || haveWalSendersReloaded(expected, (senders ?? []).map(parseSenderPriority));
+  };
+  await pollServerUntil(
+    running,
+    timeoutMs,
+    SYNC_STATE_SQL,
+    isInEffect,
+    `set synchronous_standby_names to '${expected}'`,
+  );
+}
+
+/**
+ * Sets the synchronous names without waiting for them to take effect, for a server whose commits are blocked until
+ * then. The write is durable, so that after a machine crash the file has the names that the last acknowledgements
+ * relied on.
+ */
+export async function requestSynchronousNames(
+  spec: ServerSpec,
+  running: RunningServer,
+  names: SynchronousNames,
+): Promise<void> {
+  const { upstream } = await loadReplicationSettings(spec.paths.dataDirectory);
+  await changeReplicationSettings(spec, { synchronousNames: names, upstream });
+  await syncSettings(spec.paths.dataDirectory);
+  running.reload();
+}
+
+function parseSenderPriority(row: Row): { applicationName: string; state: string; syncPriority: number } {
+  return {
+    applicationName: row['application_name'] ?? '',
+    state: row['state'] ?? '',
+    syncPriority: Number(row['sync_priority']),
+  };
+}
+
+/**
+ * Polls a query until `isDone` accepts its result. A new backend inherits the postmaster's settings, and an existing
+ * one reloads only after the postmaster has done so and signalled it (process_pm_reload_request in postmaster.c). A
+ * result from either therefore proves that the postmaster has the settings.
+ */
+async function pollServerUntil(
+  running: RunningServer,
+  timeoutMs: number,
+  sql: string,
+  isDone: (rows: readonly (readonly Row[])[]) => boolean,
+  goal: string,
+  code: 'settings-not-in-force' | 'isolate-timeout' = 'settings-not-in-force',
+): Promise<void> {
+  const end = monotonicMs() + timeoutMs;
+  let lastError: unknown;
+  const done = await pollUntil(
+    async () => {
+      try {
+        const rows = await running.withConnection(Math.max(1, end - monotonicMs()), connection =>
+          connection.query(sql),
+        );
+        return isDone(rows) ? true : null;
+      } catch (error) {
+        lastError = error;
+        return null;
+      }
+    },
+    { intervalMs: POLL_MS, timeoutMs },
+  );
+  if (done === null)
+    throw new PostgresError(
+      code,
+      `could not ${goal} within ${timeoutMs} ms`,
+      lastError === undefined ? {} : { cause: lastError },
+    );
+}

@@ -1,0 +1,93 @@
+// Reads the operational statistics of a server that status and metrics report.
+
+import { type Connection, type Endpoint, type Row, withConnection } from '../client/connection.ts';
+
+/**
+ * Statistics that warn an operator before a server runs into trouble: disk usage, blocked sessions and transaction ID
+ * age.
+ */
+export interface ServerLoad {
+  readonly databases: readonly {
+    readonly name: string;
+    readonly bytes: number;
+    /** The age of datfrozenxid. PostgreSQL stops accepting writes shortly before 2^31 (wraparound). */
+    readonly transactionIdAge: number;
+  }[];
+  /** The total size of pg_wal. */
+  readonly walBytes: number;
+  /** The number of client sessions by state: active, idle, idle-in-transaction or other. */
+  readonly sessions: Readonly<Record<string, number>>;
+  /** max_connections. */
+  readonly sessionsLimit: number;
+  /** The number of sessions that are waiting for a lock. */
+  readonly blocked: number;
+  /** The number of sessions that have been blocked for over a minute. `blockers` has the PIDs that block them. */
+  readonly waitingLong: number;
+  readonly blockers: readonly number[];
+  /** The age of the oldest open client transaction, or 0 if there is none. */
+  readonly longestTransactionMs: number;
+  /** The WAL retained by each replication slot. */
+  readonly slots: readonly { readonly name: string; readonly heldBytes: number }[];
+  /** The number of queries cancelled by recovery conflicts since the statistics were reset. */
+  readonly conflicts: number;
+  /** Checkpoints since the statistics were reset: scheduled ones, and those requested earlier because of WAL volume. */
+  readonly checkpoints: { readonly timed: number; readonly requested: number };
+}
+
+const TIMEOUT_MS = 3000;
+const MAX_DATABASES = 50;
+
+const DATABASES_SQL = `SELECT datname AS name, pg_catalog.pg_database_size(oid) AS bytes, pg_catalog.age(datfrozenxid) AS age
+  FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate ORDER BY oid LIMIT ${MAX_DATABASES}`;
+const SESSIONS_SQL = `SELECT CASE WHEN state IN ('active', 'idle') THEN state WHEN state LIKE 'idle in transaction%' THEN 'idle-in-transaction' ELSE 'other' END AS state,
+    pg_catalog.count(*) AS sessions, pg_catalog.count(*) FILTER (WHERE wait_event_type = 'Lock') AS blocked,
+    pg_catalog.max(extract(epoch FROM pg_catalog.clock_timestamp() - xact_start) * 1000) AS longest_ms
+  FROM pg_catalog.pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_catalog.pg_backend_pid() GROUP BY 1`;
+/** Looks up blockers only for sessions that have waited long, because pg_blocking_pids locks the lock table. */
+const LOCK_WAITS_SQL = `SELECT pg_catalog.count(DISTINCT pid) AS waiting, pg_catalog.string_agg(DISTINCT blocker::text, ' ') AS blockers
+  FROM (SELECT pid, pg_catalog.unnest(pg_catalog.pg_blocking_pids(pid)) AS blocker FROM pg_catalog.pg_stat_activity
+    WHERE wait_event_type = 'Lock' AND backend_type = 'client backend' AND query_start < pg_catalog.clock_timestamp() - interval '1 minute' LIMIT 100) AS waits`;
+const SLOTS_SQL = `SELECT slot_name AS name, pg_catalog.pg_wal_lsn_diff(CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_last_wal_receive_lsn()
+    ELSE pg_catalog.pg_current_wal_lsn() END, restart_lsn) AS held
+  FROM pg_catalog.pg_replication_slots WHERE restart_lsn IS NOT NULL ORDER BY 1 LIMIT 100`;
+const serverStatsSql = (major: number): string => {
+  const [timed, requested, view] =
+    major >= 17
+      ? ['num_timed', 'num_requested', 'pg_stat_checkpointer']
+      : ['checkpoints_timed', 'checkpoints_req', 'pg_stat_bgwriter'];
+  return `SELECT (SELECT pg_catalog.sum(size) FROM pg_catalog.pg_ls_waldir()) AS wal, pg_catalog.current_setting('max_connections') AS sessions_limit,
+      (SELECT pg_catalog.sum(conflicts) FROM pg_catalog.pg_stat_database) AS conflicts, ${timed} AS timed, ${requested} AS requested
+    FROM pg_catalog.${view}`;
+};
+
+/**
+ * Reads the statistics of a running server. Needs a superuser or a member of pg_monitor, and throws connection errors.
+ */
+export async function readServerLoad(endpoint: Endpoint, major: number): Promise<ServerLoad> {
+  const queryAll = (connection: Connection): ReturnType<Connection['query']> =>
+    connection.query([serverStatsSql(major), DATABASES_SQL, SESSIONS_SQL, SLOTS_SQL, LOCK_WAITS_SQL].join(';'));
+  const [server, databases = [], sessions = [], slots = [], waiting] = await withConnection(
+    endpoint,
+    { timeoutMs: TIMEOUT_MS },
+    queryAll,
+  );
+  const readNumber = (row: Row | undefined, column: string): number => Math.max(0, Number(row?.[column] ?? 0));
+  const row = server?.[0];
+  return {
+    databases: databases.map(each => ({
+      name: each['name'] ?? '',
+      bytes: readNumber(each, 'bytes'),
+      transactionIdAge: readNumber(each, 'age'),
+    })),
+    walBytes: readNumber(row, 'wal'),
+    sessions: Object.fromEntries(sessions.map(each => [each['state'] ?? 'other', readNumber(each, 'sessions')])),
+    sessionsLimit: readNumber(row, 'sessions_limit'),
+    blocked: sessions.reduce((sum, each) => sum + readNumber(each, 'blocked'), 0),
+    waitingLong: readNumber(waiting?.[0], 'waiting'),
+    blockers: (waiting?.[0]?.['blockers'] ?? '').split(' ').filter(Boolean).map(Number),
+    longestTransactionMs: Math.max(0, ...sessions.map(each => readNumber(each, 'longest_ms'))),
+    slots: slots.map(each => ({ name: each['name'] ?? '', heldBytes: readNumber(each, 'held') })),
+    conflicts: readNumber(row, 'conflicts'),
+    checkpoints: { timed: readNumber(row, 'timed'), requested: readNumber(row, 'requested') },
+  };
+}

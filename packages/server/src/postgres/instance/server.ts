@@ -1,0 +1,614 @@
+// The agent's handle to its PostgreSQL server. It owns the postmaster process and the administrative connections, and
+// delegates most operations to the other files of this folder.
+
+import { join } from 'node:path';
+import type { Lsn, PostgresSettings, ReplicaServer, ServerReport } from '@understudy/core/cluster';
+import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
+import { ConnectionCache, type ConnectionReuse } from '../client/connection-cache.ts';
+import { type Credentials, superuserLogin } from '../client/credentials.ts';
+import { pingServer } from '../client/ping.ts';
+import { socketDirectory } from '../client/unix-socket.ts';
+import { reconcileHbaRules } from '../config/managed-hba.ts';
+import { type PendingSettings, readPending } from '../config/pending-restart.ts';
+import { findInsufficientSettings } from '../config/recovery-settings.ts';
+import { REPLICATION_ROLE, type ReplicationSettings, type Upstream } from '../config/settings.ts';
+import { loadReplicationSettings, removeOverrides, writeDefaults } from '../config/settings-files.ts';
+import { type ServerSpec } from '../config/spec.ts';
+import type { SynchronousNames } from '../config/synchronous-names.ts';
+import { readControlFile } from '../formats/control-file.ts';
+import { hasDataDirectory } from '../formats/layout.ts';
+import { readPostmasterFile } from '../formats/postmaster-pid.ts';
+import { readPrimaryTimeline } from '../formats/timeline-files.ts';
+import type { PostgresProvider } from '../install/provider.ts';
+import { DiskProbe, type DiskReport } from '../os/disk.ts';
+import { PostgresError } from '../os/errors.ts';
+import { monotonicMs, pollUntil, raceTimeout } from '../os/wait.ts';
+import { ClosedReplica, requestPromotion } from './closed-replica.ts';
+import { findCollationMismatch } from './collations.ts';
+import { fenceServer } from './fence.ts';
+import { logSize, logTail, relinkLog, rotateLog } from './log-file.ts';
+import { ManagedObjects } from './managed-roles.ts';
+import { observeServer, type ServerObservation } from './observe.ts';
+import {
+  adoptPostmaster,
+  findPostmaster,
+  type Postmaster,
+  type PostmasterExit,
+  spawnPostmaster,
+} from './postmaster.ts';
+import { awaitPromotion, type PromotionResult, promoteServer } from './promote.ts';
+import { releaseServer, removeManagedFiles } from './release.ts';
+import {
+  followUpstream,
+  isolateServer,
+  refreshStreamingPassword,
+  requestSynchronousNames,
+  requestUpstream,
+  setSynchronousNames,
+} from './replication.ts';
+import type { RunningServer } from './running-server.ts';
+import { advanceSequences } from './sequences.ts';
+import { advanceSlot, dropSlot, ensureSlot, listSlots, type ReplicationSlot } from './slots.ts';
+import { endsWithShutdown } from './standby-source.ts';
+import { FENCE_TIMEOUT_MS, prepareStart, type StartRole, startFailure } from './start.ts';
+
+export interface StopResult {
+  /** False if the server had to be killed. */
+  readonly clean: boolean;
+}
+
+const READY_POLL_MS = 10;
+/** The timeout of the first attempt to connect to a starting server. It doubles up to the maximum. */
+const MIN_CONNECT_TIMEOUT_MS = 1000;
+const MAX_CONNECT_TIMEOUT_MS = 8000;
+
+/**
+ * For end-of-recovery and shutdown checkpoints, the redo position equals the checkpoint's own position. For online
+ * checkpoints it does not (CreateCheckPoint in xlog.c).
+ */
+const NEXT_XID_AT_START_SQL = `SELECT (split_part(next_xid, ':', 1)::numeric * 4294967296 + split_part(next_xid, ':', 2)::numeric)::text AS xid
+  FROM pg_catalog.pg_control_checkpoint() WHERE redo_lsn = checkpoint_lsn`;
+
+/**
+ * One PostgreSQL server, run as a child process. It executes commands and makes no decisions. Methods that change
+ * something must not be called concurrently, except `fence`, which may be called at any time.
+ */
+export class PostgresServer {
+  #spec: ServerSpec;
+  readonly #disk: DiskProbe;
+  readonly #onExit: (exit: PostmasterExit) => void;
+  readonly #connections = new ConnectionCache();
+  /** Separate connections for reconciling roles, which may block on catalog locks and must not delay observations. */
+  readonly #maintenanceConnections = new ConnectionCache();
+  #managedObjects: ManagedObjects;
+  #postmaster: Postmaster | null = null;
+  #logOffset = 0;
+  /** Observes the server through its files while it accepts no connections. */
+  #closedReplica: ClosedReplica;
+  /** True if the postmaster accepts connections, but logins hang. */
+  #isLoginBlocked = false;
+
+  /** `onExit` is called as soon as a postmaster exits, including after `stop` or `fence`. */
+  constructor(spec: ServerSpec, onExit: (exit: PostmasterExit) => void = () => undefined) {
+    this.#spec = spec;
+    this.#onExit = onExit;
+    this.#managedObjects = new ManagedObjects(spec.credentials);
+    this.#closedReplica = new ClosedReplica(spec.paths, this.#logOffset, false);
+    const { memberDirectory, dataDirectory } = spec.paths;
+    this.#disk = new DiskProbe(
+      spec.settings.adopted === null ? memberDirectory : dataDirectory,
+      join(dataDirectory, 'pg_wal'),
+      spec.account,
+    );
+  }
+
+  get spec(): ServerSpec {
+    return this.#spec;
+  }
+
+  /** Uses these binaries, which must be of the same major version, from the next start on. */
+  useProvider(provider: PostgresProvider): void {
+    this.#spec = { ...this.#spec, provider };
+  }
+
+  /** Replaces the credentials. The next reconcileManagedObjects and reconcileConfigFiles apply them. */
+  useCredentials(credentials: Credentials): void {
+    this.#spec = { ...this.#spec, credentials };
+    this.#managedObjects = new ManagedObjects(credentials);
+  }
+
+  /** Applies the operator's PostgreSQL settings: by a reload where possible, and otherwise at the next start. */
+  async useOperatorSettings(operator: PostgresSettings): Promise<void> {
+    const { account, paths, provider, settings } = this.#spec;
+    this.#spec = { ...this.#spec, settings: { ...settings, operator } };
+    if (!(await hasDataDirectory(paths, provider))) return;
+    const written = await writeDefaults(account, paths.dataDirectory, this.#spec.settings);
+    if (written === 'written' && this.#postmaster) this.reload();
+  }
+
+  /** The PID of the postmaster that was started or adopted here, or null if none is running. */
+  get pid(): number | null {
+    return this.#postmaster?.pid ?? null;
+  }
+
+  /**
+   * The endpoint for superuser access from this machine. It prefers the Unix socket in the member directory, where peer
+   * authentication works even if the passwords were changed (see withManagedHbaRules), and falls back to TCP.
+   */
+  get endpoint(): Endpoint {
+    const { account, credentials, paths, settings } = this.spec;
+    const { fallbacks, ...agent } = superuserLogin(credentials);
+    const host = this.#address;
+    const socket = settings.adopted === null ? socketDirectory(paths.memberDirectory) : null;
+    if (socket === null) return { host, port: settings.port, ...agent, fallbacks };
+    const others = [agent, ...fallbacks].map(login => ({ ...login, host, as: null }));
+    return { host: socket, as: account, port: settings.port, ...agent, fallbacks: [...fallbacks, ...others] };
+  }
+
+  get #address(): string {
+    const { listenAddress } = this.spec.settings;
+    return listenAddress === '0.0.0.0' || listenAddress === '*' ? '127.0.0.1' : listenAddress;
+  }
+
+  /**
+   * Attaches to a postmaster that an earlier agent left running in the data directory. Returns false if there is none.
+   * Throws `data-directory-foreign` or `data-directory-version`.
+   */
+  async adopt(): Promise<boolean> {
+    if (this.#postmaster) return true;
+    if (!(await hasDataDirectory(this.spec.paths, this.spec.provider))) return false;
+    const found = await findPostmaster(this.spec.paths.dataDirectory);
+    if (!found) return false;
+    this.#attach(adoptPostmaster(found), false);
+    return true;
+  }
+
+  /**
+   * Starts the postmaster, and returns as soon as the process runs; use waitUntilReady to wait for connections. Orphans
+   * of an earlier postmaster are killed first. Throws `already-running`, `not-running` (no data directory),
+   * `standby-data-directory` or `start-failed`.
+   */
+  async start(as: StartRole): Promise<void> {
+    const { paths, provider, account } = this.spec;
+    if (await this.adopt())
+      throw new PostgresError('already-running', `a postmaster (${this.pid}) already runs in ${paths.dataDirectory}`);
+    if (!(await hasDataDirectory(paths, provider)))
+      throw new PostgresError('not-running', `there is no data directory ${paths.dataDirectory}`);
+    const settings = await prepareStart(this.spec, as);
+    this.#logOffset = await logSize(paths.logFile);
+    const postmaster = await spawnPostmaster(
+      provider,
+      account,
+      paths,
+      this.spec.settings.adopted?.socketDirectories ?? [],
+      settings,
+    );
+    this.#attach(postmaster, as.role === 'replica' && as.upstream === null);
+  }
+
+  /**
+   * Waits until a query on a new connection succeeds. Throws `start-failed` or `port-in-use`, with the log tail as
+   * detail, if the postmaster exits. Throws `start-timeout` after `timeoutMs`, in which case the postmaster keeps
+   * starting.
+   */
+  async waitUntilReady(timeoutMs: number, signal?: AbortSignal): Promise<void> {
+    const { dataDirectory } = this.spec.paths;
+    const postmaster = this.#requirePostmaster();
+    // An overloaded machine responds late, so attempts with only a short timeout would never succeed.
+    let connectTimeoutMs = MIN_CONNECT_TIMEOUT_MS;
+    const ready = await pollUntil(
+      async () => {
+        if (this.#postmaster !== postmaster) throw await this.startFailure();
+        const file = await readPostmasterFile(dataDirectory);
+        if (file?.pid !== postmaster.pid || file.status !== 'ready') return null;
+        return await withConnection(this.endpoint, { timeoutMs: connectTimeoutMs }, connection =>
+          connection.query('SELECT 1'),
+        ).then(
+          () => true,
+          () => {
+            connectTimeoutMs = Math.min(connectTimeoutMs * 2, MAX_CONNECT_TIMEOUT_MS);
+            return null;
+          },
+        );
+      },
+      { intervalMs: READY_POLL_MS, timeoutMs, ...(signal ? { signal } : {}) },
+    );
+    if (ready === null)
+      throw new PostgresError('start-timeout', `PostgreSQL took no connections within ${timeoutMs} ms`, {
+        detail: await this.logTail(),
+      });
+  }
+
+  /**
+   * True if postmaster.pid reports that the server accepts connections, or has no information on this postmaster.
+   * Reading the file avoids connection attempts, each of which would cost a starting server a process.
+   */
+  async acceptsConnections(): Promise<boolean> {
+    if (this.#isLoginBlocked) return false;
+    const file = await readPostmasterFile(this.spec.paths.dataDirectory);
+    return file === null || file.pid !== this.pid || file.status === 'ready';
+  }
+
+  /**
+   * Checks whether logins hang. Call it when the agent cannot log in to a server that it has not queried yet, and
+   * repeat until it can.
+   *
+   * A replica replays its primary's exclusive locks. A lock on a catalog that logins read, as taken by VACUUM FULL,
+   * blocks all logins until that transaction ends or, if the primary is lost meanwhile, until the replica is promoted.
+   * The replica then counts as closed; see isClosed.
+   */
+  async probeLogin(timeoutMs: number): Promise<void> {
+    const didRespond = await withConnection(this.endpoint, { timeoutMs: timeoutMs }, connection =>
+      connection.query('SELECT 1'),
+    ).then(
+      () => true,
+      // A rejected login still shows that logins do not hang.
+      (error: unknown) =>
+        error instanceof PostgresError && (error.code === 'authentication-failed' || error.code === 'query-failed'),
+    );
+    this.#isLoginBlocked = !didRespond && (await this.#closedReplica.isConsistent()) && (await this.ping(timeoutMs));
+  }
+
+  get isLoginBlocked(): boolean {
+    return this.#isLoginBlocked;
+  }
+
+  /**
+   * True if the server is a consistent replica that accepts no connections; see ClosedReplica. This is also briefly
+   * true just before a replica opens.
+   */
+  async isClosed(): Promise<boolean> {
+    if (await this.acceptsConnections()) return false;
+    this.#requirePostmaster();
+    return await this.#closedReplica.isConsistent();
+  }
+
+  /** Reports the state of a closed replica from its files. */
+  async observeClosed(): Promise<ReplicaServer | Extract<ServerReport, { kind: 'starting' }>> {
+    this.#requirePostmaster();
+    return await this.#closedReplica.observe();
+  }
+
+  /**
+   * Requests a fast shutdown (SIGINT), which ends all sessions and lets a primary send its remaining WAL to the
+   * replicas. Fences the server after `timeoutMs`.
+   */
+  async stop(timeoutMs: number): Promise<StopResult> {
+    const postmaster = this.#postmaster;
+    if (!postmaster) return { clean: true };
+    trySignal(postmaster.pid, 'SIGINT');
+    const ended = await raceTimeout(postmaster.exited, timeoutMs);
+    if (ended) return { clean: true };
+    await this.fence();
+    return { clean: false };
+  }
+
+  /**
+   * Kills the postmaster and all its children, including orphans of a postmaster that is already dead. Returns the
+   * number of processes killed. Throws `fence-incomplete`.
+   */
+  async fence(): Promise<number> {
+    const killed = await fenceServer(this.spec.paths.dataDirectory, FENCE_TIMEOUT_MS);
+    await this.#postmaster?.exited;
+    return killed;
+  }
+
+  /** True if the postmaster responds to a new connection within `timeoutMs`. No login is attempted. */
+  async ping(timeoutMs: number): Promise<boolean> {
+    return await pingServer({ host: this.#address, port: this.spec.settings.port }, timeoutMs);
+  }
+
+  /**
+   * Restores the HBA rules and settings that login and failover depend on, and reloads the server if needed. Returns
+   * descriptions of what had been changed.
+   */
+  async reconcileConfigFiles(): Promise<readonly string[]> {
+    const { account, paths, provider } = this.#spec;
+    const settings = await removeOverrides(account, paths.dataDirectory, provider.version.major);
+    const changed = [
+      ...((await reconcileHbaRules(this.#spec)) === 'changed' ? ['the rules of its own roles in pg_hba.conf'] : []),
+      ...(settings.length > 0 ? [`${settings.join(', ')}, which failover depends on`] : []),
+    ];
+    if (changed.length > 0 && this.#postmaster) this.reload();
+    await refreshStreamingPassword(this.#spec);
+    return changed;
+  }
+
+  /**
+   * Returns the running server's role, WAL positions and replication state. Only a fresh connection shows that the
+   * server accepts new ones: a postmaster stopped by a signal looks healthy through a cached connection. Throws
+   * `not-running`, `server-unresponsive` and the other errors of withConnection.
+   */
+  async observe(timeoutMs: number, reuse: ConnectionReuse = 'fresh'): Promise<ServerObservation> {
+    this.#requirePostmaster();
+    const { paths, provider } = this.spec;
+    return await this.#connections.use(this.endpoint, reuse, timeoutMs, connection =>
+      observeServer(connection, paths.dataDirectory, provider.version.major),
+    );
+  }
+
+  /**
+   * Reports the state of a server that is not running, from its files. Throws `data-directory-foreign`,
+   * `data-directory-version` or `data-directory-corrupt`.
+   */
+  async reportStopped(): Promise<Extract<ServerReport, { kind: 'absent' | 'stopped' }>> {
+    const { paths, provider } = this.spec;
+    if (!(await hasDataDirectory(paths, provider))) return { kind: 'absent' };
+    const { state, timeline: checkpointTimeline, checkpointLsn } = await readControlFile(paths.dataDirectory);
+    const wasPrimary =
+      state === 'in-production' || state === 'shut-down' || state === 'shutting-down' || state === 'in-crash-recovery';
+    const timeline = wasPrimary
+      ? await readPrimaryTimeline(paths.dataDirectory, checkpointTimeline)
+      : checkpointTimeline;
+    const cleanShutdown = state === 'shut-down';
+    return {
+      kind: 'stopped',
+      cleanShutdown,
+      timeline,
+      checkpointLsn,
+      crashed: !cleanShutdown && state !== 'shut-down-in-recovery',
+    };
+  }
+
+  /**
+   * Returns the system identifier in decimal, whether or not the server is running. Throws `data-directory-corrupt`.
+   */
+  async systemId(): Promise<string> {
+    return (await readControlFile(this.spec.paths.dataDirectory)).systemId;
+  }
+
+  /**
+   * Promotes the isolated replica onto `timeline`, or onto PostgreSQL's choice if null, and resolves when it accepts
+   * writes. This also opens a closed replica.
+   */
+  async promote(timeline: number | null, timeoutMs: number): Promise<PromotionResult> {
+    if (await this.isClosed()) return await this.#promoteClosed(timeline, timeoutMs);
+    return await promoteServer(this.spec, this.#asRunningServer(), timeline, timeoutMs);
+  }
+
+  /**
+   * Promotes through the `promote` file. The replica cannot be queried first, so the transaction ID boundary is
+   * unknown.
+   */
+  async #promoteClosed(timeline: number | null, timeoutMs: number): Promise<PromotionResult> {
+    const end = monotonicMs() + timeoutMs;
+    const { account, paths } = this.spec;
+    const report = await this.observeClosed();
+    if (report.kind !== 'replica')
+      throw new PostgresError('server-not-accepting', 'a closed replica is promoted only when it follows nobody');
+    await requestPromotion(account, paths.dataDirectory, this.#requirePostmaster().pid, {
+      current: report.timeline,
+      wanted: timeline,
+    });
+    await this.waitUntilReady(timeoutMs);
+    this.#isLoginBlocked = false;
+    const remainingMs = Math.max(1, end - monotonicMs());
+    const done = await this.#withConnection(remainingMs, connection =>
+      awaitPromotion(connection, paths.dataDirectory, timeline, remainingMs),
+    );
+    return { ...done, xidBoundary: null };
+  }
+
+  /**
+   * Advances all sequences past the values that the old primary may have handed out, as soon as `promoted`, the
+   * promotion in progress, resolves.
+   */
+  async advanceSequences(promoted: Promise<unknown>, timeoutMs: number): Promise<void> {
+    await advanceSequences(this.endpoint, promoted, timeoutMs);
+  }
+
+  /**
+   * Makes the replica stream from `upstream`, and waits until the setting is loaded. A closed replica is only reloaded,
+   * because it cannot be queried.
+   */
+  async follow(upstream: Upstream, timeoutMs: number): Promise<void> {
+    this.#closedReplica.endIsolation();
+    if (await this.isClosed()) return await requestUpstream(this.spec, this.#asRunningServer(), upstream);
+    await followUpstream(this.spec, this.#asRunningServer(), upstream, timeoutMs);
+  }
+
+  /** Stops the server from receiving WAL, and resolves when that is certain. Throws `isolate-timeout`. */
+  async isolate(timeoutMs: number): Promise<void> {
+    await isolateServer(this.spec, this.#asRunningServer(), timeoutMs);
+  }
+
+  /**
+   * Resumes replay if a user has paused it. A pause by PostgreSQL itself, for insufficient settings, is left alone,
+   * because resuming would shut the server down.
+   */
+  async resumeReplay(timeoutMs: number): Promise<void> {
+    const { dataDirectory } = this.spec.paths;
+    await this.#withConnection(timeoutMs, async connection => {
+      const [rows] = await connection.query(
+        'SELECT pg_catalog.pg_is_wal_replay_paused() AS paused WHERE pg_catalog.pg_is_in_recovery()',
+      );
+      if (rows?.[0]?.['paused'] !== 't' || (await findInsufficientSettings(connection, dataDirectory)).length > 0)
+        return;
+      await connection.query('SELECT pg_catalog.pg_wal_replay_resume()');
+    });
+  }
+
+  /**
+   * Sets the standbys that commits wait for, and resolves when the change is in effect. Throws `settings-not-in-force`.
+   */
+  async setSynchronousNames(names: SynchronousNames, timeoutMs: number): Promise<void> {
+    await setSynchronousNames(this.spec, this.#asRunningServer(), names, timeoutMs);
+  }
+
+  /** Durably sets the standbys that commits wait for and reloads, without waiting for the change to take effect. */
+  async requestSynchronousNames(names: SynchronousNames): Promise<void> {
+    await requestSynchronousNames(this.spec, this.#asRunningServer(), names);
+  }
+
+  /**
+   * Returns the replication settings that were last written, whether or not they are in effect. Throws
+   * `data-directory-corrupt`.
+   */
+  async replicationSettings(): Promise<ReplicationSettings> {
+    return await loadReplicationSettings(this.spec.paths.dataDirectory);
+  }
+
+  /**
+   * Turns the running server's configuration into that of a plain server, without a restart. Throws `release-failed`.
+   */
+  async release(timeoutMs: number): Promise<void> {
+    await releaseServer(this.#spec, this.#asRunningServer(), timeoutMs);
+  }
+
+  /**
+   * Completes a release: removes Understudy's files and closes its connections. The server keeps running, unmanaged.
+   */
+  async detach(): Promise<void> {
+    await removeManagedFiles(this.#spec);
+    if (this.#postmaster) this.reload();
+    this.#connections.closeAll();
+    this.#maintenanceConnections.closeAll();
+  }
+
+  /** Makes the postmaster reload its configuration files and certificates. */
+  reload(): void {
+    trySignal(this.#requirePostmaster().pid, 'SIGHUP');
+  }
+
+  /** Forces a checkpoint. Used after a promotion, so that a restart sees the new timeline. */
+  async checkpoint(timeoutMs: number): Promise<void> {
+    await this.#withConnection(timeoutMs, connection => connection.query('CHECKPOINT'));
+  }
+
+  /**
+   * Returns the first transaction ID that this primary assigned after it was started, or null if there has been another
+   * checkpoint since.
+   */
+  async readStartXidBoundary(timeoutMs: number): Promise<string | null> {
+    return await this.#withConnection(
+      timeoutMs,
+      async connection => (await connection.query(NEXT_XID_AT_START_SQL))[0]?.[0]?.['xid'] ?? null,
+    );
+  }
+
+  /** Returns the settings that await a restart, and the running and configured standby limits. */
+  async readPending(timeoutMs: number): Promise<PendingSettings> {
+    return await this.#withConnection(timeoutMs, readPending);
+  }
+
+  /**
+   * True if this replica's WAL ends with the checkpoint of a clean shutdown. Null while it has not replayed everything.
+   */
+  async endsWithShutdown(timeoutMs: number): Promise<boolean | null> {
+    this.#requirePostmaster();
+    return await withConnection(this.endpoint, { timeoutMs }, endsWithShutdown);
+  }
+
+  /** Repairs Understudy's roles, database and functions on a primary. Returns descriptions of what was restored. */
+  async reconcileManagedObjects(timeoutMs: number): Promise<readonly string[]> {
+    this.#requirePostmaster();
+    const { credentials } = this.#spec;
+    const { endpoint } = this;
+    // If the agent role cannot log in, the replication role can still call restore_agent().
+    const replicationLogin = { user: REPLICATION_ROLE, password: credentials.replication };
+    const withFallback: Endpoint = { ...endpoint, fallbacks: [...(endpoint.fallbacks ?? []), replicationLogin] };
+    const reconcile = (connection: Connection): ReturnType<ManagedObjects['reconcile']> =>
+      this.#managedObjects.reconcile(connection);
+    const { restored, needsReconnect } = await this.#maintenanceConnections
+      .use(withFallback, 'kept', timeoutMs, reconcile)
+      .catch((error: unknown) => {
+        // All passwords were changed before this server became the primary. A connection that is still open can repair
+        // that.
+        if (!(error instanceof PostgresError && error.code === 'authentication-failed' && this.#connections.isOpen))
+          throw error;
+        return this.#connections.use(this.endpoint, 'kept', timeoutMs, reconcile);
+      });
+    if (needsReconnect) this.#maintenanceConnections.closeAll();
+    return restored;
+  }
+
+  /**
+   * Returns a message naming the databases whose collation version differs on this machine, or null if there are none.
+   */
+  async findCollationMismatch(timeoutMs: number): Promise<string | null> {
+    return await this.#withConnection(timeoutMs, connection =>
+      findCollationMismatch(connection, this.spec.provider.version.major),
+    );
+  }
+
+  /** Creates a physical replication slot unless it exists. A slot that has lost its WAL is recreated. */
+  async ensureSlot(name: string, timeoutMs: number): Promise<void> {
+    await this.#withConnection(timeoutMs, connection => ensureSlot(connection, name));
+  }
+
+  async advanceSlot(name: string, to: Lsn, timeoutMs: number): Promise<void> {
+    await this.#withConnection(timeoutMs, connection => advanceSlot(connection, name, to));
+  }
+
+  async dropSlot(name: string, timeoutMs: number): Promise<void> {
+    await this.#withConnection(timeoutMs, connection => dropSlot(connection, name));
+  }
+
+  async listSlots(timeoutMs: number): Promise<readonly ReplicationSlot[]> {
+    return await this.#withConnection(timeoutMs, connection => listSlots(connection, this.spec.provider.version.major));
+  }
+
+  /** Checks whether the disk under the data directory accepts writes. Returns within `timeoutMs`. */
+  async probeDisk(timeoutMs: number): Promise<DiskReport> {
+    return await this.#disk.probe(timeoutMs);
+  }
+
+  /** Frees a little space on a full disk, for a write that must not fail. */
+  releaseDiskReserve(): void {
+    this.#disk.releaseReserve();
+  }
+
+  /** Rotates the log if it exceeds its size limit. Call this periodically. */
+  async rotateLog(): Promise<void> {
+    const { logFile } = this.spec.paths;
+    if (this.pid !== null) await relinkLog(logFile, this.pid);
+    await rotateLog(logFile);
+  }
+
+  /** Returns the end of what was logged since the last start. */
+  async logTail(): Promise<string> {
+    return await logTail(this.spec.paths.logFile, this.#logOffset);
+  }
+
+  #attach(postmaster: Postmaster, isIsolated: boolean): void {
+    this.#postmaster = postmaster;
+    const closed = new ClosedReplica(this.spec.paths, this.#logOffset, isIsolated);
+    this.#closedReplica = closed;
+    this.#isLoginBlocked = false;
+    void postmaster.exited.then(exit => {
+      closed.endIsolation();
+      if (this.#postmaster === postmaster) this.#postmaster = null;
+      this.#connections.closeAll();
+      this.#maintenanceConnections.closeAll();
+      this.#onExit(exit);
+    });
+  }
+
+  #requirePostmaster(): Postmaster {
+    if (!this.#postmaster)
+      throw new PostgresError('not-running', `no postmaster is running in ${this.spec.paths.dataDirectory}`);
+    return this.#postmaster;
+  }
+
+  #asRunningServer(): RunningServer {
+    this.#requirePostmaster();
+    return { withConnection: (timeoutMs, use) => this.#withConnection(timeoutMs, use), reload: () => this.reload() };
+  }
+
+  async #withConnection<T>(timeoutMs: number, use: (connection: Connection) => Promise<T>): Promise<T> {
+    return await this.#connections.use(this.endpoint, 'kept', timeoutMs, use);
+  }
+
+  /** Returns an error that explains, from the log, why the postmaster exited during startup. */
+  async startFailure(): Promise<PostgresError> {
+    return startFailure(this.spec.settings.port, await this.logTail());
+  }
+}
+
+function trySignal(pid: number, signal: NodeJS.Signals): void {
+  try {
+    process.kill(pid, signal);
+  } catch {
+    // The process has already exited, which its `exited` promise reports.
+  }
+}

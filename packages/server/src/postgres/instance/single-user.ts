@@ -1,0 +1,82 @@
+// Runs SQL and recovery on a data directory in PostgreSQL's single-user mode, so that it can be prepared before any
+// client can connect.
+
+import { AGENT_DATABASE } from '../client/credentials.ts';
+import type { PostgresProvider } from '../install/provider.ts';
+import type { Account } from '../os/account.ts';
+import { runCommand } from '../os/command.ts';
+import { PostgresError } from '../os/errors.ts';
+
+const DEFAULT_DATABASES = [AGENT_DATABASE, 'postgres', 'template1'];
+
+/** This includes recovery, which runs before the first statement and can be long for a large backup. */
+const TIMEOUT_MS = 3_600_000;
+
+/** Overrides role and database defaults, which may make the session read-only or write passwords to the log. */
+const SESSION_STATEMENTS = [
+  'SET log_statement = none',
+  'SET default_transaction_read_only = off',
+  'SET statement_timeout = 0',
+];
+
+export interface SingleUserOptions {
+  readonly provider: PostgresProvider;
+  readonly account: Account | null;
+  readonly directory: string;
+  readonly statements: readonly string[];
+  /** The statements run in the first of these databases that exists. */
+  readonly databases?: readonly string[];
+  /** Additional settings for this run, as `name=value`. */
+  readonly settings?: readonly string[];
+  readonly signal?: AbortSignal;
+}
+
+export interface SingleUserResult {
+  /** The end of the server's log. */
+  readonly log: string;
+  /** The values of all result rows, as PostgreSQL printed them. */
+  readonly values: readonly string[];
+}
+
+/**
+ * Runs SQL in single-user mode, where no port is open. Statements are kept out of the log, because they contain
+ * passwords. exit_on_error is set, because this mode otherwise continues after an error and exits with 0. Commits do
+ * not wait for replicas. Throws `initdb-failed`, with the end of the server's log as detail.
+ */
+export async function runSingleUser(options: SingleUserOptions): Promise<SingleUserResult> {
+  const { account, provider, directory, statements, databases = DEFAULT_DATABASES, signal } = options;
+  const settings = [
+    'exit_on_error=true',
+    'log_min_error_statement=panic',
+    'password_encryption=scram-sha-256',
+    'search_path=pg_catalog',
+    // Callers parse the log messages of recovery.
+    'log_min_messages=warning',
+    'log_checkpoints=off',
+    'synchronous_standby_names=',
+    ...(options.settings ?? []),
+  ];
+  const input = [...SESSION_STATEMENTS, ...statements].join(';\n\n').concat(';\n\n');
+  let log = '';
+  for (const database of databases) {
+    const { exitCode, stdout, stderr } = await runCommand(
+      account,
+      provider.postgres,
+      ['--single', '-j', ...settings.flatMap(setting => ['-c', setting]), '-D', directory, database],
+      { input, timeoutMs: TIMEOUT_MS, ...(signal ? { signal } : {}) },
+    );
+    // Recovery runs before the login, so its messages may be in the log of a failed attempt.
+    log += stderr;
+    if (exitCode === 0)
+      return { log, values: [...stdout.matchAll(/^\s+\d+: \w+ = "(.*)"\s+\(typeid/gm)].map(match => match[1]!) };
+    if (!stderr.includes(`database "${database}" does not exist`)) break;
+  }
+  throw new PostgresError('initdb-failed', `setting the roles in ${directory} failed`, { detail: log.trim() });
+}
+
+/** Quotes a generated password as an SQL literal. Throws RangeError if it contains a backslash or a line break. */
+export function quoteLiteral(value: string): string {
+  if (value.includes('\\') || value.includes('\n'))
+    throw new RangeError('a generated password holds no backslash and no line break');
+  return `'${value.replace(/'/g, "''")}'`;
+}

@@ -1,0 +1,190 @@
+// Operations of a standby cluster on its source, the external cluster that it replicates from: observing its servers,
+// maintaining a slot there, and detecting its clean shutdown.
+
+import {
+  HOT_STANDBY_SETTINGS,
+  type Lsn,
+  parseLsn,
+  type SourceAddress,
+  type SourceFault,
+  type SourceFaultCode,
+  type SourceSpec,
+  type TimelineHistory,
+} from '@understudy/core/cluster';
+import type { ObservedSourceServer } from '@understudy/core/failover';
+import type { Connection, Endpoint } from '../client/connection.ts';
+import { memberTlsFiles, REPLICATION_ROLE } from '../config/settings.ts';
+import type { ServerSpec } from '../config/spec.ts';
+import { parseTimelineHistory } from '../formats/timeline-files.ts';
+import { PostgresError } from '../os/errors.ts';
+import { advanceSlot, ensureSlot } from './slots.ts';
+
+/** Returns the endpoint for a source server, using the role that streams from it. */
+export function sourceEndpoint(
+  { credentials, settings }: ServerSpec,
+  source: SourceSpec,
+  { host, port }: SourceAddress,
+): Endpoint {
+  return {
+    host,
+    port,
+    user: source.user ?? REPLICATION_ROLE,
+    password: credentials.source ?? credentials.replication,
+    tls: source.tls ?? memberTlsFiles(settings),
+  };
+}
+
+/** The conditions that a source server must meet to be followed. */
+export interface SourceRequirements {
+  /** The system identifier in decimal, or null to accept any. */
+  readonly systemId: string | null;
+  readonly major: number;
+  /** The local values of the settings that must not be higher on the source. Null skips this check. */
+  readonly limits: Readonly<Record<string, number>> | null;
+  readonly slot: string;
+}
+
+export interface SourceObservation {
+  readonly systemId: string;
+  readonly server: ObservedSourceServer;
+}
+
+/** Timeline histories never change, so each is fetched only once. */
+type HistoryCache = Map<number, TimelineHistory>;
+
+const observeSql = (slot: string): string => `SELECT pg_catalog.pg_is_in_recovery() AS in_recovery,
+    pg_catalog.current_setting('server_version_num') AS version;
+  SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN (${HOT_STANDBY_SETTINGS.map(name => `'${name}'`).join(', ')});
+  SELECT restart_lsn FROM pg_catalog.pg_replication_slots WHERE slot_name = '${slot}' AND wal_status IS DISTINCT FROM 'lost'`;
+
+/**
+ * Returns the role, timeline and WAL position of one source server. Throws {@link IncompatibleSourceError} if it cannot
+ * be followed, and connection errors.
+ */
+export async function observeSource(
+  connection: Connection,
+  address: SourceAddress,
+  requirements: SourceRequirements,
+  histories: HistoryCache,
+): Promise<SourceObservation> {
+  const [identity] = await connection.query('IDENTIFY_SYSTEM');
+  const row = identity?.[0];
+  const systemId = row?.['systemid'] ?? '';
+  const timeline = Number(row?.['timeline']);
+  if (requirements.systemId !== null && systemId !== requirements.systemId)
+    throw new IncompatibleSourceError(
+      'other-cluster',
+      `it belongs to another cluster (system identifier ${systemId}, ours is ${requirements.systemId})`,
+    );
+  const [server, settings, slots] = await connection.query(observeSql(requirements.slot));
+  const major = Math.floor(Number(server?.[0]?.['version']) / 10_000);
+  if (major !== requirements.major)
+    throw new IncompatibleSourceError(
+      'other-version',
+      `it is PostgreSQL ${major}, the programs here are PostgreSQL ${requirements.major}`,
+    );
+  const exceeded = (settings ?? []).find(
+    ({ name, setting }) => Number(setting) > (requirements.limits?.[name ?? ''] ?? Number.POSITIVE_INFINITY),
+  );
+  if (exceeded)
+    throw new IncompatibleSourceError(
+      'settings',
+      `its ${exceeded['name']} is ${exceeded['setting']}; set at least that under \`postgres:\` here`,
+    );
+  const slotLsn = slots?.[0]?.['restart_lsn'];
+  return {
+    systemId,
+    server: {
+      host: address.host,
+      port: address.port,
+      role: server?.[0]?.['in_recovery'] === 'f' ? 'primary' : 'replica',
+      timeline,
+      lsn: parseLsn(row?.['xlogpos'] ?? ''),
+      history: await fetchHistory(connection, timeline, histories),
+      slotLsn: slotLsn ? parseLsn(slotLsn) : null,
+    },
+  };
+}
+
+async function fetchHistory(
+  connection: Connection,
+  timeline: number,
+  histories: HistoryCache,
+): Promise<TimelineHistory> {
+  const known = timeline === 1 ? [] : histories.get(timeline);
+  if (known) return known;
+  const [rows] = await connection.query(`TIMELINE_HISTORY ${timeline}`);
+  const history = parseTimelineHistory(rows?.[0]?.['content'] ?? '');
+  histories.set(timeline, history);
+  return history;
+}
+
+/** The source responds, but cannot be followed. Retrying does not help. */
+export class IncompatibleSourceError extends Error {
+  override readonly name = 'UnfitSource';
+  readonly code: SourceFaultCode;
+
+  constructor(code: SourceFaultCode, why: string) {
+    super(why);
+    this.code = code;
+  }
+}
+
+/** Classifies an error from observing a source server, for the member report. */
+export function toSourceFault({ host, port }: SourceAddress, error: unknown): SourceFault {
+  const why = error instanceof Error ? error.message : String(error);
+  if (error instanceof IncompatibleSourceError) return { host, port, code: error.code, why };
+  const isLogin = error instanceof PostgresError && error.code === 'authentication-failed';
+  return { host, port, code: isLogin ? 'login' : 'unreachable', why };
+}
+
+/**
+ * Creates the standby cluster's slot on the source if it is missing. While the slot is inactive, advances it to
+ * `flushedLsn`, the WAL that is held locally.
+ */
+export async function maintainSourceSlot(connection: Connection, slot: string, flushedLsn: Lsn | null): Promise<void> {
+  await ensureSlot(connection, slot);
+  if (flushedLsn !== null) await advanceSlot(connection, slot, flushedLsn);
+}
+
+/**
+ * A shutdown checkpoint is 120 bytes long, or 128 from PostgreSQL 19 on. With any further record, the WAL would extend
+ * beyond this size.
+ */
+const SHUTDOWN_RECORD_BYTES = 136n;
+const WAL_PAGE_BYTES = 8192n;
+const LONGEST_PAGE_HEADER_BYTES = 40n;
+
+/**
+ * True if a replica's WAL ends with the checkpoint of a clean shutdown. Returns null while it has not replayed
+ * everything.
+ *
+ * A forced restartpoint makes pg_control point to the last replayed checkpoint. Only a shutdown checkpoint is its own
+ * redo position, because nothing is written concurrently with it (given a wal_level above minimal).
+ */
+export async function endsWithShutdown(connection: Connection): Promise<boolean | null> {
+  await connection.query('CHECKPOINT');
+  const [rows] = await connection.query(
+    `SELECT checkpoint_lsn, redo_lsn, pg_catalog.pg_last_wal_replay_lsn() AS replayed, pg_catalog.pg_last_wal_receive_lsn() AS received
+       FROM pg_catalog.pg_control_checkpoint()`,
+  );
+  const row = rows?.[0];
+  if (!row?.['checkpoint_lsn'] || !row['redo_lsn'] || !row['replayed']) return null;
+  const [checkpoint, redo, replayed] = [
+    parseLsn(row['checkpoint_lsn']),
+    parseLsn(row['redo_lsn']),
+    parseLsn(row['replayed']),
+  ];
+  if (row['received'] && parseLsn(row['received']) > replayed) return null;
+  return redo === checkpoint && isLastRecord(checkpoint, replayed);
+}
+
+/**
+ * True if the WAL from `checkpoint` to `end` only has space for the shutdown checkpoint itself, plus a page header if
+ * it crosses a page. Pure.
+ */
+export function isLastRecord(checkpoint: Lsn, end: Lsn): boolean {
+  if (end <= checkpoint) return false;
+  const crosses = checkpoint / WAL_PAGE_BYTES !== (end - 1n) / WAL_PAGE_BYTES;
+  return end - checkpoint <= SHUTDOWN_RECORD_BYTES + (crosses ? LONGEST_PAGE_HEADER_BYTES : 0n);
+}

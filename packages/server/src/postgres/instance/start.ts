@@ -1,0 +1,97 @@
+// Prepares a data directory for starting a postmaster as a primary or a replica, and explains failed starts.
+
+import { rm } from 'node:fs/promises';
+import { join } from 'node:path';
+import { reconcileHbaRules, reconcileIncludes } from '../config/managed-hba.ts';
+import { computeDataArgs, computeStandbyArgs } from '../config/recovery-settings.ts';
+import type { Upstream } from '../config/settings.ts';
+import { type ServerSpec } from '../config/spec.ts';
+import type { SynchronousNames } from '../config/synchronous-names.ts';
+import { readControlFile } from '../formats/control-file.ts';
+import { readPostmasterFile } from '../formats/postmaster-pid.ts';
+import { dropUnusedTimelines } from '../formats/timeline-files.ts';
+import { errnoOf, PostgresError } from '../os/errors.ts';
+import { exists, writeFileAtomically } from '../os/files.ts';
+import { fenceServer } from './fence.ts';
+import { writeReplicationSettings } from './replication.ts';
+
+/** The role that a server starts in. A replica always has blocked synchronous names. */
+export type StartRole =
+  | { readonly role: 'primary'; readonly synchronousNames: SynchronousNames }
+  | { readonly role: 'replica'; readonly upstream: Upstream | null };
+
+/** Long enough for SIGKILL to take effect on an overloaded machine, as long as its disk responds. */
+export const FENCE_TIMEOUT_MS = 10_000;
+
+/**
+ * Prepares a data directory for a postmaster in this role. Returns the command-line arguments that the start needs.
+ * Throws `standby-data-directory`.
+ */
+export async function prepareStart(spec: ServerSpec, as: StartRole): Promise<readonly string[]> {
+  const { account, paths } = spec;
+  const { dataDirectory } = paths;
+  if (as.role === 'primary') await assertNotStandby(dataDirectory);
+  await clearLeftovers(dataDirectory);
+  await dropUnusedTimelines(dataDirectory);
+  await Promise.all([reconcileHbaRules(spec), reconcileIncludes(spec)]);
+  await writeReplicationSettings(spec, {
+    synchronousNames: as.role === 'primary' ? as.synchronousNames : { kind: 'blocked' },
+    upstream: as.role === 'primary' ? null : as.upstream,
+  });
+  await rm(join(dataDirectory, 'recovery.signal'), { force: true });
+  const standbySignal = join(dataDirectory, 'standby.signal');
+  if (as.role === 'replica') await writeFileAtomically(account, standbySignal, '');
+  else await rm(standbySignal, { force: true });
+  return [...(as.role === 'replica' ? await computeStandbyArgs(spec) : []), ...(await computeDataArgs(spec))];
+}
+
+/**
+ * A standby's data directory, or a base backup, would recover without starting a new timeline and then write on its
+ * primary's. Only a promotion may make it a primary.
+ */
+async function assertNotStandby(dataDirectory: string): Promise<void> {
+  const { state } = await readControlFile(dataDirectory);
+  const standby = state === 'shut-down-in-recovery' || state === 'in-archive-recovery';
+  if (standby || (await exists(join(dataDirectory, 'backup_label'))))
+    throw new PostgresError(
+      'standby-data-directory',
+      `${dataDirectory} is a standby's: start it as a replica and promote it`,
+    );
+}
+
+/**
+ * Kills the children of a dead postmaster, which hold its shared memory and would block the start. Also removes a
+ * postmaster.pid whose PID now belongs to an unrelated process or a zombie, which would block it too. PostgreSQL clears
+ * all other leftovers itself.
+ */
+async function clearLeftovers(dataDirectory: string): Promise<void> {
+  await fenceServer(dataDirectory, FENCE_TIMEOUT_MS);
+  const file = await readPostmasterFile(dataDirectory);
+  if (file && isPidInUse(file.pid)) await rm(join(dataDirectory, 'postmaster.pid'), { force: true });
+}
+
+/** Applies PostgreSQL's test (CreateLockFile in miscinit.c), in which zombies and other accounts' processes count. */
+function isPidInUse(pid: number): boolean {
+  try {
+    return process.kill(pid, 0);
+  } catch (error) {
+    return errnoOf(error) === 'EPERM';
+  }
+}
+
+/** Classifies a postmaster's exit during startup by its log tail, as `port-in-use`, `disk-full` or `start-failed`. */
+export function startFailure(port: number, logTail: string): PostgresError {
+  const detail = logTail;
+  if (/Address already in use/.test(detail))
+    return new PostgresError('port-in-use', `port ${port} is taken`, { detail });
+  // shmget(2) and semget(2) also fail with ENOSPC when the kernel's limits are reached.
+  if (/Failed system call was s(?:hm|em)get/.test(detail))
+    return new PostgresError(
+      'start-failed',
+      'PostgreSQL did not start: the kernel has no System V shared memory or semaphores left (see `ipcs -u`)',
+      { detail },
+    );
+  if (/No space left on device/.test(detail))
+    return new PostgresError('disk-full', 'PostgreSQL did not start: the disk is full', { detail });
+  return new PostgresError('start-failed', 'PostgreSQL exited during startup', { detail });
+}

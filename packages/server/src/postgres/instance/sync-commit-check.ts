@@ -1,0 +1,57 @@
+// Verifies that synchronous replication is really in effect after synchronous_standby_names was empty, by making a test
+// commit and observing that it waits.
+
+import type { Connection } from '../client/connection.ts';
+import { STAT_ACTIVITY_SQL } from '../client/stat-functions.ts';
+import { PostgresError } from '../os/errors.ts';
+import { pollUntil, raceTimeout } from '../os/wait.ts';
+import type { RunningServer } from './running-server.ts';
+
+const POLL_MS = 5;
+
+/**
+ * A commit waits only if its transaction wrote WAL. log_min_messages keeps the warning about the cancelled wait out of
+ * the log.
+ */
+const TEST_COMMIT_SQL = `BEGIN; SET LOCAL synchronous_commit = on; SET LOCAL log_min_messages = error;
+  SELECT pg_logical_emit_message(true, 'understudy', ''); COMMIT`;
+
+/**
+ * Resolves once a test commit has been seen to wait. The server must have synchronous names that no standby satisfies.
+ * On a replica it resolves at once.
+ *
+ * After synchronous_standby_names was empty, commits keep skipping the wait until the checkpointer has read the new
+ * value (SyncRepUpdateSyncStandbysDefined in syncrep.c). It does not do so while it flushes a checkpoint, and no view
+ * shows whether it has.
+ *
+ * @throws `settings-not-in-force`, and the errors of withConnection.
+ */
+export async function waitForSyncCommit(running: RunningServer, timeoutMs: number): Promise<void> {
+  const confirmed = await running.withConnection(2 * timeoutMs, async committer => {
+    const [[self] = []] = await committer.query('SELECT pg_backend_pid() AS pid, pg_is_in_recovery() AS in_recovery');
+    if (self?.['in_recovery'] === 't') return true;
+    const waits = (): Promise<true | null> =>
+      running.withConnection(timeoutMs, observer => didCommitWait(committer, Number(self?.['pid']), observer));
+    return await pollUntil(waits, { intervalMs: POLL_MS, timeoutMs });
+  });
+  if (confirmed === null)
+    throw new PostgresError(
+      'settings-not-in-force',
+      `commits do not wait for replicas yet, after ${timeoutMs} ms: the checkpointer is busy`,
+    );
+}
+
+/**
+ * Commits on `committer`, and cancels the wait from `observer` if there is one. Returns true if the commit waited, or
+ * else null.
+ */
+async function didCommitWait(committer: Connection, pid: number, observer: Connection): Promise<true | null> {
+  const committed = committer.query(TEST_COMMIT_SQL);
+  while ((await raceTimeout(committed, POLL_MS)) === null) {
+    const [cancelled = []] = await observer.query(
+      `SELECT pg_cancel_backend(pid) FROM ${STAT_ACTIVITY_SQL} WHERE pid = ${pid} AND wait_event = 'SyncRep'`,
+    );
+    if (cancelled.length > 0) return await committed.then(() => true);
+  }
+  return null;
+}

@@ -1,0 +1,165 @@
+// Decides where a member stores its tablespaces. Members on the same machine must not share a tablespace directory,
+// although PostgreSQL replicates the path.
+
+import { randomBytes } from 'node:crypto';
+import { lchown, mkdir, readdir, readlink, rename, rm, symlink } from 'node:fs/promises';
+import { basename, dirname, isAbsolute, join, sep } from 'node:path';
+import { resolveDataDirectory } from '../config/adoption-record.ts';
+import type { MemberPaths } from '../formats/layout.ts';
+import { type Account, chownToAccount } from '../os/account.ts';
+import { errnoOf } from '../os/errors.ts';
+import { makePrivateDirectory } from '../os/files.ts';
+
+/** A tablespace of a server. */
+export interface Tablespace {
+  readonly oid: string;
+  /** The path on the machine where the tablespace was created. A relative path is inside the data directory. */
+  readonly location: string;
+}
+
+const TABLESPACE_LINKS_DIRECTORY = 'pg_tblspc';
+const REPLACED_SUFFIX = '.replaced';
+
+/** Returns the tablespaces that are stored outside the data directory, according to the links in pg_tblspc. */
+export async function listLinkedTablespaces(dataDirectory: string): Promise<readonly Tablespace[]> {
+  const directory = join(dataDirectory, TABLESPACE_LINKS_DIRECTORY);
+  const names = await readdir(directory).catch(() => []);
+  const found = await Promise.all(
+    names.map(async oid => ({ oid, location: await readlink(join(directory, oid)).catch(() => null) })),
+  );
+  return found.filter((each): each is Tablespace => each.location !== null);
+}
+
+/**
+ * Creates and returns the directory for this member's copy of a tablespace. It uses the original location if that
+ * exists and is unused, as on another machine with the same mount point, and otherwise a directory next to the member's
+ * data. `version` is the name of PostgreSQL's version-specific subdirectory.
+ */
+export async function allocateTablespaceDirectory(
+  account: Account | null,
+  paths: Pick<MemberPaths, 'memberDirectory'>,
+  { oid, location }: Tablespace,
+  version: string,
+): Promise<string> {
+  if (isAbsolute(location) && (await tryClaim(account, location, version))) return location;
+  const privateLocation = newPrivateLocation(paths, oid);
+  await makePrivateDirectory(account, privateLocation);
+  await tryClaim(account, privateLocation, version);
+  return privateLocation;
+}
+
+/** The name is unique, because the files of an earlier copy may still be needed. */
+function newPrivateLocation({ memberDirectory }: Pick<MemberPaths, 'memberDirectory'>, oid: string): string {
+  return join(memberDirectory, 'tablespaces', `${oid}-${randomBytes(3).toString('hex')}`);
+}
+
+/** Claims a location by creating its version subdirectory. Only one of several concurrent callers succeeds. */
+async function tryClaim(account: Account | null, location: string, version: string): Promise<boolean> {
+  const path = join(location, version);
+  try {
+    await mkdir(path, { mode: 0o700 });
+    await chownToAccount(account, path);
+    return true;
+  } catch (error) {
+    if (['EEXIST', 'ENOENT', 'ENOTDIR', 'EACCES', 'EROFS', 'EPERM'].includes(errnoOf(error) ?? '')) return false;
+    throw error;
+  }
+}
+
+/** Atomically points the tablespace's link in pg_tblspc to `destination`. */
+async function linkTablespace(
+  account: Account | null,
+  dataDirectory: string,
+  oid: string,
+  destination: string,
+): Promise<void> {
+  const tempPath = `${dataDirectory}.link-${oid}`;
+  await rm(tempPath, { force: true });
+  await symlink(destination, tempPath);
+  if (account) await lchown(tempPath, account.uid, account.gid);
+  await rename(tempPath, join(dataDirectory, TABLESPACE_LINKS_DIRECTORY, oid));
+}
+
+/** Returns the tablespace locations of the members in sibling directories, or null if there are no siblings. */
+async function listSiblingLocations({
+  memberDirectory,
+}: Pick<MemberPaths, 'memberDirectory'>): Promise<ReadonlySet<string> | null> {
+  const parent = dirname(memberDirectory);
+  const names = (await readdir(parent).catch(() => [])).filter(name => name !== basename(memberDirectory));
+  const found = await Promise.all(
+    names.map(async name => listLinkedTablespaces(await resolveDataDirectory(join(parent, name)))),
+  );
+  return names.length === 0 ? null : new Set(found.flat().map(({ location }) => location));
+}
+
+/**
+ * Renames the tablespace directories that belong to this member alone, to make way for a new clone. `isAlone` means
+ * that no other member runs on this machine, so that locations outside the member directory are also its own.
+ */
+export async function moveTablespacesAside(paths: MemberPaths, isAlone: boolean): Promise<void> {
+  for (const path of await versionDirectories(paths, paths.dataDirectory, isAlone)) {
+    await rm(`${path}${REPLACED_SUFFIX}`, { recursive: true, force: true });
+    await rename(path, `${path}${REPLACED_SUFFIX}`);
+  }
+}
+
+/**
+ * Deletes the directories that moveTablespacesAside renamed for the old data directory `replaced`. Call it when the new
+ * clone is complete.
+ */
+export async function removeReplacedTablespaces(paths: MemberPaths, replaced: string, isAlone: boolean): Promise<void> {
+  for (const path of await versionDirectories(paths, replaced, isAlone, REPLACED_SUFFIX)) {
+    await rm(path, { recursive: true, force: true });
+    if (dirname(dirname(path)) === join(paths.memberDirectory, 'tablespaces'))
+      await rm(dirname(path), { recursive: true, force: true });
+  }
+}
+
+async function versionDirectories(
+  paths: MemberPaths,
+  dataDirectory: string,
+  isAlone: boolean,
+  suffix: string = '',
+): Promise<readonly string[]> {
+  const others = isAlone ? new Set<string>() : await listSiblingLocations(paths);
+  const isExclusive = (location: string): boolean =>
+    location.startsWith(`${paths.memberDirectory}${sep}`) || others?.has(location) === false;
+  const exclusive = (await listLinkedTablespaces(dataDirectory)).filter(({ location }) => isExclusive(location));
+  const found = await Promise.all(
+    exclusive.map(async ({ location }) => {
+      const names = await readdir(location).catch(() => []);
+      return names
+        .filter(
+          name => name.startsWith('PG_') && (suffix === '' ? !name.endsWith(REPLACED_SUFFIX) : name.endsWith(suffix)),
+        )
+        .map(name => join(location, name));
+    }),
+  );
+  return found.flat();
+}
+
+/** The outcome of relocateSharedTablespace. */
+export type TablespaceRelocation = 'not-shared' | 'separated' | 'shared-files';
+
+/**
+ * A replica replays CREATE TABLESPACE with the primary's path, so on the same machine both would write the same files.
+ * This points the replica's link to a private directory, normally before anything is written. Returns `shared-files` if
+ * it may have been too late, in which case only a new clone is safe.
+ */
+export async function relocateSharedTablespace(
+  account: Account | null,
+  paths: MemberPaths,
+  { oid, location }: Tablespace,
+  isOpen: (location: string) => Promise<boolean>,
+): Promise<TablespaceRelocation> {
+  if (!(await listSiblingLocations(paths))?.has(location)) return 'not-shared';
+  const versions = (await readdir(location).catch(() => [])).filter(
+    name => name.startsWith('PG_') && !name.endsWith(REPLACED_SUFFIX),
+  );
+  const privateLocation = newPrivateLocation(paths, oid);
+  await makePrivateDirectory(account, privateLocation);
+  for (const version of versions) await tryClaim(account, privateLocation, version);
+  await linkTablespace(account, paths.dataDirectory, oid, privateLocation);
+  const isEmpty = (await Promise.all(versions.map(version => readdir(join(location, version))))).flat().length === 0;
+  return isEmpty || !(await isOpen(location)) ? 'separated' : 'shared-files';
+}

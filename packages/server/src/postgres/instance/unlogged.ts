@@ -1,0 +1,153 @@
+// Handles data that is not replicated, for a planned change of primary. Small unlogged tables are preserved by making
+// them logged temporarily, and the operator is warned about everything else.
+
+import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
+
+/**
+ * The limit for all databases together. Preserved data goes through the WAL to every replica, and each table is
+ * rewritten twice.
+ */
+const MAX_PRESERVED_BYTES = 256 * 1024 ** 2;
+const QUERY_TIMEOUT_MS = 3000;
+const ALTER_TIMEOUT_MS = 60_000;
+
+export const CONNECTABLE_DATABASES_SQL =
+  'SELECT datname AS name FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate ORDER BY 1 LIMIT 200';
+/** Sequences owned by a column are omitted, because they change along with their table. */
+const UNLOGGED_RELATIONS_SQL = `SELECT pg_catalog.format('%I.%I', n.nspname, c.relname) AS name, c.relkind AS kind, pg_catalog.pg_total_relation_size(c.oid) AS bytes
+  FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+  WHERE c.relpersistence = 'u' AND pg_catalog.pg_relation_size(c.oid) > 0 AND (c.relkind = 'r' OR c.relkind = 'S' AND NOT EXISTS (
+    SELECT FROM pg_catalog.pg_depend d WHERE d.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND d.objid = c.oid AND d.deptype IN ('a', 'i')))
+  ORDER BY 3, 1 LIMIT 1000`;
+/**
+ * The lock timeout keeps clients from queueing behind a blocked ALTER. Event triggers are disabled, because the
+ * definitions end up unchanged. Commits need not wait for replicas: the next commit does, and the primary sends all its
+ * WAL before it exits.
+ */
+const ALTER_SESSION_SQL =
+  "SET lock_timeout = '1s'; SET session_replication_role = replica; SET synchronous_commit = local";
+
+/** A non-empty unlogged table or sequence, whose contents are not replicated. */
+export interface UnloggedRelation {
+  readonly database: string;
+  /** The schema-qualified name, quoted for SQL. */
+  readonly name: string;
+  readonly kind: 'TABLE' | 'SEQUENCE';
+}
+
+/** Only this many names are listed, and the rest are counted. */
+const MAX_LISTED_NAMES = 10;
+
+export function formatNameList(names: readonly string[]): string {
+  const rest = names.length - MAX_LISTED_NAMES;
+  return `${names.slice(0, MAX_LISTED_NAMES).join(', ')}${rest > 0 ? ` and ${rest} more` : ''}`;
+}
+
+/** Formats relation names for a message. */
+export function formatRelationNames(relations: readonly UnloggedRelation[]): string {
+  return formatNameList(relations.map(({ database, name }) => `${name} (database ${database})`));
+}
+
+/**
+ * Lists a server's unlogged relations, split into those that a planned change of primary preserves, smallest first, and
+ * those that it loses. Throws connection errors.
+ */
+export async function listUnloggedRelations(
+  endpoint: Endpoint,
+): Promise<{ readonly kept: readonly UnloggedRelation[]; readonly lost: readonly UnloggedRelation[] }> {
+  const runQuery = async (target: Endpoint, sql: string): ReturnType<Connection['query']> =>
+    await withConnection(target, { timeoutMs: QUERY_TIMEOUT_MS }, connection => connection.query(sql));
+  const found: (UnloggedRelation & { readonly bytes: number })[] = [];
+  for (const { name: database } of (await runQuery(endpoint, CONNECTABLE_DATABASES_SQL))[0] ?? []) {
+    const rows = (await runQuery({ ...endpoint, database: database! }, UNLOGGED_RELATIONS_SQL))[0] ?? [];
+    for (const { name, kind, bytes } of rows)
+      found.push({ database: database!, name: name!, kind: kind === 'S' ? 'SEQUENCE' : 'TABLE', bytes: Number(bytes) });
+  }
+  let sum = 0;
+  const sorted = found
+    .toSorted((a, b) => a.bytes - b.bytes)
+    .map(({ bytes, ...each }) => ({ each, isKept: (sum += bytes) <= MAX_PRESERVED_BYTES }));
+  const select = (isKept: boolean): readonly UnloggedRelation[] =>
+    sorted.filter(each => each.isKept === isKept).map(({ each }) => each);
+  return { kept: select(true), lost: select(false) };
+}
+
+/**
+ * Sets relations to LOGGED or UNLOGGED. Foreign keys may require a certain order, so failed ones are retried as long as
+ * any succeeds. Returns the relations that were changed. The others, usually locked ones, stay as they are.
+ */
+export async function setPersistence(
+  endpoint: Endpoint,
+  relations: readonly UnloggedRelation[],
+  to: 'LOGGED' | 'UNLOGGED',
+): Promise<readonly UnloggedRelation[]> {
+  const changed: UnloggedRelation[] = [];
+  for (const database of new Set(relations.map(each => each.database))) {
+    const use = async (connection: Connection): Promise<void> => {
+      await connection.query(ALTER_SESSION_SQL);
+      let remaining = relations.filter(each => each.database === database);
+      for (let before = remaining.length + 1; remaining.length < before && remaining.length > 0; ) {
+        before = remaining.length;
+        const failed: UnloggedRelation[] = [];
+        for (const each of remaining) {
+          const isDone = await connection.query(`ALTER ${each.kind} ${each.name} SET ${to}`).then(
+            () => true,
+            () => false,
+          );
+          (isDone ? changed : failed).push(each);
+        }
+        remaining = failed;
+      }
+    };
+    await withConnection({ ...endpoint, database }, { timeoutMs: ALTER_TIMEOUT_MS }, use).catch(() => undefined);
+  }
+  return changed;
+}
+
+const TIMEOUT_MS = 3000;
+const TEMP_SESSIONS_SQL = `SELECT count(DISTINCT relnamespace) AS sessions FROM pg_catalog.pg_class WHERE relpersistence = 't' AND relkind = 'r'`;
+const PREPARED_TRANSACTIONS_SQL = 'SELECT gid AS name FROM pg_catalog.pg_prepared_xacts ORDER BY prepared LIMIT 100';
+
+/**
+ * Returns warnings, as sentences, about what a switchover from this primary would affect. Unlogged and temporary tables
+ * are not replicated, and forgotten prepared transactions stay open on the new primary. Needs superuser access, and
+ * throws connection errors.
+ */
+export async function listSwitchoverWarnings(endpoint: Endpoint): Promise<readonly string[]> {
+  const queryValues = async (database: string | null, sql: string): Promise<readonly string[]> => {
+    const target = database === null ? endpoint : { ...endpoint, database };
+    const use = (connection: Connection): ReturnType<Connection['query']> => connection.query(sql);
+    return ((await withConnection(target, { timeoutMs: TIMEOUT_MS }, use))[0] ?? []).map(
+      row => row['name'] ?? row['sessions'] ?? '',
+    );
+  };
+  const { kept, lost } = await listUnloggedRelations(endpoint);
+  const databases = await queryValues(null, CONNECTABLE_DATABASES_SQL);
+  const found = await Promise.all(
+    databases.map(async database => {
+      const sessions = Number((await queryValues(database, TEMP_SESSIONS_SQL))[0]);
+      return sessions === 0
+        ? []
+        : [
+            `${sessions} session${sessions === 1 ? '' : 's'} of database ${database} with temporary tables will LOSE them.`,
+          ];
+    }),
+  );
+  const prepared = await queryValues(null, PREPARED_TRANSACTIONS_SQL);
+  return [
+    ...(lost.length === 0
+      ? []
+      : [
+          `Unlogged tables are EMPTIED, because they are large: ${formatRelationNames(lost)}. ALTER TABLE … SET LOGGED keeps them.`,
+        ]),
+    ...(kept.length === 0
+      ? []
+      : [
+          `Unlogged tables are kept: ${formatRelationNames(kept)}. They are written to the WAL for this. One that is locked then is EMPTIED.`,
+        ]),
+    ...found.flat(),
+    ...(prepared.length === 0
+      ? []
+      : [`Prepared transactions stay open, with all their locks: ${formatNameList(prepared)}.`]),
+  ];
+}

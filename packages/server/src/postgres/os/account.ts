@@ -1,0 +1,90 @@
+// Chooses the operating-system account that runs PostgreSQL, and checks and sets file ownership for it. Throughout
+// `postgres/`, an account of null means the user of the current process.
+
+import { chown, lstat, readFile, stat } from 'node:fs/promises';
+import { dirname, resolve } from 'node:path';
+import { errnoOf, PostgresError } from './errors.ts';
+
+/** The operating-system account that PostgreSQL runs as. */
+export interface Account {
+  readonly name: string;
+  readonly uid: number;
+  readonly gid: number;
+}
+
+/** PostgreSQL refuses to run as root, so root uses the first of these accounts that exists. */
+const UNPRIVILEGED_ACCOUNTS = ['postgres', 'nobody'];
+
+/** Finds an account in the text of /etc/passwd. Returns null if there is none of that name. */
+export function findAccount(passwd: string, name: string): Account | null {
+  for (const line of passwd.split('\n')) {
+    const [user, , uid, gid] = line.split(':');
+    if (user === name && uid !== undefined && gid !== undefined) return { name, uid: Number(uid), gid: Number(gid) };
+  }
+  return null;
+}
+
+/**
+ * Returns the account to run PostgreSQL as: null (the current user) unless this process is root, in which case
+ * `postgres`, or else `nobody`. Throws `no-unprivileged-account`.
+ */
+export async function chooseAccount(): Promise<Account | null> {
+  if (process.getuid?.() !== 0) return null;
+  const passwd = await readFile('/etc/passwd', 'utf8');
+  for (const name of UNPRIVILEGED_ACCOUNTS) {
+    const account = findAccount(passwd, name);
+    if (account && account.uid !== 0) return account;
+  }
+  throw new PostgresError(
+    'no-unprivileged-account',
+    `PostgreSQL does not run as root, and none of the accounts ${UNPRIVILEGED_ACCOUNTS.join(', ')} exists`,
+  );
+}
+
+export type AccessMode = 'enter' | 'read' | 'write';
+
+const ACCESS_BITS: Record<AccessMode, number> = { enter: 1, read: 5, write: 7 };
+
+/**
+ * Checks the permission bits to see whether the account may use the directory `path`: it needs x on every parent, and
+ * `access` on the path itself. Directories that do not exist yet are skipped, because Understudy creates them. Access
+ * control lists are not read; real access is tested when the binaries first run.
+ */
+export async function canAccess(account: Account | null, path: string, access: AccessMode): Promise<boolean> {
+  const target = resolve(path);
+  const directories = [target];
+  for (let at = target; dirname(at) !== at; at = dirname(at)) directories.push(dirname(at));
+  for (const directory of directories) {
+    let info: { uid: number; gid: number; mode: number };
+    try {
+      info = await stat(directory);
+    } catch (error) {
+      if (errnoOf(error) === 'ENOENT') continue;
+      return false;
+    }
+    const requiredBits = directory === target ? ACCESS_BITS[access] : ACCESS_BITS.enter;
+    if (!hasPermission(info, account ?? currentAccount(), requiredBits)) return false;
+  }
+  return true;
+}
+
+function currentAccount(): Account {
+  return { name: 'self', uid: process.getuid?.() ?? 0, gid: process.getgid?.() ?? 0 };
+}
+
+function hasPermission(info: { uid: number; gid: number; mode: number }, account: Account, bits: number): boolean {
+  if (account.uid === 0) return true;
+  const shift = info.uid === account.uid ? 6 : info.gid === account.gid ? 3 : 0;
+  return ((info.mode >> shift) & bits) === bits;
+}
+
+/**
+ * Makes the account the owner of a file or directory. Does nothing if the account is null. Never follows a symbolic
+ * link.
+ */
+export async function chownToAccount(account: Account | null, path: string): Promise<void> {
+  if (!account) return;
+  const info = await lstat(path);
+  if (info.isSymbolicLink() || (info.uid === account.uid && info.gid === account.gid)) return;
+  await chown(path, account.uid, account.gid);
+}

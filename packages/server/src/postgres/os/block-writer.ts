@@ -1,0 +1,86 @@
+// Double-buffered file writing, used for the large files of a base backup.
+
+import type { FileHandle } from 'node:fs/promises';
+import { BufferReleaser } from './buffer-release.ts';
+
+/** Every write is a round trip through the thread pool, so small chunks are batched into blocks of this size. */
+const BLOCK_BYTES = 1024 * 1024;
+
+/** Start writeback after this many bytes. Otherwise the disk would sit idle until the final sync. */
+const WRITEBACK_BYTES = 64 * 1024 * 1024;
+
+/** Writes files one after another in large blocks. One block is being written while the next is being filled. */
+export class BlockWriter {
+  #file: FileHandle | null = null;
+  #filling: Buffer = Buffer.allocUnsafe(BLOCK_BYTES);
+  #writing: Buffer = Buffer.allocUnsafe(BLOCK_BYTES);
+  #filledBytes = 0;
+  readonly #releaser = new BufferReleaser();
+  /** Settles when the block in progress has been written. */
+  #written: Promise<void> = Promise.resolve();
+
+  #unsyncedBytes = 0;
+  /** The fdatasync in progress, or null. A failed one is kept, because the kernel reports a lost write only once. */
+  #syncing: Promise<void> | null = null;
+
+  /** Directs further writes to this file. The previous file must have settled. */
+  begin(file: FileHandle): void {
+    this.#file = file;
+    this.#filledBytes = 0;
+    this.#written = Promise.resolve();
+  }
+
+  /** Appends data, which the caller must not modify afterwards. Rejects if an earlier write failed. */
+  async write(data: Buffer): Promise<void> {
+    this.#releaser.advanceTo(data);
+    if (data.length >= BLOCK_BYTES) {
+      if (this.#filledBytes > 0) await this.#flush();
+      return await this.#startWrite(data);
+    }
+    for (let start = 0; start < data.length; ) {
+      const copied = data.copy(this.#filling, this.#filledBytes, start);
+      this.#filledBytes += copied;
+      start += copied;
+      if (this.#filledBytes === BLOCK_BYTES) await this.#flush();
+    }
+  }
+
+  /** Flushes the last block, and resolves when everything has been written. */
+  async end(): Promise<void> {
+    await this.#flush();
+    await this.#written;
+    await this.#syncing;
+  }
+
+  /** Resolves when no write or sync is in progress, whether or not it succeeded. Only then may the file be closed. */
+  async settle(): Promise<void> {
+    await Promise.allSettled([this.#written, this.#syncing]);
+  }
+
+  async #flush(): Promise<void> {
+    const [block, bytes] = [this.#filling, this.#filledBytes];
+    await this.#startWrite(block.subarray(0, bytes));
+    this.#filling = this.#writing;
+    this.#writing = block;
+    this.#filledBytes = 0;
+  }
+
+  /** Waits for the previous write, and resolves as soon as this one has started. */
+  async #startWrite(block: Buffer): Promise<void> {
+    await this.#written;
+    this.#releaser.releaseConsumed();
+    this.#written = this.#file === null ? Promise.resolve() : writeAll(this.#file, block);
+    // The next caller that awaits the write gets the error. Until then it must not count as an unhandled rejection.
+    this.#written.catch(() => undefined);
+    this.#unsyncedBytes += block.length;
+    if (this.#file === null || this.#syncing !== null || this.#unsyncedBytes < WRITEBACK_BYTES) return;
+    this.#unsyncedBytes = 0;
+    this.#syncing = this.#file.datasync().then(() => void (this.#syncing = null));
+    this.#syncing.catch(() => undefined);
+  }
+}
+
+/** Writes the block in one call unless the write is short. `writeFile` would split it into many calls. */
+async function writeAll(file: FileHandle, block: Buffer): Promise<void> {
+  for (let done = 0; done < block.length; ) done += (await file.write(block, done)).bytesWritten;
+}

@@ -1,0 +1,89 @@
+// Runs PostgreSQL's programs and other tools as child processes, under the right account and with a clean environment.
+
+import { spawn } from 'node:child_process';
+import type { Account } from './account.ts';
+
+export interface CommandResult {
+  readonly exitCode: number | null;
+  readonly stdout: string;
+  readonly stderr: string;
+  readonly timedOut: boolean;
+}
+
+/** Only this much of the end of a program's output is kept, since that is where errors appear. */
+const OUTPUT_LIMIT_CHARS = 64 * 1024;
+
+/**
+ * Returns the environment for PostgreSQL's programs. PGDATA, PGHOST and the locale are not inherited, and messages are
+ * in English.
+ */
+export function postgresEnvironment(): NodeJS.ProcessEnv {
+  const { PATH, TZ, TMPDIR } = process.env;
+  return {
+    PATH: PATH ?? '/usr/bin:/bin',
+    LC_ALL: 'C',
+    ...(TZ === undefined ? {} : { TZ }),
+    ...(TMPDIR === undefined ? {} : { TMPDIR }),
+  };
+}
+
+/** Returns the spawn options that run a child as the account. They are empty if the account is null. */
+export function spawnOptionsForAccount(account: Account | null): { uid?: number; gid?: number } {
+  return account ? { uid: account.uid, gid: account.gid } : {};
+}
+
+/**
+ * Runs a program to completion as the account, with `input` on stdin. Keeps the last 64 Ki characters of each output
+ * stream, and kills the program after `timeoutMs` or on abort. Rejects only if the program cannot be started.
+ */
+export function runCommand(
+  account: Account | null,
+  file: string,
+  args: readonly string[],
+  options: {
+    readonly timeoutMs: number;
+    readonly input?: string;
+    readonly cwd?: string;
+    readonly signal?: AbortSignal;
+    readonly env?: NodeJS.ProcessEnv;
+  },
+): Promise<CommandResult> {
+  return new Promise((resolve, reject) => {
+    const child = spawn(file, args, {
+      ...spawnOptionsForAccount(account),
+      cwd: options.cwd ?? '/',
+      env: { ...postgresEnvironment(), ...options.env },
+      stdio: ['pipe', 'pipe', 'pipe'],
+    });
+    let stdout = '';
+    let stderr = '';
+    let timedOut = false;
+    const kill = (): boolean => child.kill('SIGKILL');
+    const timer = setTimeout(() => {
+      timedOut = true;
+      kill();
+    }, options.timeoutMs);
+    options.signal?.addEventListener('abort', kill, { once: true });
+    child.stdout.setEncoding('utf8').on('data', (text: string) => {
+      stdout = (stdout + text).slice(-OUTPUT_LIMIT_CHARS);
+    });
+    child.stderr.setEncoding('utf8').on('data', (text: string) => {
+      stderr = (stderr + text).slice(-OUTPUT_LIMIT_CHARS);
+    });
+    const settle = (): void => {
+      clearTimeout(timer);
+      options.signal?.removeEventListener('abort', kill);
+    };
+    child.once('error', error => {
+      settle();
+      reject(error);
+    });
+    child.once('close', exitCode => {
+      settle();
+      resolve({ exitCode, stdout, stderr, timedOut });
+    });
+    // Ignore EPIPE: if the program exits without reading its input, the exit code reports the failure.
+    child.stdin.on('error', () => undefined);
+    child.stdin.end(options.input ?? '');
+  });
+}

@@ -1,0 +1,94 @@
+// The error type and error codes of everything in `postgres/`.
+
+/** Stable codes for failures of one PostgreSQL server. The catalog of user-facing errors maps them to explanations. */
+export type PostgresErrorCode =
+  /** There are no binaries for this platform, or none in the given directory. */
+  | 'binaries-not-found'
+  /** The binaries exist but do not run, or their version is outside 14 to 19. */
+  | 'binaries-unusable'
+  | 'version-unsupported'
+  /** Running as root and neither `postgres` nor `nobody` exists. */
+  | 'no-unprivileged-account'
+  /** The account that runs PostgreSQL cannot enter the requested directory. */
+  | 'data-directory-unreachable'
+  /** The directory exists, but is not a data directory that Understudy manages. */
+  | 'data-directory-foreign'
+  /** The data directory was made by another major version. */
+  | 'data-directory-version'
+  | 'data-directory-corrupt'
+  /**
+   * A data directory that was last a standby, or is a base backup that has not been recovered, must not start as a
+   * primary: it would write on another server's timeline.
+   */
+  | 'standby-data-directory'
+  | 'initdb-failed'
+  | 'port-in-use'
+  | 'already-running'
+  | 'not-running'
+  | 'start-failed'
+  | 'start-timeout'
+  /** A process of the server survived SIGKILL until the timeout, typically because it is blocked on a hung disk. */
+  | 'fence-incomplete'
+  /** The server did not respond before the timeout. */
+  | 'server-unresponsive'
+  /** The server is starting or shutting down, and rejects connections. */
+  | 'server-not-accepting'
+  | 'connection-refused'
+  | 'authentication-failed'
+  | 'query-failed'
+  | 'promote-timeout'
+  | 'timeline-unavailable'
+  | 'isolate-timeout'
+  | 'settings-not-in-force'
+  | 'clone-aborted'
+  | 'clone-failed'
+  | 'clone-unverified'
+  | 'system-identifier-mismatch'
+  | 'disk-full'
+  | 'rewind-impossible'
+  | 'rewind-failed'
+  /** The server's configuration could not be turned into a plain one, so it remains a member. */
+  | 'release-failed'
+  | 'archive-too-large';
+
+/**
+ * An error from operating a PostgreSQL server. `code` is stable, `message` describes what happened, and `detail`
+ * carries output such as a log tail or a tool's stderr.
+ */
+export class PostgresError extends Error {
+  override readonly name = 'PostgresError';
+  readonly code: PostgresErrorCode;
+  readonly detail: string | null;
+
+  constructor(
+    code: PostgresErrorCode,
+    message: string,
+    options: { readonly detail?: string; readonly cause?: unknown } = {},
+  ) {
+    super(message, options.cause === undefined ? undefined : { cause: options.cause });
+    this.code = code;
+    this.detail = options.detail ?? null;
+  }
+}
+
+/** The errno name of a system error (`ENOENT`), or null. */
+export function errnoOf(error: unknown): string | null {
+  return error instanceof Error && 'code' in error && typeof error.code === 'string' ? error.code : null;
+}
+
+/**
+ * Formats an error on one line, followed by up to three lines of its detail. If the detail is a server log, only its
+ * error lines are used, because hints and shutdown messages follow them. Otherwise its first lines are used.
+ */
+export function formatErrorWithDetail({
+  message,
+  detail,
+}: {
+  readonly message: string;
+  readonly detail?: string | null;
+}): string {
+  if (!detail) return message;
+  const lines = detail.trim().split('\n');
+  const errors = lines.flatMap(line => /\b(?:ERROR|FATAL|PANIC|DETAIL):\s+(.*)/.exec(line)?.[1] ?? []);
+  return `${message} (${(errors.length > 0 ? errors : lines).slice(0, 3).join('; ')})`;
+}

@@ -1,0 +1,143 @@
+// File system helpers: atomic writes, fsync, and permissions for PostgreSQL's account.
+
+import { execFile } from 'node:child_process';
+import { randomBytes } from 'node:crypto';
+import { lchownSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { chmod, type FileHandle, mkdir, open, readdir, rename, rm, stat } from 'node:fs/promises';
+import { dirname, join } from 'node:path';
+import { promisify } from 'node:util';
+import { type Account, chownToAccount } from './account.ts';
+import { errnoOf } from './errors.ts';
+
+/**
+ * Writes a file atomically and durably: a reader sees either the old or the new content, even after a crash. The file
+ * has mode 0600 and is owned by the account.
+ */
+export async function writeFileAtomically(
+  account: Account | null,
+  path: string,
+  content: string | Buffer,
+): Promise<void> {
+  const tempPath = `${path}.${randomBytes(4).toString('hex')}.tmp`;
+  try {
+    const file = await open(tempPath, 'wx', 0o600);
+    try {
+      await file.writeFile(content);
+      await file.sync();
+    } finally {
+      await file.close();
+    }
+    await chownToAccount(account, tempPath);
+    await rename(tempPath, path);
+  } catch (error) {
+    await rm(tempPath, { force: true });
+    throw error;
+  }
+  await syncDirectory(dirname(path));
+}
+
+/**
+ * Replaces a file atomically but without fsync, so a machine crash may bring the old content back. Use it for files
+ * that are rewritten at every server start and change during a failover, which every fsync and thread pool round trip
+ * would prolong. The file has mode 0600 and is owned by the account.
+ */
+export function replaceFile(account: Account | null, path: string, content: string): void {
+  const tempPath = `${path}.${randomBytes(4).toString('hex')}.tmp`;
+  try {
+    writeFileSync(tempPath, content, { mode: 0o600, flag: 'wx' });
+    if (account) lchownSync(tempPath, account.uid, account.gid);
+    renameSync(tempPath, path);
+  } catch (error) {
+    rmSync(tempPath, { force: true });
+    throw error;
+  }
+}
+
+/** Makes creations, renames and removals in a directory durable. */
+export async function syncDirectory(path: string): Promise<void> {
+  let directory: FileHandle;
+  try {
+    directory = await open(path, 'r');
+  } catch (error) {
+    // Windows cannot open directories, and does not need this sync.
+    if (errnoOf(error) === 'EISDIR' || errnoOf(error) === 'EPERM') return;
+    throw error;
+  }
+  try {
+    await directory.sync();
+  } finally {
+    await directory.close();
+  }
+}
+
+/**
+ * Creates a directory that only the account may enter; its missing parents get 0711, so that the account can pass
+ * through them.
+ */
+export async function makePrivateDirectory(account: Account | null, path: string): Promise<void> {
+  await mkdir(dirname(path), { recursive: true, mode: 0o711 });
+  await mkdir(path, { recursive: true, mode: 0o700 });
+  await chownToAccount(account, path);
+}
+
+/**
+ * Clears the permission bits that are not in `maxMode`, if the path exists. Kubernetes grants a group access to every
+ * file of a volume at each mount (`fsGroup`). PostgreSQL then rejects its data directory (checkDataDir in miscinit.c
+ * allows at most 0750) and its TLS key (check_ssl_key_file_permissions in be-secure-common.c requires 0600).
+ */
+export async function restrictMode(path: string, maxMode: number): Promise<void> {
+  if (!(await exists(path))) return;
+  const { mode } = await stat(path);
+  if ((mode & 0o777 & ~maxMode) !== 0) await chmod(path, mode & maxMode);
+}
+
+export async function exists(path: string): Promise<boolean> {
+  try {
+    await stat(path);
+    return true;
+  } catch (error) {
+    if (errnoOf(error) === 'ENOENT' || errnoOf(error) === 'ENOTDIR') return false;
+    throw error;
+  }
+}
+
+/**
+ * Makes everything below a directory durable. On Linux this is one syncfs(2) call, through sync(1), instead of an fsync
+ * for each of a thousand files. Elsewhere every file is synced individually.
+ */
+export async function syncTree(directory: string): Promise<void> {
+  if (process.platform === 'linux' && (await syncFileSystem(directory))) return;
+  const entries = await readdir(directory, { recursive: true, withFileTypes: true });
+  const files = entries.filter(entry => entry.isFile()).map(entry => join(entry.parentPath, entry.name));
+  const directories = entries.filter(entry => entry.isDirectory()).map(entry => join(entry.parentPath, entry.name));
+  await forEachConcurrently(files, syncFile);
+  await forEachConcurrently([...directories, directory], syncDirectory);
+}
+
+async function syncFileSystem(directory: string): Promise<boolean> {
+  return await promisify(execFile)('sync', ['-f', directory]).then(
+    () => true,
+    () => false,
+  );
+}
+
+/** Node's thread pool has four threads by default. */
+const SYNC_CONCURRENCY = 4;
+
+async function forEachConcurrently(paths: readonly string[], work: (path: string) => Promise<void>): Promise<void> {
+  const remaining = [...paths];
+  const worker = async (): Promise<void> => {
+    for (let path = remaining.pop(); path !== undefined; path = remaining.pop()) await work(path);
+  };
+  await Promise.all(Array.from({ length: SYNC_CONCURRENCY }, worker));
+}
+
+/** Makes the content of a file durable. */
+export async function syncFile(path: string): Promise<void> {
+  const file = await open(path, 'r');
+  try {
+    await file.sync();
+  } finally {
+    await file.close();
+  }
+}

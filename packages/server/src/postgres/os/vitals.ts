@@ -1,0 +1,103 @@
+// Reads the scheduler state of a server's processes from /proc, so that the agent can distinguish a hung server from
+// one that is short of CPU or waiting for its disk.
+
+import { readdirSync, readFileSync } from 'node:fs';
+
+/** The state of a server's processes, obtained without querying the server. */
+export interface ProcessVitals {
+  /** True if the postmaster was stopped by a signal, such as SIGSTOP or a debugger. It will not continue by itself. */
+  readonly stopped: boolean;
+  /** True if one of its processes is in uninterruptible sleep, usually for disk I/O. */
+  readonly waitsForDisk: boolean;
+  /**
+   * The cumulative time spent waiting for a CPU, in milliseconds, for each server process and each thread of the
+   * calling process. It is kept per task, because a task's counter disappears when it exits.
+   */
+  readonly waitedForCpuMs: ReadonlyMap<string, number>;
+}
+
+/** At most this many children are examined. One that waits for a CPU is enough evidence. */
+const MAX_CHILDREN = 200;
+
+/**
+ * Reads the vitals of a postmaster and its children from proc(5). Returns null outside Linux, or if the process has
+ * exited. The reads are synchronous, because these files are generated in memory and a CPU-starved machine would delay
+ * asynchronous ones.
+ */
+export function readVitals(postmasterPid: number): ProcessVitals | null {
+  const stat = tryRead(`/proc/${postmasterPid}/stat`);
+  const children = tryRead(`/proc/${postmasterPid}/task/${postmasterPid}/children`);
+  if (stat === null || children === null) return null;
+  const pids = [String(postmasterPid), ...children.split(' ').filter(Boolean).slice(0, MAX_CHILDREN)];
+  const tasks = [...pids.map(pid => `/proc/${pid}`), ...listOwnThreads()];
+  const waitedForCpuMs = new Map(tasks.map(task => [task, parseSchedstat(tryRead(`${task}/schedstat`) ?? '')]));
+  const waitsForDisk = pids.some(pid => parseProcessState(tryRead(`/proc/${pid}/stat`) ?? '') === 'D');
+  return { stopped: isStoppedState(stat), waitsForDisk, waitedForCpuMs };
+}
+
+/**
+ * Returns the WAL file that a starting server is replaying, from the title of its startup process. Returns null if it
+ * is replaying none, or /proc is unavailable.
+ */
+export function readReplayingWalFile(postmasterPid: number): string | null {
+  const children = tryRead(`/proc/${postmasterPid}/task/${postmasterPid}/children`) ?? '';
+  for (const pid of children.split(' ').filter(Boolean).slice(0, MAX_CHILDREN)) {
+    const file = parseRecoveryTitle(tryRead(`/proc/${pid}/cmdline`) ?? '');
+    if (file !== null) return file;
+  }
+  return null;
+}
+
+/**
+ * Extracts the WAL file from a title such as `postgres: main: startup recovering 000000010000000000000007`, which
+ * PostgreSQL pads with zero bytes.
+ */
+export function parseRecoveryTitle(title: string): string | null {
+  return /\bstartup recovering ([0-9A-F]{24})/.exec(title)?.[1] ?? null;
+}
+
+/**
+ * True if a process was stopped by a signal, and false if unknown. It reads one small file, which is cheap enough for
+ * every round of the agent.
+ */
+export function isProcessStopped(pid: number): boolean {
+  return isStoppedState(tryRead(`/proc/${pid}/stat`) ?? '');
+}
+
+function isStoppedState(stat: string): boolean {
+  const state = parseProcessState(stat);
+  return state === 'T' || state === 't';
+}
+
+/** Returns the state letter. It follows the program name, which may contain any character. */
+function parseProcessState(stat: string): string {
+  return stat.slice(stat.lastIndexOf(')') + 2, stat.lastIndexOf(')') + 3);
+}
+
+function listOwnThreads(): readonly string[] {
+  return readdirSync('/proc/self/task').map(id => `/proc/self/task/${id}`);
+}
+
+/** Returns the total time in milliseconds that the tasks alive in `now` have waited for a CPU since `before`. */
+export function cpuWaitSinceMs(before: ProcessVitals, now: ProcessVitals): number {
+  let sumMs = 0;
+  for (const [task, ms] of now.waitedForCpuMs) sumMs += Math.max(0, ms - (before.waitedForCpuMs.get(task) ?? 0));
+  return sumMs;
+}
+
+/**
+ * Returns the run queue wait time from /proc/PID/schedstat in milliseconds. The file's second number has it in
+ * nanoseconds (Documentation/scheduler/sched-stats.rst).
+ */
+export function parseSchedstat(text: string): number {
+  const waitedNs = Number(text.split(' ')[1]);
+  return Number.isFinite(waitedNs) ? waitedNs / 1e6 : 0;
+}
+
+function tryRead(path: string): string | null {
+  try {
+    return readFileSync(path, 'utf8');
+  } catch {
+    return null;
+  }
+}

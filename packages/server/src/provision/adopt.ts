@@ -1,0 +1,347 @@
+// Adopts a running PostgreSQL server as a member of a multi-machine cluster: inspects it, checks for problems, and
+// applies the changes. Single-machine adoption shares the helpers in this file.
+
+import { realpath } from 'node:fs/promises';
+import { userInfo } from 'node:os';
+import {
+  type AdoptionCheck,
+  type AdoptionOptions,
+  checkAdoption,
+  createAdoptedState,
+  type InspectedServer,
+  type PrimaryIdentification,
+} from '@understudy/core/adoption';
+import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
+import { prepareServerSpec } from '../agent/server-spec.ts';
+import { PromiseFile } from '../agent/state/promise-file.ts';
+import { createMemberMarker, ensureDirectory, writeMarker } from '../cluster-dir/directory.ts';
+import { lockDirectory } from '../cluster-dir/lock.ts';
+import { durabilityFromSettings } from '../cluster-dir/members.ts';
+import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
+import { type ClusterSecrets, readSecrets } from '../cluster-dir/secrets.ts';
+import { probePrimary } from '../postgres/adoption/probe-primary.ts';
+import { buildAdoptionRecord } from '../postgres/adoption/take-over.ts';
+import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
+import { type AdoptionRecord, writeAdoptionRecord } from '../postgres/config/adoption-record.ts';
+import { validateCompressionSupport } from '../postgres/config/validate.ts';
+import { readPostmasterFile } from '../postgres/formats/postmaster-pid.ts';
+import { type Account, PostgresError, type PostgresProvider, readAdoptionRecord } from '../postgres/index.ts';
+import { inspectServer } from '../postgres/instance/inspect.ts';
+import { findPostmaster } from '../postgres/instance/postmaster.ts';
+import { canAccess } from '../postgres/os/account.ts';
+import type { ServiceSettings } from '../settings/service.ts';
+import { EventLog } from '../status/event-log.ts';
+import { EtcdError } from '../store/etcd/gateway.ts';
+import { EtcdStore } from '../store/etcd/store.ts';
+import { type AdoptionContext, adoptPrimary, adoptReplica, disableDebianStart } from './adoption-steps.ts';
+import { buildAgentOptions, type MemberConfig } from './agent-options.ts';
+import { findInstallation } from './binaries.ts';
+import { buildMemberSpec } from './membership.ts';
+import { requireValidPostgresSettings } from './prepare-cluster.ts';
+
+/** Timeout of a whole adoption, including the waits for replication. */
+export const ADOPTION_TIMEOUT_MS = 300_000;
+
+export interface AdoptRequest {
+  /** The data directory of the running server. Null resumes an interrupted adoption with its recorded directory. */
+  readonly dataDirectory: string | null;
+  /** A superuser of the server. Null uses the name of PostgreSQL's operating system account. */
+  readonly role: string | null;
+  /**
+   * With a password, connects over TCP to the member's address. Null uses the Unix socket with `peer` authentication.
+   */
+  readonly password: string | null;
+  readonly mode: 'adopt' | 'dry-run';
+  readonly onProgress: (message: string) => void;
+}
+
+export interface AdoptionReport {
+  readonly member: string;
+  readonly role: 'primary' | 'replica';
+  readonly findings: readonly AdoptionCheck[];
+  readonly steps: readonly string[];
+  readonly outcome: 'adopted' | 'possible' | 'refused';
+}
+
+/**
+ * Inspects a running external server and, unless this is a dry run or a check refuses, makes it this machine's member.
+ * The server is not restarted and no data is copied. Calling it again resumes an interrupted adoption. Throws
+ * UnderstudyError.
+ */
+export async function adopt(config: ServiceSettings, request: AdoptRequest): Promise<AdoptionReport> {
+  const paths = clusterPaths(config.settings.data);
+  const secrets = readSecrets(config.secrets);
+  const programs = await findInstallation(config.settings);
+  await requireValidPostgresSettings(programs, config.settings, config.file);
+  const directory = memberDirectory(paths, config.name);
+  const existingRecord = await readAdoptionRecord(directory);
+  const dataDirectory = await resolveAdoptedDirectory(request, existingRecord);
+  const endpoint = await resolveAdoptionEndpoint(dataDirectory, programs.account, config, request);
+  try {
+    return await withConnection(
+      endpoint,
+      { timeoutMs: ADOPTION_TIMEOUT_MS, applicationName: 'understudy_adopt' },
+      connection =>
+        withStore(config, state =>
+          new Adoption(config, request, { paths, secrets, ...programs, existingRecord, dataDirectory, connection }).run(
+            state,
+          ),
+        ),
+    );
+  } catch (error) {
+    throw toAdoptionError(error, endpoint);
+  }
+}
+
+interface AdoptionInputs {
+  readonly paths: ClusterPaths;
+  readonly secrets: ClusterSecrets;
+  readonly provider: PostgresProvider;
+  readonly account: Account | null;
+  readonly existingRecord: AdoptionRecord | null;
+  readonly dataDirectory: string;
+  readonly connection: Connection;
+}
+
+class Adoption {
+  readonly #config: ServiceSettings;
+  readonly #request: AdoptRequest;
+  readonly #inputs: AdoptionInputs;
+
+  constructor(config: ServiceSettings, request: AdoptRequest, inputs: AdoptionInputs) {
+    this.#config = config;
+    this.#request = request;
+    this.#inputs = inputs;
+  }
+
+  async run(state: ClusterState | null): Promise<AdoptionReport> {
+    const { name, settings } = this.#config;
+    const { connection, dataDirectory, existingRecord } = this.#inputs;
+    const { superuser, superuserRole, replication, router } = this.#inputs.secrets;
+    const credentials = { superuser, superuserRole, replication, router };
+    const found = await inspectServer(connection, {
+      dataDirectory,
+      credentials,
+      host: settings.host,
+      port: settings.memberPort,
+    });
+    const leader = found.replication.kind === 'replica' ? await this.#queryPrimary(state) : null;
+    const findings = checkAdoption({
+      found,
+      options: await buildAdoptionTarget(this.#config, this.#inputs, found),
+      state,
+      leader,
+    });
+    const report = { member: name, role: found.replication.kind, findings, steps: describeSteps(this.#config, found) };
+    const refused = findings.some(({ level }) => level === 'stop');
+    if (refused || this.#request.mode === 'dry-run') return { ...report, outcome: refused ? 'refused' : 'possible' };
+    await this.#apply(found, existingRecord ?? (await buildAdoptionRecord(found)), state);
+    return { ...report, outcome: 'adopted' };
+  }
+
+  async #apply(found: InspectedServer, record: AdoptionRecord, state: ClusterState | null): Promise<void> {
+    const { paths, secrets, provider, account, connection } = this.#inputs;
+    const config = this.#config;
+    for (const folder of [paths.root, paths.run, paths.log, paths.members]) ensureDirectory(folder);
+    const lock = lockDirectory(paths.lock);
+    try {
+      writeMarker(paths, createMemberMarker(config.settings, provider));
+      const options = buildAgentOptions(config, { paths, secrets, provider, listenHost: config.settings.host });
+      const spec = await prepareServerSpec(options, provider, account, record);
+      await writeAdoptionRecord(account, options.directory, record);
+      const context: AdoptionContext = {
+        config,
+        spec,
+        record,
+        found,
+        connection,
+        onProgress: this.#request.onProgress,
+      };
+      if (found.replication.kind === 'replica') await adoptReplica(context, state!);
+      // If the cluster already exists, do not reset the settings that the primary's agent has made since: commit
+      // acknowledgements depend on them.
+      else if (!hasActiveCluster(state)) {
+        await adoptPrimary(context);
+        await this.#createCluster(state, found.systemId, found.replication.timeline);
+      }
+      await disableDebianStart(record);
+    } finally {
+      lock.release();
+    }
+  }
+
+  /** Writes the cluster's initial state into etcd. */
+  async #createCluster(expected: ClusterState | null, systemId: string, timeline: number): Promise<void> {
+    const { paths } = this.#inputs;
+    const { settings, etcd, name } = this.#config;
+    const primary = {
+      name: settings.cluster,
+      spec: buildMemberSpec(this.#config),
+      durability: durabilityFromSettings(settings),
+      systemId,
+      timeline,
+      promisedTerm: this.#promisedTerm,
+      atMs: Date.now(),
+    };
+    const next = createAdoptedState(expected, primary);
+    const store = await EtcdStore.open(etcd, () => next);
+    try {
+      if (!(await compareAndSwap(store, expected, next)))
+        throw new UnderstudyError('adoption-failed', {
+          why: 'somebody else has changed the cluster in the store meanwhile',
+        });
+    } finally {
+      await store.close();
+    }
+    const before = { ...next, rule: null, proposal: null, members: {} };
+    new EventLog(paths.events).appendChange(
+      before,
+      next,
+      `The running primary was adopted as ${name}, on timeline ${timeline}.`,
+    );
+  }
+
+  get #promisedTerm(): number {
+    return new PromiseFile(memberDirectory(this.#inputs.paths, this.#config.name)).term;
+  }
+
+  async #queryPrimary(state: ClusterState | null): Promise<PrimaryIdentification | null> {
+    const primary = state?.rule ? state.members[state.rule.primary] : undefined;
+    if (!primary || primary.id === this.#config.name) return null;
+    const { host, port } = primary;
+    return await probePrimary({ host, port, password: this.#inputs.secrets.replication, tls: this.#config.machineTls });
+  }
+}
+
+/** Describes how Understudy would run the server, for comparison with how it runs now. */
+export async function buildAdoptionTarget(
+  { name, settings, machineTls, applyDelayMs }: MemberConfig,
+  {
+    provider,
+    account,
+    secrets,
+    paths,
+  }: Pick<AdoptionInputs, 'provider' | 'account' | 'paths'> & {
+    readonly secrets: Pick<ClusterSecrets, 'superuserRole'>;
+  },
+  found: InspectedServer,
+): Promise<AdoptionOptions> {
+  const directory = memberDirectory(paths, name);
+  return {
+    member: name,
+    host: settings.host,
+    port: settings.memberPort,
+    superuserRole: secrets.superuserRole,
+    account: account ?? { uid: process.getuid?.() ?? 0, name: 'that runs this' },
+    programs: {
+      major: provider.version.major,
+      version: provider.version.text,
+      directory: provider.binDirectory,
+      refusal: await validateCompressionSupport(provider, account, found.settings),
+    },
+    directory,
+    // The member's directory will be owned by the account, so only the directories above it need checking.
+    canEnterDirectory: await canAccess(account, paths.members, 'enter'),
+    hasTls: machineTls !== null,
+    isDelayed: applyDelayMs > 0,
+    promisedTerm: new PromiseFile(directory).term,
+  };
+}
+
+/**
+ * True if the store has an unreleased cluster with a primary. The adoption checks have already verified that the
+ * primary is this member.
+ */
+function hasActiveCluster(state: ClusterState | null): boolean {
+  return state !== null && state.rule !== null && state.released === undefined;
+}
+
+/** Writes `next` only if the store still holds `expected`. Returns true if the store holds `next` afterwards. */
+async function compareAndSwap(store: EtcdStore, expected: ClusterState | null, next: ClusterState): Promise<boolean> {
+  const { revision, state } = await store.read();
+  if (JSON.stringify(state) === JSON.stringify(next)) return true;
+  return JSON.stringify(state) === JSON.stringify(expected) && (await store.change(revision, next)).kind === 'done';
+}
+
+/** Returns the real path of the running server's data directory. Throws `bad-usage` or `adoption-refused`. */
+export async function resolveAdoptedDirectory(
+  { dataDirectory }: AdoptRequest,
+  existingRecord: AdoptionRecord | null,
+): Promise<string> {
+  const configured = dataDirectory ?? existingRecord?.dataDirectory;
+  if (configured === undefined)
+    throw new UnderstudyError('bad-usage', {
+      why: '--pgdata is missing (SHOW data_directory tells you the path)',
+      help: 'understudy adopt --help',
+    });
+  const real = await realpath(configured).catch(() => configured);
+  if (existingRecord && existingRecord.dataDirectory !== real)
+    throw new UnderstudyError('adoption-refused', {
+      why: `this member has adopted ${existingRecord.dataDirectory} already`,
+    });
+  if (!(await findPostmaster(real)))
+    throw new UnderstudyError('adoption-refused', { why: `no PostgreSQL runs in ${real}` });
+  return real;
+}
+
+/** Returns the endpoint for logging in to the server before it has Understudy's roles. Throws `adoption-refused`. */
+export async function resolveAdoptionEndpoint(
+  dataDirectory: string,
+  account: Account | null,
+  { settings }: MemberConfig,
+  { role, password }: AdoptRequest,
+): Promise<Endpoint> {
+  const user = role ?? account?.name ?? userInfo().username;
+  if (password !== null) return { host: settings.host, port: settings.memberPort, user, password };
+  const file = await readPostmasterFile(dataDirectory);
+  if (!file?.port || file.socketDirectory === null)
+    throw new UnderstudyError('adoption-refused', {
+      why: `${dataDirectory}/postmaster.pid names no Unix socket: give a password in PGPASSWORD`,
+    });
+  return { host: file.socketDirectory, port: file.port, user, password: '', as: account };
+}
+
+/** Calls `use` with the store's current state, or with null if the store is empty. */
+async function withStore<T>({ etcd }: ServiceSettings, use: (state: ClusterState | null) => Promise<T>): Promise<T> {
+  const store = await EtcdStore.open(etcd, null);
+  try {
+    return await use(store === null ? null : (await store.read()).state);
+  } finally {
+    await store?.close();
+  }
+}
+
+/** Describes the steps of the adoption, in order, for the user. */
+function describeSteps(
+  { name, settings }: ServiceSettings,
+  { replication, settings: { hba_file, config_file } }: InspectedServer,
+): readonly string[] {
+  const files = [
+    `Lines at the end of ${config_file} include the settings of ${name}; the file itself stays as it is.`,
+    `Lines at the top of ${hba_file} admit Understudy's own roles; existing rules are kept.`,
+    'A reload applies them. Settings that need a restart wait for `understudy restart`.',
+  ];
+  if (replication.kind === 'primary')
+    return [
+      'The Understudy roles are created, or their passwords are set.',
+      ...files,
+      `The cluster ${settings.cluster} is created in the store with ${name} as its primary, on timeline ${replication.timeline}. Commits wait for no replica yet.`,
+    ];
+  return [
+    `A slot for ${name} is created on the primary.`,
+    ...files,
+    'It streams from the primary under its new name; the slot that it used before is dropped.',
+  ];
+}
+
+/**
+ * Converts an etcd or PostgreSQL error during adoption into an UnderstudyError. Other errors are returned unchanged.
+ */
+export function toAdoptionError(error: unknown, { host, user }: Endpoint): unknown {
+  if (error instanceof EtcdError)
+    return new UnderstudyError('store-unreachable', { why: error.message }, { cause: error });
+  if (!(error instanceof PostgresError)) return error;
+  if (error.code === 'authentication-failed')
+    return new UnderstudyError('adoption-login', { role: user ?? '', host, why: error.message }, { cause: error });
+  return new UnderstudyError('adoption-failed', { why: error.message }, { cause: error });
+}

@@ -1,0 +1,169 @@
+// The changes that adoption makes to a running primary or replica. The configuration files are rolled back if the
+// server does not work with them.
+
+import { readFile } from 'node:fs/promises';
+import type { InspectedServer } from '@understudy/core/adoption';
+import { type ClusterState, formatStreamName, UnderstudyError } from '@understudy/core/cluster';
+import { memberSlotName } from '@understudy/core/failover';
+import { ensureRoles } from '../postgres/adoption/roles.ts';
+import { takeOverConfigFiles } from '../postgres/adoption/take-over.ts';
+import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
+import { superuserLogin } from '../postgres/client/credentials.ts';
+import type { AdoptionRecord } from '../postgres/config/adoption-record.ts';
+import { rewriteFile } from '../postgres/config/rewrite-file.ts';
+import { memberTlsFiles, REPLICATION_ROLE } from '../postgres/config/settings.ts';
+import type { ServerSpec } from '../postgres/index.ts';
+import { dropSlot, ensureSlot, listSlots } from '../postgres/instance/slots.ts';
+import { pollUntil } from '../postgres/os/wait.ts';
+import type { ServiceSettings } from '../settings/service.ts';
+
+/** The inputs of the adoption steps. */
+export interface AdoptionContext {
+  readonly config: ServiceSettings;
+  readonly spec: ServerSpec;
+  readonly record: AdoptionRecord;
+  readonly found: InspectedServer;
+  readonly connection: Connection;
+  readonly onProgress: (message: string) => void;
+}
+
+const POLL_MS = 50;
+const LOGIN_TIMEOUT_MS = 30_000;
+const ATTEMPT_TIMEOUT_MS = 3000;
+const STREAM_TIMEOUT_MS = 60_000;
+
+/**
+ * Prepares a running primary for its agent: creates the roles, edits the configuration files and verifies that the
+ * agent can log in.
+ */
+export async function adoptPrimary({
+  spec,
+  record,
+  connection,
+  onProgress,
+}: Omit<AdoptionContext, 'config' | 'found'>): Promise<void> {
+  onProgress('Creating the roles.');
+  await ensureRoles(connection, spec.credentials);
+  onProgress('Adding settings and rules, and reloading.');
+  const undo = await takeOverConfigFiles(
+    spec,
+    record,
+    { synchronousNames: { kind: 'none' }, upstream: null },
+    connection,
+  );
+  await withRollback(undo, () => requireLogin(memberEndpoint(spec)));
+}
+
+/**
+ * Makes a running replica stream from the cluster's primary under its member name. The new slot is created first, so
+ * that no needed WAL is removed, and the previous slot is dropped last. If streaming does not start in time, the files
+ * are restored.
+ */
+export async function adoptReplica(
+  { config, spec, record, found, connection, onProgress }: AdoptionContext,
+  state: ClusterState,
+): Promise<void> {
+  const rule = state.rule!;
+  const { host, port } = state.members[rule.primary]!;
+  const tls = memberTlsFiles(spec.settings);
+  const primaryEndpoint: Endpoint = { host, port, user: REPLICATION_ROLE, password: spec.credentials.replication, tls };
+  const slot = memberSlotName(config.name);
+  onProgress(`Making the slot ${slot} on ${rule.primary}.`);
+  const makeSlot = (): Promise<void> =>
+    withConnection(primaryEndpoint, { timeoutMs: LOGIN_TIMEOUT_MS }, primary => ensureSlot(primary, slot));
+  await makeSlot();
+  onProgress('Adding settings and rules, and reloading.');
+  const applicationName = formatStreamName(config.name, rule.term);
+  const upstream = { host, port, applicationName, slotName: slot };
+  const undo = await takeOverConfigFiles(spec, record, { synchronousNames: { kind: 'blocked' }, upstream }, connection);
+  await withRollback(undo, async () => {
+    await requireLogin(memberEndpoint(spec));
+    onProgress(`Waiting until it streams from ${rule.primary}.`);
+    await requireStream(connection, slot, rule.primary, makeSlot);
+  });
+  const former = record.formerSlot;
+  if (former === null || former === slot) return;
+  onProgress(`Dropping the slot ${former} on ${rule.primary}.`);
+  const drop = async (primary: Connection): Promise<true | null> => {
+    const existing = (await listSlots(primary, found.major)).find(
+      ({ name, kind }) => name === former && kind === 'physical',
+    );
+    if (existing?.active) return null;
+    if (existing) await dropSlot(primary, former);
+    return true;
+  };
+  // The previous walsender takes a moment to exit. A slot that stays active now belongs to another server and is not
+  // dropped.
+  await pollUntil(() => withConnection(primaryEndpoint, { timeoutMs: LOGIN_TIMEOUT_MS }, drop), {
+    intervalMs: POLL_MS,
+    timeoutMs: LOGIN_TIMEOUT_MS,
+  });
+}
+
+/** Runs `work`, and calls `undo` if it fails, so that the server continues as before. */
+async function withRollback(undo: () => Promise<void>, work: () => Promise<void>): Promise<void> {
+  try {
+    await work();
+  } catch (error) {
+    await undo();
+    throw error;
+  }
+}
+
+/** Waits until the replica streams through `slot`. Throws `adoption-failed` on timeout. */
+async function requireStream(
+  connection: Connection,
+  slot: string,
+  primary: string,
+  makeSlot: () => Promise<void>,
+): Promise<void> {
+  const streams = await pollUntil(
+    async () => {
+      const [rows] = await connection.query(
+        "SELECT slot_name FROM pg_catalog.pg_stat_wal_receiver WHERE status = 'streaming'",
+      );
+      if (rows?.[0]?.['slot_name'] === slot) return true;
+      // The primary's agent does not know this member yet, and drops its slot if it finds it inactive.
+      await makeSlot();
+      return null;
+    },
+    { intervalMs: POLL_MS, timeoutMs: STREAM_TIMEOUT_MS },
+  );
+  if (streams !== null) return;
+  throw new UnderstudyError('adoption-failed', {
+    why: `it did not stream from ${primary} within ${STREAM_TIMEOUT_MS} ms; its files were put back`,
+  });
+}
+
+/** Returns the endpoint that the member's agent will connect to. */
+function memberEndpoint({ settings, credentials }: AdoptionContext['spec']): Endpoint {
+  return { host: settings.listenAddress, port: settings.port, ...superuserLogin(credentials) };
+}
+
+/**
+ * Retries the login, because a reload takes a moment and a replica must first replay the role's creation. Throws
+ * `adoption-failed` on timeout.
+ */
+async function requireLogin(endpoint: Endpoint): Promise<void> {
+  let why = '';
+  const login = (): Promise<true | null> =>
+    withConnection(endpoint, { timeoutMs: ATTEMPT_TIMEOUT_MS }, connection => connection.query('SELECT 1')).then(
+      () => true as const,
+      (error: Error) => {
+        why = error.message;
+        return null;
+      },
+    );
+  const done = await pollUntil(login, { intervalMs: POLL_MS, timeoutMs: LOGIN_TIMEOUT_MS });
+  if (done === null)
+    throw new UnderstudyError('adoption-failed', {
+      why: `${endpoint.user} cannot log in: ${why}; its files were put back`,
+    });
+}
+
+/** Stops Debian from starting the server at boot, when another member may be the primary. */
+export async function disableDebianStart({ startFile }: AdoptionRecord): Promise<void> {
+  if (startFile === null) return;
+  const text = await readFile(startFile, 'utf8');
+  await rewriteFile(startFile, text.replace(/^(\s*)auto\b/m, '$1disabled'));
+}

@@ -1,0 +1,43 @@
+// Builds the options of the agent process for a member of a multi-machine cluster.
+
+import type { AgentOptions } from '../agent/messages.ts';
+import { BINARY_COPY_DIRECTORY, type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
+import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
+import type { PostgresProvider } from '../postgres/index.ts';
+import type { ServiceSettings } from '../settings/service.ts';
+import { readSourcePassword } from './standby-source.ts';
+
+/** The part of a member's configuration that concerns its PostgreSQL server. */
+export type MemberConfig = Pick<ServiceSettings, 'name' | 'settings' | 'applyDelayMs' | 'machineTls'>;
+
+interface MachineResources {
+  readonly paths: ClusterPaths;
+  readonly secrets: ClusterSecrets;
+  readonly provider: PostgresProvider;
+  /** The address that PostgreSQL listens on. */
+  readonly listenHost: string;
+}
+
+/** Combines the member's configuration file and secrets into the agent's options. */
+export function buildAgentOptions(
+  { name, settings, applyDelayMs, machineTls }: MemberConfig,
+  { paths, secrets, provider, listenHost }: MachineResources,
+): AgentOptions {
+  const { superuser, superuserRole, replication, router } = secrets;
+  return {
+    member: name,
+    host: listenHost,
+    port: settings.memberPort,
+    directory: memberDirectory(paths, name),
+    provider:
+      provider.kind === 'embedded' ? { kind: 'embedded' } : { kind: 'system', binDirectory: provider.binDirectory },
+    binaryCopies: BINARY_COPY_DIRECTORY,
+    credentials: { superuser, superuserRole, replication, router, ...readSourcePassword(settings) },
+    failover: settings.failover,
+    idleDelayMs: { primary: 0, replica: 0 },
+    postgres: settings.postgres,
+    repository: settings.repository,
+    applyDelayMs,
+    tls: machineTls,
+  };
+}

@@ -1,0 +1,130 @@
+// Derives the archive's entry in the cluster state and the archiver's options from the settings, and selects the
+// servers that the archiver reads from.
+
+import { randomUUID } from 'node:crypto';
+import { resolve } from 'node:path';
+import type { ArchiveStatus } from '@understudy/core/archive';
+import {
+  type ArchiveSpec,
+  type ClusterState,
+  type MemberId,
+  type MemberReport,
+  type MemberSpec,
+  parseDuration,
+  type Settings,
+  type Store,
+  UnderstudyError,
+} from '@understudy/core/cluster';
+import { Archive } from '../archive/archive.ts';
+import type { ArchiverOptions, ArchiverServer, ArchiverTopology } from '../archive/messages.ts';
+import { openArchiveStorage } from '../archive/storage/open.ts';
+import { BINARY_COPY_DIRECTORY, type ClusterPaths } from '../cluster-dir/paths.ts';
+import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
+import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
+import type { PostgresProvider } from '../postgres/install/provider.ts';
+
+/** The value of `backups.to` that disables the archive. */
+const NONE = 'none';
+
+/**
+ * Returns the archive for the cluster state. If the settings name none, the stored one is kept, so a later `up` without
+ * the flag continues archiving.
+ */
+export function resolveArchiveSpec(
+  stored: ArchiveSpec | undefined,
+  { backups: { to } }: Settings,
+): ArchiveSpec | undefined {
+  if (to === null) return stored;
+  const location = to === NONE ? null : to.startsWith('s3://') ? to : resolve(to);
+  return stored?.to === location ? stored : { id: stored?.id ?? randomUUID(), to: location };
+}
+
+/**
+ * Records in the state that the archive has received data. If this fails, the caller retries on the archiver's next
+ * status message.
+ */
+export async function markArchiveBegun(store: Store, { to }: ArchiveStatus): Promise<void> {
+  const { revision, state } = await store.read();
+  const { archive } = state;
+  if (archive?.to && !archive.begun && archive.to.startsWith(to.replace(/\/$/, '')))
+    await store.change(revision, { ...state, archive: { ...archive, begun: true } });
+}
+
+/**
+ * Prevents a cluster from writing into another cluster's archive. Unreachable storage is left for the archiver to
+ * report. Throws `archive-foreign`.
+ */
+export async function requireOwnArchive(archive: ArchiveSpec | undefined): Promise<void> {
+  if (!archive?.to) return;
+  const found = await openArchiveStorage(archive.to)
+    .then(storage => Archive.find(storage))
+    .catch(() => null);
+  if (found && found.owner.id !== archive.id)
+    throw new UnderstudyError('archive-foreign', { path: archive.to, owner: found.owner.cluster });
+}
+
+/**
+ * Returns null if the cluster has no archive. `tls` is this machine's certificate, for connecting to members on other
+ * machines.
+ */
+export function buildArchiverOptions(
+  { archive, name }: ClusterState,
+  { backups }: Settings,
+  { secrets, provider, paths, tls }: ArchiverResources,
+): ArchiverOptions | null {
+  if (!archive?.to) return null;
+  const { token: _, ...credentials } = secrets;
+  return {
+    to: archive.to,
+    archiveId: archive.id,
+    isNew: archive.begun !== true,
+    cluster: name,
+    credentials,
+    tls,
+    backupIntervalMs: parseDuration(backups.every)!,
+    retentionMs: parseDuration(backups.keep)!,
+    verifyIntervalMs: parseDuration(backups.prove)!,
+    verifyOptions: {
+      directory: paths.restoreVerification,
+      provider:
+        provider.kind === 'embedded' ? { kind: 'embedded' } : { kind: 'system', binDirectory: provider.binDirectory },
+      binaryCopies: BINARY_COPY_DIRECTORY,
+    },
+  };
+}
+
+interface ArchiverResources {
+  readonly secrets: ClusterSecrets;
+  readonly provider: PostgresProvider;
+  readonly paths: ClusterPaths;
+  readonly tls: TlsFilePaths | null;
+}
+
+/**
+ * Returns the primary, once its term is established, and the streaming replicas. Delayed replicas are excluded, so that
+ * no base backup is taken from them. `localMember` is this machine's member, or null if all members are local.
+ */
+export function selectArchivedServers(
+  { rule, members, released }: ClusterState,
+  reports: ReadonlyMap<MemberId, MemberReport>,
+  localMember: MemberId | null,
+): ArchiverTopology {
+  if (released) return { primary: null, replicas: [] };
+  const toServer = ({ id, host, port }: MemberSpec): ArchiverServer => ({
+    id,
+    host,
+    port,
+    isLocal: localMember === null || id === localMember,
+  });
+  const primary = rule?.established ? members[rule.primary] : undefined;
+  const isReplica = ({ id, applyDelayMs }: MemberSpec): boolean => {
+    const server = reports.get(id)?.server;
+    return (
+      id !== rule?.primary && applyDelayMs === 0 && server?.kind === 'replica' && server.receiver?.streaming === true
+    );
+  };
+  return {
+    primary: primary ? toServer(primary) : null,
+    replicas: Object.values(members).filter(isReplica).map(toServer),
+  };
+}

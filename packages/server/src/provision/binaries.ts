@@ -1,0 +1,114 @@
+// Finds the PostgreSQL binaries and the account to run them with, and installs them from conda-forge if configured.
+
+import { existsSync } from 'node:fs';
+import { join } from 'node:path';
+import type { Settings } from '@understudy/core/cluster';
+import type { DirectoryMarker } from '../cluster-dir/directory.ts';
+import { BINARY_COPY_DIRECTORY } from '../cluster-dir/paths.ts';
+import type { ProgressListener } from '../cluster-dir/progress.ts';
+import { toUserError } from '../cluster-dir/user-errors.ts';
+import { condaEnvironmentPath, ensureCondaBinaries, findCondaInstaller } from '../postgres/install/conda.ts';
+import { embeddedProvider, type PostgresProvider, systemProvider } from '../postgres/install/provider.ts';
+import { type Account, chooseAccount } from '../postgres/os/account.ts';
+import type { LoadedSettings } from '../settings/load.ts';
+
+/** The binaries and the operating system account that PostgreSQL runs with. */
+export interface PostgresInstallation {
+  readonly account: Account | null;
+  readonly provider: PostgresProvider;
+}
+
+/** How often progress is reported during an installation. */
+const HEARTBEAT_MS = 10_000;
+
+/** The settings that select the binaries. */
+type BinarySettings = Pick<Settings, 'provider' | 'binDir' | 'postgresMajor'>;
+
+/** The default for conda-forge. The embedded provider has its own. */
+const DEFAULT_MAJOR = 18;
+
+/** Returns the settings of the binaries that created the cluster's data. */
+export function binarySettingsFromMarker({ provider, binDir, major }: DirectoryMarker): BinarySettings {
+  return { provider, binDir: binDir ?? null, postgresMajor: major };
+}
+
+/**
+ * Returns the settings with the binaries that the cluster was created with, unless others are configured explicitly.
+ */
+export function withClusterBinaries({ settings, sources }: LoadedSettings, marker: DirectoryMarker): Settings {
+  const recorded = binarySettingsFromMarker(marker);
+  const isExplicit = sources.has('provider') || sources.has('binDir');
+  return {
+    ...settings,
+    ...(isExplicit ? {} : recorded),
+    postgresMajor: settings.postgresMajor ?? recorded.postgresMajor,
+  };
+}
+
+/** Finds the account and the binaries, and reports progress if they must be installed first. Throws UnderstudyError. */
+export async function findInstallation(
+  settings: BinarySettings,
+  progress: ProgressListener = () => undefined,
+): Promise<PostgresInstallation> {
+  let heartbeat: NodeJS.Timeout | null = null;
+  try {
+    const account = await chooseAccount();
+    const missing = findMissingCondaInstall(settings, account);
+    const report = (state: 'begin' | 'progress' | 'done', message: string): void =>
+      progress({ kind: 'step', step: 'install', state, message });
+    const what = `PostgreSQL ${missing?.major} from conda-forge`;
+    if (missing !== null) {
+      report('begin', `installing ${what}`);
+      heartbeat = setInterval(() => report('progress', `still installing ${what}`), HEARTBEAT_MS);
+    }
+    const provider = await findProvider(settings, account);
+    if (missing !== null) report('done', `${what} is installed`);
+    return { account, provider };
+  } catch (error) {
+    throw toUserError(error, {});
+  } finally {
+    if (heartbeat !== null) clearInterval(heartbeat);
+  }
+}
+
+/**
+ * If `findInstallation` would first have to install PostgreSQL from conda-forge, returns the version and the installer
+ * (null if none is found). Otherwise returns null.
+ */
+export function findMissingCondaInstall(
+  { provider, postgresMajor }: BinarySettings,
+  account: Account | null,
+): { major: number; installer: string | null } | null {
+  const major = postgresMajor ?? DEFAULT_MAJOR;
+  if (provider !== 'conda' || existsSync(condaEnvironmentPath(major, account))) return null;
+  return { major, installer: findCondaInstaller() };
+}
+
+async function findProvider(
+  { provider, binDir, postgresMajor }: BinarySettings,
+  account: Account | null,
+): Promise<PostgresProvider> {
+  switch (provider) {
+    case 'embedded':
+      return await embeddedProvider({
+        account,
+        copyDirectory: BINARY_COPY_DIRECTORY,
+        major: postgresMajor ?? undefined,
+      });
+    case 'system':
+      return await systemProvider(binDir ?? systemBinDirectory(postgresMajor), account);
+    case 'conda':
+      return await systemProvider(await ensureCondaBinaries(postgresMajor ?? DEFAULT_MAJOR, account), account);
+  }
+}
+
+/** Finds the newest PostgreSQL, or the given major version, in Debian's locations or those of a source installation. */
+function systemBinDirectory(major: number | null): string {
+  const candidates = (major === null ? [19, 18, 17, 16, 15, 14] : [major]).map(
+    major => `/usr/lib/postgresql/${major}/bin`,
+  );
+  return (
+    [...candidates, '/usr/local/pgsql/bin', '/usr/bin'].find(path => existsSync(join(path, 'postgres'))) ??
+    '/usr/lib/postgresql'
+  );
+}

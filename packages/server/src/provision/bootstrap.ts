@@ -1,0 +1,90 @@
+// Decides how a member bootstraps a multi-machine cluster when etcd is empty: create the initial state, optionally with
+// data from an archive, or wait.
+
+import { randomUUID } from 'node:crypto';
+import { existsSync } from 'node:fs';
+import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
+import type { AgentOptions } from '../agent/messages.ts';
+import { prepareServerSpec } from '../agent/server-spec.ts';
+import { estimateRestoreBytes } from '../archive/recovery-plan.ts';
+import { requireDiskSpace } from '../cluster-dir/directory.ts';
+import { createInitialState, durabilityFromSettings } from '../cluster-dir/members.ts';
+import type { ClusterPaths } from '../cluster-dir/paths.ts';
+import type { ProgressListener } from '../cluster-dir/progress.ts';
+import { readSecretGenerations } from '../cluster-dir/secrets.ts';
+import { readPersistedState } from '../cluster-dir/state-copy.ts';
+import { readControlFile } from '../postgres/formats/control-file.ts';
+import { removeMemberDirectory } from '../postgres/instance/fence.ts';
+import type { ServiceSettings } from '../settings/service.ts';
+import { writeFileDurably } from '../store/durable-file.ts';
+import { requireOwnArchive, resolveArchiveSpec } from './archive-config.ts';
+import type { PostgresInstallation } from './binaries.ts';
+import { buildMemberSpec, withMember } from './membership.ts';
+import type { BootstrapPlan } from './open-store.ts';
+import { formatOrigin, resolveOrigin, restoreFromOrigin } from './origin.ts';
+import { initialStandbyState } from './standby-source.ts';
+
+interface MemberResources extends PostgresInstallation {
+  readonly paths: ClusterPaths;
+  readonly agent: AgentOptions;
+}
+
+/** Returns what this member does if etcd has no cluster. `onProgress` receives descriptions of slow steps. */
+export function planBootstrap(
+  config: ServiceSettings,
+  resources: MemberResources,
+  onProgress: (what: string) => void,
+  stop: AbortSignal,
+): BootstrapPlan {
+  const { name, restore, settings } = config;
+  // A former member must not create a new cluster: that would lose data that only the other members have.
+  const { copy, promisedTerm } = readPersistedState(resources.paths, name);
+  if (promisedTerm > 0 || (copy?.rule && existsSync(resources.agent.directory)))
+    return {
+      kind: 'wait',
+      why: `etcd has no cluster, but ${name} was a member of one. If etcd has lost its data, run \`understudy machine recover\` on one machine`,
+    };
+  if (restore !== null && restore.by !== name)
+    return { kind: 'wait', why: `${restore.by} has not restored the data yet` };
+  const state = async (): Promise<ClusterState> => {
+    const empty = {
+      ...createInitialState(settings.cluster, [], durabilityFromSettings(settings)),
+      ...initialStandbyState(settings),
+    };
+    // Once the state has a system identifier, no member runs initdb.
+    const systemId = restore && (await restoreData(config, restore, resources, onProgress, stop));
+    return withMember(
+      { ...empty, id: randomUUID(), systemId, secretsGeneration: readSecretGenerations(config.secrets).generation },
+      buildMemberSpec(config),
+    );
+  };
+  return { kind: 'begin', state };
+}
+
+/**
+ * Restores the member's data directory from the archive and returns its system identifier. Throws `archive-unusable`,
+ * `archive-foreign` or `moment-unreachable`.
+ */
+async function restoreData(
+  { settings }: ServiceSettings,
+  { from, at }: NonNullable<ServiceSettings['restore']>,
+  { paths, agent, provider, account }: MemberResources,
+  onProgress: (what: string) => void,
+  signal: AbortSignal,
+): Promise<string> {
+  await requireOwnArchive(resolveArchiveSpec(undefined, settings));
+  const origin = await resolveOrigin({ kind: 'archive', from, target: at });
+  // Data left by an earlier attempt may be for another recovery target. No cluster has used it, so it is safe to
+  // remove.
+  if (existsSync(paths.copyMarker)) await removeMemberDirectory(agent.directory);
+  const spec = await prepareServerSpec(agent, provider, account, null);
+  if (existsSync(spec.paths.dataDirectory)) throw new UnderstudyError('restore-into-existing', { path: paths.root });
+  if (origin.kind === 'archive')
+    requireDiskSpace(paths.root, 1, await estimateRestoreBytes(origin.archive, origin.plan));
+  writeFileDurably(paths.copyMarker, `${formatOrigin(origin)}\n`);
+  const progress: ProgressListener = step => {
+    if (step.kind === 'step' && (step.state === 'begin' || step.state === 'done')) onProgress(step.message);
+  };
+  await restoreFromOrigin(spec, origin, { progress, timeline: null, paths, signal });
+  return (await readControlFile(spec.paths.dataDirectory)).systemId;
+}

@@ -1,0 +1,40 @@
+// Keeps the TLS certificates of the etcd connection up to date with their files.
+
+import { watchFiles } from '../cluster-dir/watch-files.ts';
+import { readEtcdTls, type ServiceSettings } from '../settings/service.ts';
+import type { EtcdTls } from '../store/etcd/gateway.ts';
+import type { EtcdStore, EtcdStoreOptions } from '../store/etcd/store.ts';
+
+type EtcdSettings = Pick<ServiceSettings, 'etcd' | 'etcdTls'>;
+
+/**
+ * Returns the etcd options with the current content of the certificate files. If they cannot be read, the content from
+ * when the settings were loaded is used.
+ */
+export function currentEtcdOptions({ etcd, etcdTls }: EtcdSettings): EtcdStoreOptions {
+  if (etcdTls === null) return etcd;
+  try {
+    return { ...etcd, tls: readEtcdTls(etcdTls) };
+  } catch {
+    return etcd;
+  }
+}
+
+/**
+ * Watches the certificate and CA files and uses renewed ones for new connections. If etcd rejects them, `warn` is
+ * called and the previous ones stay in use. Returns a function that stops watching.
+ */
+export function watchEtcdCertificate(
+  store: Pick<EtcdStore, 'useTls'>,
+  { etcd, etcdTls }: EtcdSettings,
+  warn: (message: string) => void,
+  intervalMs?: number,
+): () => void {
+  if (etcdTls === null || etcd.tls === null) return () => undefined;
+  return watchFiles<EtcdTls>(etcd.tls, {
+    read: () => readEtcdTls(etcdTls),
+    apply: tls => store.useTls(tls),
+    warn: why => warn(`etcd is shown the certificate as it was: ${why}`),
+    ...(intervalMs === undefined ? {} : { intervalMs }),
+  });
+}

@@ -1,0 +1,226 @@
+// The origin of a new cluster's data: a backup, a running server or an archive. Validates the origin first, and then
+// creates the first member's data directory from it.
+
+import {
+  formatRecoveryTargetTime,
+  type RecoveryPlan,
+  type RecoveryPlanError,
+  type RecoveryPlanResult,
+  type RecoveryTarget,
+} from '@understudy/core/archive';
+import { formatLsn, UnderstudyError } from '@understudy/core/cluster';
+import { Archive } from '../archive/archive.ts';
+import { type RecoveryOutcome, restoreToTarget } from '../archive/point-in-time-recovery.ts';
+import { formatWalGap } from '../archive/recovery-plan.ts';
+import { openArchiveStorage } from '../archive/storage/open.ts';
+import { ArchiveError } from '../archive/storage/storage.ts';
+import type { FollowFilePaths } from '../cluster-dir/follow-file.ts';
+import type { ProgressListener } from '../cluster-dir/progress.ts';
+import { toBackupError } from '../cluster-dir/user-errors.ts';
+import type { Endpoint } from '../postgres/client/connection.ts';
+import type { ServerSpec } from '../postgres/config/spec.ts';
+import { readBackupInfo } from '../postgres/datadir/backup.ts';
+import { restoreBackup } from '../postgres/datadir/restore.ts';
+import { PostgresError } from '../postgres/os/errors.ts';
+import { sleep } from '../waiting.ts';
+import { type ImportSource, importServer, inspectImportSource } from './import-server.ts';
+
+/** A running cluster archives everything within this time, even when it is idle. */
+const ARCHIVE_WAIT_MS = 15_000;
+const POLL_INTERVAL_MS = 500;
+
+/** The source of a new cluster's initial data. */
+export type DataOrigin =
+  /** A directory written by `backup create`. */
+  | { readonly kind: 'backup'; readonly directory: string }
+  /** A running external server, as it is now or, if followed, as it is when `switch` is run. */
+  | { readonly kind: 'server'; readonly endpoint: Endpoint; readonly isFollowed: boolean }
+  /** A recovery target in an archive, which is a directory or `s3://bucket/prefix`. */
+  | { readonly kind: 'archive'; readonly from: string; readonly target: RecoveryTarget };
+
+/** An origin that has been validated, before anything is created. */
+export type ResolvedOrigin =
+  | { readonly kind: 'backup'; readonly directory: string }
+  | { readonly kind: 'server'; readonly server: ImportSource; readonly isFollowed: boolean }
+  | {
+      readonly kind: 'archive';
+      readonly archive: Archive;
+      readonly target: RecoveryTarget;
+      readonly plan: RecoveryPlan;
+    };
+
+/**
+ * Validates the origin and, for an archive, plans the recovery. Throws `bad-backup`, `server-uncopyable`,
+ * `archive-unusable` or `moment-unreachable`.
+ */
+export async function resolveOrigin(origin: DataOrigin): Promise<ResolvedOrigin> {
+  if (origin.kind === 'server') return { ...origin, server: await inspectImportSource(origin.endpoint) };
+  if (origin.kind === 'backup') {
+    await readBackupInfo(origin.directory).catch((error: unknown) => {
+      throw toBackupError(error, origin.directory);
+    });
+    return origin;
+  }
+  const { from, target } = origin;
+  return await withArchiveErrors(from, async () => {
+    const archive = await Archive.find(await openArchiveStorage(from));
+    if (archive === null)
+      throw new UnderstudyError('archive-unusable', { path: from, why: 'it does not contain an Understudy archive' });
+    const result = await planWhenArchived(archive, target);
+    if (!result.ok)
+      throw new UnderstudyError('moment-unreachable', {
+        moment: describeRecoveryTarget(target),
+        why: describePlanError(result.fault),
+      });
+    const { plan } = result;
+    if (target.kind === 'newest' && plan.endsAtGap)
+      throw new UnderstudyError('moment-unreachable', {
+        moment: describeRecoveryTarget(target),
+        why: formatWalGap(plan),
+      });
+    return { kind: 'archive', archive, target, plan };
+  });
+}
+
+/** Plans the recovery. If the target is only seconds old, waits for a running cluster to archive it. */
+async function planWhenArchived(archive: Archive, target: RecoveryTarget): Promise<RecoveryPlanResult> {
+  for (const end = performance.now() + ARCHIVE_WAIT_MS; ; ) {
+    const result = await archive.plan(target);
+    const agoMs = target.kind === 'time' ? Date.now() - target.atMs : Number.POSITIVE_INFINITY;
+    if (
+      result.ok ||
+      result.fault.kind !== 'after-last' ||
+      agoMs < 0 ||
+      agoMs > 2 * ARCHIVE_WAIT_MS ||
+      performance.now() > end
+    )
+      return result;
+    await sleep(POLL_INTERVAL_MS);
+  }
+}
+
+/** Returns the origin's location for messages, without secrets. */
+export function formatOrigin(origin: ResolvedOrigin): string {
+  switch (origin.kind) {
+    case 'backup':
+      return origin.directory;
+    case 'server':
+      return origin.server.title;
+    case 'archive':
+      return origin.archive.storage.displayName;
+    default:
+      return origin satisfies never;
+  }
+}
+
+export interface RestoreContext {
+  readonly progress: ProgressListener;
+  /** The lowest timeline on which data restored from an archive may continue; null for any. */
+  readonly timeline: number | null;
+  readonly paths: FollowFilePaths;
+  /**
+   * The SQL to run on data restored from an archive. By default, the statements that turn it into a separate cluster.
+   */
+  readonly statements?: readonly string[];
+  readonly signal?: AbortSignal;
+}
+
+/**
+ * Creates the member's data directory from the origin. Returns where recovery ended for an archive, and null otherwise.
+ * Throws UnderstudyError.
+ */
+export async function restoreFromOrigin(
+  spec: ServerSpec,
+  origin: ResolvedOrigin,
+  context: RestoreContext,
+): Promise<RecoveryOutcome | null> {
+  const { progress, timeline, statements, signal } = context;
+  if (origin.kind === 'backup') {
+    await restoreBackup(spec, origin.directory).catch((error: unknown) => {
+      throw toBackupError(error, origin.directory);
+    });
+    return null;
+  }
+  if (origin.kind === 'server') {
+    await importServer(spec, origin.server, { ...context, isFollowed: origin.isFollowed });
+    return null;
+  }
+  const { archive, target, plan } = origin;
+  const message = `restoring ${describeRecoveryTarget(target)}`;
+  progress({ kind: 'step', step: 'restore', state: 'begin', message });
+  const onProgress = (bytesDone: number, bytesTotal: number): void =>
+    progress({ kind: 'step', step: 'restore', state: 'progress', bytesDone, bytesTotal, message });
+  try {
+    const options = {
+      plan,
+      recoveryTarget: target,
+      timeline,
+      onProgress,
+      ...(statements && { statements }),
+      ...(signal && { signal }),
+    };
+    const recovered = await withArchiveErrors(archive.storage.displayName, () =>
+      restoreToTarget(spec, archive, options),
+    );
+    progress({
+      kind: 'step',
+      step: 'restore',
+      state: 'done',
+      message: `data restored: ${describeRecoveredData(recovered)}`,
+    });
+    return recovered;
+  } catch (error) {
+    progress({ kind: 'step', step: 'restore', state: 'failed', message });
+    throw error;
+  }
+}
+
+async function withArchiveErrors<T>(path: string, work: () => Promise<T>): Promise<T> {
+  try {
+    return await work();
+  } catch (error) {
+    if (error instanceof ArchiveError && error.code === 'archive-gap')
+      throw new UnderstudyError('moment-unreachable', { moment: 'this moment', why: error.message }, { cause: error });
+    if (error instanceof ArchiveError)
+      throw new UnderstudyError('archive-unusable', { path, why: error.message }, { cause: error });
+    throw error instanceof PostgresError ? toBackupError(error, path) : error;
+  }
+}
+
+export function describeRecoveryTarget(target: RecoveryTarget): string {
+  switch (target.kind) {
+    case 'newest':
+      return 'the newest state in the archive';
+    case 'time':
+      return `${formatRecoveryTargetTime(target).replace(/[.]?0*[+]00$/, '')} UTC`;
+    case 'lsn':
+      return `WAL position ${formatLsn(target.lsn)}`;
+    default:
+      return target satisfies never;
+  }
+}
+
+const formatUtcTime = (ms: number): string => `${new Date(ms).toISOString().replace('T', ' ').slice(0, 19)} UTC`;
+
+function describePlanError(fault: RecoveryPlanError): string {
+  switch (fault.kind) {
+    case 'empty':
+      return 'the archive does not have a complete base backup yet';
+    case 'before-first':
+      return `the earliest possible moment is ${formatUtcTime(fault.firstMs)} (${formatLsn(fault.firstLsn)})`;
+    case 'after-last':
+      return `the archive ends at ${formatUtcTime(fault.lastMs)} (${formatLsn(fault.lastLsn)})`;
+    default:
+      return fault satisfies never;
+  }
+}
+
+/** Describes where recovery ended, as a sentence without the final period. */
+export function describeRecoveredData({ lastCommit, stoppedBefore }: RecoveryOutcome): string {
+  const last =
+    lastCommit === null
+      ? 'nothing was committed after the base backup'
+      : `the last transaction in it was committed at ${lastCommit}`;
+  if (stoppedBefore === null) return last;
+  return `${last}; transaction ${stoppedBefore.transaction}, of ${stoppedBefore.committed}, is the first one that is not included`;
+}

@@ -1,0 +1,276 @@
+// Prepares the directory of a single-machine cluster before the supervisor starts: validates the settings, takes the
+// lock, cleans up after crashes, and creates or loads the state and the secrets.
+
+import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs';
+import { join } from 'node:path';
+import { type ClusterState, type MemberSpec, type Settings, UnderstudyError } from '@understudy/core/cluster';
+import type { RecoveryOutcome } from '../archive/point-in-time-recovery.ts';
+import { estimateRestoreBytes } from '../archive/recovery-plan.ts';
+import { requireCompleteAdoption } from '../cluster-dir/adopted-server.ts';
+import {
+  type DirectoryMarker,
+  ensureDirectory,
+  hasCluster,
+  hasMemberData,
+  inspectDirectory,
+  requireDiskSpace,
+  requireMajorVersion,
+  writeMarker,
+} from '../cluster-dir/directory.ts';
+import { removeFollowFiles } from '../cluster-dir/follow-file.ts';
+import { type DirectoryLock, findLockHolder, lockDirectory } from '../cluster-dir/lock.ts';
+import { createInitialState, createMemberSpec, durabilityFromSettings } from '../cluster-dir/members.ts';
+import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
+import { choosePort } from '../cluster-dir/ports.ts';
+import type { ProgressListener } from '../cluster-dir/progress.ts';
+import { clearRestartRequest } from '../cluster-dir/restart-request.ts';
+import { type ClusterSecrets, createSecrets, readSecrets } from '../cluster-dir/secrets.ts';
+import { rollBackSwap } from '../cluster-dir/swap.ts';
+import { SUPERUSER } from '../postgres/client/credentials.ts';
+import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
+import type { ServerSpec } from '../postgres/config/spec.ts';
+import { validateSettings } from '../postgres/config/validate.ts';
+import { memberPaths } from '../postgres/formats/layout.ts';
+import type { PostgresProvider } from '../postgres/install/provider.ts';
+import { removeMemberDirectory } from '../postgres/instance/fence.ts';
+import { type Account, chownToAccount } from '../postgres/os/account.ts';
+import type { LoadedSettings } from '../settings/load.ts';
+import { writeFileDurably } from '../store/durable-file.ts';
+import { EmbeddedStore } from '../store/embedded.ts';
+import { requireOwnArchive, resolveArchiveSpec } from './archive-config.ts';
+import { findInstallation, type PostgresInstallation, withClusterBinaries } from './binaries.ts';
+import { chooseImportMethod } from './import-server.ts';
+import { type DataOrigin, formatOrigin, type ResolvedOrigin, resolveOrigin, restoreFromOrigin } from './origin.ts';
+import { removeStagedRestore } from './restore.ts';
+import { initialStandbyState, readStandbySettings, requireUsableSource, updateStandbySpec } from './standby-source.ts';
+
+/** A validated and locked cluster directory, with everything needed to run the cluster. */
+export interface PreparedCluster {
+  readonly paths: ClusterPaths;
+  readonly lock: DirectoryLock;
+  readonly store: EmbeddedStore;
+  readonly secrets: ClusterSecrets;
+  readonly provider: PostgresProvider;
+  readonly account: Account | null;
+  readonly ports: { readonly router: number; readonly http: number };
+  readonly created: boolean;
+  /** Where recovery ended, for a new cluster restored from an archive; otherwise null. */
+  readonly restored: RecoveryOutcome | null;
+}
+
+export interface PrepareOptions {
+  /** The source of a new cluster's initial data; null for an empty cluster. */
+  readonly origin: DataOrigin | null;
+  readonly progress: ProgressListener;
+  /** Aborts the import of a server, which may take hours. */
+  readonly signal?: AbortSignal;
+}
+
+/**
+ * Resumes an existing cluster or creates the files of a new one. For a new cluster all checks run before the first
+ * write, so invalid input changes nothing. Existing state is read only under the lock, because another supervisor could
+ * still change it before. If there is an origin, the first member's data is created from it. Throws UnderstudyError.
+ */
+export async function prepareCluster(
+  loaded: LoadedSettings,
+  directory: string,
+  options: PrepareOptions = { origin: null, progress: () => undefined },
+): Promise<PreparedCluster> {
+  const { origin } = options;
+  const paths = clusterPaths(directory);
+  if (origin !== null && hasCluster(paths)) throw new UnderstudyError('restore-into-existing', { path: paths.root });
+  if (origin === null && existsSync(paths.copyMarker) && !existsSync(paths.state))
+    throw new UnderstudyError('copy-unfinished', {
+      path: paths.root,
+      server: readFileSync(paths.copyMarker, 'utf8').trim(),
+    });
+  const content = inspectDirectory(paths);
+  requireCompleteAdoption(paths);
+  const isNew = content.kind === 'new';
+  const inspected = origin === null ? null : await resolveOrigin(origin);
+  const server = inspected?.kind === 'server' ? inspected.server : null;
+  const baseSettings = content.kind === 'ours' ? withClusterBinaries(loaded, content.marker) : loaded.settings;
+  const effective = { ...baseSettings, postgresMajor: baseSettings.postgresMajor ?? server?.major ?? null };
+  const programs = await findInstallation(effective, options.progress);
+  const resolved =
+    inspected?.kind === 'server'
+      ? { ...inspected, server: await chooseImportMethod(inspected.server, inspected.isFollowed, programs) }
+      : inspected;
+  const { version } = programs.provider;
+  await requireValidPostgresSettings(programs, loaded.settings, loaded.configPath);
+  requireMajorVersion(paths, version.major, version.text);
+  if (isNew || server !== null) requireDiskSpace(paths.root, loaded.settings.replicas + 1, server?.bytes ?? 0);
+  if (resolved?.kind === 'archive')
+    requireDiskSpace(paths.root, 1, await estimateRestoreBytes(resolved.archive, resolved.plan));
+  if (isNew) {
+    if (loaded.settings.standby.of !== null) await requireUsableSource(loaded.settings, programs.provider, origin);
+    await requireOwnArchive(resolveArchiveSpec(undefined, loaded.settings));
+    await chooseClusterPorts(loaded, null);
+  }
+  for (const folder of [paths.root, paths.run, paths.log]) ensureDirectory(folder);
+  const lock = lockDirectory(paths.lock);
+  try {
+    // Clean up after a killed supervisor or an interrupted restore.
+    removeFollowFiles(paths);
+    clearRestartRequest(paths);
+    rollBackSwap(paths);
+    if (findLockHolder(paths.restoreLock) === null) await removeStagedRestore(paths);
+    return {
+      paths,
+      lock,
+      ...programs,
+      ...(await createOrResume({ ...loaded, settings: effective }, paths, programs, resolved, options)),
+    };
+  } catch (error) {
+    lock.release();
+    throw error;
+  }
+}
+
+async function createOrResume(
+  loaded: LoadedSettings,
+  paths: ClusterPaths,
+  { provider, account }: PostgresInstallation,
+  origin: ResolvedOrigin | null,
+  { progress, signal }: PrepareOptions,
+): Promise<Pick<PreparedCluster, 'store' | 'secrets' | 'ports' | 'created' | 'restored'>> {
+  const { settings } = loaded;
+  const content = inspectDirectory(paths);
+  const marker = content.kind === 'ours' ? content.marker : null;
+  const created = marker === null || !existsSync(paths.state);
+  if (created && existsSync(paths.copyMarker)) await removeMembers(paths);
+  if (created && hasMemberData(paths))
+    throw new UnderstudyError('state-corrupt', { path: paths.state, why: 'it is missing' });
+  const existing = created ? null : { store: EmbeddedStore.open(paths.state), secrets: readSecrets(paths.secrets) };
+  const ports = await chooseClusterPorts(loaded, marker);
+  // From here on, a start without this origin would create an empty cluster. The marker prevents that.
+  if (created && origin !== null) writeFileDurably(paths.copyMarker, `${formatOrigin(origin)}\n`);
+  writeMarker(paths, {
+    schema: 1,
+    cluster: marker?.cluster ?? settings.cluster,
+    createdAtMs: marker?.createdAtMs ?? Date.now(),
+    provider: settings.provider,
+    ...(settings.binDir !== null && { binDir: settings.binDir }),
+    major: provider.version.major,
+    port: ports.router,
+    httpPort: ports.http,
+  });
+  ensureDirectory(paths.members);
+  if (existing) {
+    await applySettingsToState(existing.store, loaded, paths.root);
+    return { ...existing, ports, created, restored: null };
+  }
+  const secrets = createSecrets(paths.secrets, SUPERUSER, readStandbySettings(settings).secrets);
+  const state = {
+    ...(await createLocalState(settings, ports)),
+    ...initialStandbyState(settings),
+    archive: resolveArchiveSpec(undefined, loaded.settings),
+  };
+  const context = { progress, timeline: null, paths, ...(signal && { signal }) };
+  const restored =
+    origin === null
+      ? null
+      : await restoreFromOrigin(
+          await prepareFirstMember(state, settings, { paths, secrets, provider, account }),
+          origin,
+          context,
+        );
+  const store = EmbeddedStore.create(paths.state, state);
+  rmSync(paths.copyMarker, { force: true });
+  return { store, secrets, ports, created, restored };
+}
+
+/** Removes the member directories that an interrupted copy left behind. */
+async function removeMembers({ members }: ClusterPaths): Promise<void> {
+  if (existsSync(members)) for (const id of readdirSync(members)) await removeMemberDirectory(join(members, id));
+}
+
+/**
+ * Creates the directory of the first member, which receives the data. The cluster then bootstraps from the member that
+ * has data.
+ */
+async function prepareFirstMember(
+  state: ClusterState,
+  { postgres: operator }: Settings,
+  { paths, secrets, provider, account }: Pick<PreparedCluster, 'paths' | 'secrets' | 'provider' | 'account'>,
+): Promise<ServerSpec> {
+  const [first] = Object.values(state.members);
+  const directory = memberDirectory(paths, first!.id);
+  ensureDirectory(directory);
+  await chownToAccount(account, directory);
+  const settings = { ...DEFAULT_SETTINGS, operator, port: first!.port, listenAddress: first!.host };
+  const { superuser, superuserRole, replication, router } = secrets;
+  return {
+    provider,
+    account,
+    paths: memberPaths(directory),
+    settings,
+    credentials: { superuser, superuserRole, replication, router },
+  };
+}
+
+/** Throws `bad-config` if PostgreSQL rejects the `postgres` settings, since it would not start with them. */
+export async function requireValidPostgresSettings(
+  { provider, account }: PostgresInstallation,
+  settings: Settings,
+  file: string | null,
+): Promise<void> {
+  const why = await validateSettings(provider, account, settings.postgres);
+  if (why !== null) throw new UnderstudyError('bad-config', { path: file ?? 'of `postgres`', why: `postgres: ${why}` });
+}
+
+/**
+ * Chooses the ports of the router and the API: as configured, else as last time, else the next free ones. Throws
+ * `port-taken`.
+ */
+export async function chooseClusterPorts(
+  { settings, sources }: LoadedSettings,
+  marker: DirectoryMarker | null,
+): Promise<PreparedCluster['ports']> {
+  const portRequest = (key: 'port' | 'httpPort', last: number | undefined, flag: string) => {
+    const explicit = sources.has(key);
+    return { port: explicit ? settings[key] : (last ?? settings[key]), explicit, flag };
+  };
+  const router = await choosePort(settings.host, portRequest('port', marker?.port, '--port'), new Set());
+  const http = await choosePort(
+    settings.httpHost,
+    portRequest('httpPort', marker?.httpPort, '--http-port'),
+    new Set([router]),
+  );
+  return { router, http };
+}
+
+/** Builds the state of a new single-machine cluster, with a free port for each member. */
+export async function createLocalState(settings: Settings, ports: PreparedCluster['ports']): Promise<ClusterState> {
+  const taken = new Set([ports.router, ports.http]);
+  const members: MemberSpec[] = [];
+  for (let i = 1; i <= settings.replicas + 1; i++) {
+    const port = await choosePort(
+      settings.host,
+      { port: settings.memberPort, explicit: false, flag: 'memberPort' },
+      taken,
+    );
+    taken.add(port);
+    members.push(createMemberSpec(`n${i}`, settings.host, port));
+  }
+  return createInitialState(settings.cluster, members, durabilityFromSettings(settings));
+}
+
+/** Applies explicitly given durability, archive and standby settings to an existing cluster's state. */
+async function applySettingsToState(store: EmbeddedStore, loaded: LoadedSettings, path: string): Promise<void> {
+  const { settings, sources } = loaded;
+  const { revision, state } = store.current;
+  const standby = updateStandbySpec(state, settings, sources.get('standby.of'), path);
+  const configured = durabilityFromSettings(settings);
+  const durability = {
+    mode: sources.has('durability') ? configured.mode : state.durability.mode,
+    acks: sources.has('acks') ? configured.acks : state.durability.acks,
+    whenAlone: sources.has('whenAlone') ? configured.whenAlone : state.durability.whenAlone,
+    acksFrom: sources.has('acksFrom') ? configured.acksFrom : state.durability.acksFrom,
+    maxLossBytes: sources.has('maxLossBytes') ? configured.maxLossBytes : state.durability.maxLossBytes,
+  };
+  const archive = resolveArchiveSpec(state.archive, settings);
+  if (archive?.to !== state.archive?.to) await requireOwnArchive(archive);
+  const next = { ...state, durability, ...(archive ? { archive } : {}), ...(standby ? { standby } : {}) };
+  if (JSON.stringify(next) !== JSON.stringify(state)) await store.change(revision, next);
+}

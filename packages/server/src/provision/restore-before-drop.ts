@@ -1,0 +1,134 @@
+// Implements `restore --before 'drop table …'`: searches the archived WAL for the transaction that dropped a table, and
+// stages the data from just before it.
+//
+// WAL names only the files that a transaction removed. Each candidate is therefore restored in turn, newest first, and
+// the restored catalog shows whether the files belonged to the table.
+
+import type { RelationDrop } from '@understudy/core/archive';
+import { UnderstudyError } from '@understudy/core/cluster';
+import { findTableDropsNewestFirst } from '../archive/dropped-tables.ts';
+import { withConnection } from '../postgres/client/connection.ts';
+import { superuserLogin } from '../postgres/client/credentials.ts';
+import type { ServerSpec } from '../postgres/config/spec.ts';
+import { runSingleUser } from '../postgres/instance/single-user.ts';
+import {
+  primaryOrFirstMember,
+  type RestorePlan,
+  removeStagedRestore,
+  replanRestore,
+  type StagedRestore,
+  type StageRestoreOptions,
+  stageRestore,
+} from './restore.ts';
+
+/** Limited, because each candidate needs a full restore to learn the table's name. */
+const MAX_CANDIDATES = 5;
+const QUERY_TIMEOUT_MS = 5000;
+
+export interface DroppedTable {
+  readonly schema: string | null;
+  readonly name: string;
+}
+
+const STATEMENT =
+  /^\s*drop\s+table\s+(?:if\s+exists\s+)?(?:("(?:[^"]|"")+"|\w+)\s*\.\s*)?("(?:[^"]|"")+"|\w+)\s*(?:cascade|restrict)?\s*;?\s*$/i;
+
+/** Parses a statement such as `drop table orders`. Returns null for any other statement. */
+export function parseDropTable(text: string): DroppedTable | null {
+  const match = STATEMENT.exec(text);
+  if (!match) return null;
+  const unquote = (name: string): string =>
+    name.startsWith('"') ? name.slice(1, -1).replaceAll('""', '"') : name.toLowerCase();
+  return { schema: match[1] === undefined ? null : unquote(match[1]), name: unquote(match[2]!) };
+}
+
+/** The plan and the staged data for the point just before a table was dropped. */
+export interface RestoreBeforeDrop {
+  readonly plan: RestorePlan;
+  readonly staged: StagedRestore;
+  readonly removal: RelationDrop;
+}
+
+/**
+ * Finds the most recent drop of the table in the archived WAL and stages the data from just before it. Throws
+ * `drop-not-found`, and the errors of `stageRestore`.
+ */
+export async function stageRestoreBeforeDrop(
+  from: RestorePlan,
+  table: DroppedTable,
+  options: StageRestoreOptions,
+): Promise<RestoreBeforeDrop> {
+  const { archive } = from.origin;
+  const tried: string[] = [];
+  for await (const removal of findTableDropsNewestFirst(archive, await archive.listing())) {
+    if (tried.length === MAX_CANDIDATES) break;
+    const plan = await replanRestore(from, { kind: 'lsn', lsn: removal.lsn });
+    const staged = await stageRestore(plan, options);
+    const found = await findDroppedTable(staged.spec, removal, table);
+    if (found !== null && !(await tableStillExists(plan, staged.spec, found))) return { plan, staged, removal };
+    await removeStagedRestore(plan.paths);
+    tried.push(new Date(removal.atMs).toISOString());
+  }
+  const why =
+    tried.length === 0
+      ? 'no table was dropped since the first base backup'
+      : `other tables were dropped or rewritten at ${tried.join(', ')}`;
+  throw new UnderstudyError('drop-not-found', { table: table.name, why });
+}
+
+interface FoundTable {
+  readonly database: string;
+  readonly oid: number;
+}
+
+/**
+ * Returns the named table if the transaction removed one of its files, or null if it removed only others. The files of
+ * a partitioned table are those of its partitions.
+ */
+async function findDroppedTable(
+  { account, provider, paths }: ServerSpec,
+  { files }: RelationDrop,
+  { schema, name }: DroppedTable,
+): Promise<FoundTable | null> {
+  const query = async (database: string | null, statement: string): Promise<readonly string[]> =>
+    (
+      await runSingleUser({
+        account,
+        provider,
+        directory: paths.dataDirectory,
+        statements: [statement],
+        ...(database === null ? {} : { databases: [database] }),
+      })
+    ).values;
+  const [database] = await query(null, `SELECT datname FROM pg_database WHERE oid = ${files[0]?.database ?? 0}`);
+  if (database === undefined) return null;
+  const tables = await query(
+    database,
+    `SELECT t.oid || ' ' || nspname || '.' || t.relname AS name
+       FROM pg_class c CROSS JOIN LATERAL (SELECT c.oid AS relid UNION SELECT relid FROM pg_partition_ancestors(c.oid)) a
+       JOIN pg_class t ON t.oid = a.relid JOIN pg_namespace n ON n.oid = t.relnamespace
+      WHERE c.relkind = 'r' AND pg_relation_filenode(c.oid) IN (${files.map(({ relfilenode }) => relfilenode).join(', ')})`,
+  );
+  const found = tables.find(each =>
+    schema === null ? each.endsWith(`.${name}`) : each.endsWith(` ${schema}.${name}`),
+  );
+  return found === undefined ? null : { database, oid: Number.parseInt(found, 10) };
+}
+
+/**
+ * Returns true if the running cluster still has the table, which means that it was truncated or rewritten, not dropped.
+ * Candidates are examined newest first, so it cannot have been dropped later. If the cluster is unreachable, returns
+ * false and the candidate counts as the drop.
+ */
+async function tableStillExists(
+  { state }: RestorePlan,
+  { credentials }: ServerSpec,
+  { database, oid }: FoundTable,
+): Promise<boolean> {
+  const { host, port } = primaryOrFirstMember(state);
+  const endpoint = { host, port, ...superuserLogin(credentials), database };
+  return await withConnection(endpoint, { timeoutMs: QUERY_TIMEOUT_MS }, async connection => {
+    const [rows] = await connection.query(`SELECT FROM pg_catalog.pg_class WHERE oid = ${oid}`);
+    return (rows?.length ?? 0) > 0;
+  }).catch(() => false);
+}

@@ -1,0 +1,223 @@
+// In-place point-in-time restore of a single-machine cluster.
+//
+// `planRestore` chooses the base backup and the WAL. `stageRestore` recovers the data next to the cluster, which keeps
+// running. After the user has confirmed and the cluster has stopped, `swapInRestore` replaces the members' data and
+// keeps the previous data. The restored cluster continues on a timeline that has never been used.
+
+import { copyFileSync, existsSync, readdirSync } from 'node:fs';
+import { rm } from 'node:fs/promises';
+import { join } from 'node:path';
+import type { RecoveryTarget } from '@understudy/core/archive';
+import { type ClusterState, type Lsn, lagBytes, type Settings, UnderstudyError } from '@understudy/core/cluster';
+import type { RecoveryOutcome } from '../archive/point-in-time-recovery.ts';
+import { estimateRestoreBytes } from '../archive/recovery-plan.ts';
+import { ensureDirectory, inspectDirectory, requireDiskSpace, requireMajorVersion } from '../cluster-dir/directory.ts';
+import { type DirectoryLock, lockDirectory } from '../cluster-dir/lock.ts';
+import { createInitialState } from '../cluster-dir/members.ts';
+import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
+import type { ProgressListener } from '../cluster-dir/progress.ts';
+import { readSecrets } from '../cluster-dir/secrets.ts';
+import { beginSwap, commitSwap, rollBackSwap } from '../cluster-dir/swap.ts';
+import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
+import { copySettingsFiles } from '../postgres/config/settings-files.ts';
+import type { ServerSpec } from '../postgres/config/spec.ts';
+import { postRestoreStatements } from '../postgres/datadir/restore.ts';
+import { memberPaths } from '../postgres/formats/layout.ts';
+import { removeMemberDirectory } from '../postgres/instance/fence.ts';
+import { chownToAccount } from '../postgres/os/account.ts';
+import { EmbeddedStore } from '../store/embedded.ts';
+import { binarySettingsFromMarker, findInstallation } from './binaries.ts';
+import { type ResolvedOrigin, resolveOrigin, restoreFromOrigin } from './origin.ts';
+
+/**
+ * The number of timelines skipped before the restored data's timeline, reserved for failovers of the running cluster
+ * while the restore is staged.
+ */
+const TIMELINE_GAP = 10;
+
+/** A plan for restoring a cluster to a recovery target in its archive. */
+export interface RestorePlan {
+  readonly paths: ClusterPaths;
+  readonly state: ClusterState;
+  readonly origin: Extract<ResolvedOrigin, { kind: 'archive' }>;
+}
+
+/** Completely recovered data, staged next to the cluster's current data. */
+export interface StagedRestore {
+  readonly spec: ServerSpec;
+  readonly recovered: RecoveryOutcome;
+  /** The amount of archived WAL after the recovery target. */
+  readonly undoneBytes: number;
+}
+
+/**
+ * Plans the recovery to the target without changing anything. Throws `no-cluster`, `no-archive`, `archive-unusable` or
+ * `moment-unreachable`.
+ */
+export async function planRestore(paths: ClusterPaths, target: RecoveryTarget): Promise<RestorePlan> {
+  if (!existsSync(paths.marker) || !existsSync(paths.state))
+    throw new UnderstudyError('no-cluster', { path: paths.root });
+  const { state } = EmbeddedStore.open(paths.state).current;
+  if (!state.archive?.to) throw new UnderstudyError('no-archive', { path: paths.root });
+  const origin = await resolveOrigin({ kind: 'archive', from: state.archive.to, target });
+  return { paths, state, origin: origin as RestorePlan['origin'] };
+}
+
+/**
+ * Plans the recovery to the latest state, waiting for everything committed so far to be archived. For a stopped cluster
+ * it uses the end of the archive. Throws like `planRestore`.
+ */
+export async function planRestoreToLatest(paths: ClusterPaths): Promise<RestorePlan> {
+  const now = { kind: 'time', atMs: Date.now(), microseconds: 0 } as const;
+  return await planRestore(paths, now).catch(() => planRestore(paths, { kind: 'newest' }));
+}
+
+/** Plans the recovery to another target in the same archive. Throws like `planRestore`. */
+export async function replanRestore(
+  { paths, state, origin }: RestorePlan,
+  target: RecoveryTarget,
+): Promise<RestorePlan> {
+  const found = await resolveOrigin({
+    kind: 'archive',
+    from: state.archive?.to ?? origin.archive.storage.displayName,
+    target,
+  });
+  return { paths, state, origin: found as RestorePlan['origin'] };
+}
+
+export interface StageRestoreOptions {
+  readonly settings: Settings;
+  readonly progress: ProgressListener;
+  readonly signal: AbortSignal;
+}
+
+/**
+ * Recovers the data next to the cluster, which keeps running. Roles keep their passwords as of the target, except for
+ * Understudy's own. The caller must hold the lock of `lockRestore`. Throws UnderstudyError, and removes the staged data
+ * in that case.
+ */
+export async function stageRestore(
+  plan: RestorePlan,
+  { settings, progress, signal }: StageRestoreOptions,
+): Promise<StagedRestore> {
+  const { paths, state, origin } = plan;
+  const content = inspectDirectory(paths);
+  const marker = content.kind === 'ours' ? content.marker : null;
+  const programs = await findInstallation(marker === null ? settings : binarySettingsFromMarker(marker));
+  requireMajorVersion(paths, programs.provider.version.major, programs.provider.version.text);
+  await removeStagedRestore(paths);
+  // Check the space first, because the running cluster writes to the same disk.
+  requireDiskSpace(paths.root, 1, await estimateRestoreBytes(origin.archive, origin.plan));
+  const directory = stagingDirectory(plan);
+  ensureDirectory(directory);
+  await chownToAccount(programs.account, directory);
+  const { host, port } = primaryOrFirstMember(state);
+  const credentials = readSecrets(paths.secrets);
+  const spec = {
+    ...programs,
+    paths: memberPaths(directory),
+    settings: { ...DEFAULT_SETTINGS, port, listenAddress: host },
+    credentials,
+  };
+  const timeline = Math.max(state.rule?.timeline ?? 1, origin.plan.newestTimeline) + TIMELINE_GAP;
+  try {
+    const statements = postRestoreStatements(credentials);
+    const recovered = (await restoreFromOrigin(spec, origin, { timeline, progress, paths, statements, signal }))!;
+    const newest: Lsn = (await origin.archive.position())?.lsn ?? recovered.lsn;
+    return { spec, recovered, undoneBytes: lagBytes(newest, recovered.lsn) };
+  } catch (error) {
+    await removeStagedRestore(paths);
+    throw error;
+  }
+}
+
+/** Removes staged data that is no longer wanted, or that a killed restore left behind. */
+export async function removeStagedRestore({ restoreStaging }: ClusterPaths): Promise<void> {
+  if (!existsSync(restoreStaging)) return;
+  for (const id of readdirSync(restoreStaging)) await removeMemberDirectory(join(restoreStaging, id));
+  await rm(restoreStaging, { recursive: true, force: true });
+}
+
+/** Allows one restore at a time, since restores share the staging directory. Throws `restore-running`. */
+export function lockRestore({ restoreLock, root }: ClusterPaths): DirectoryLock {
+  try {
+    return lockDirectory(restoreLock);
+  } catch (error) {
+    if (!(error instanceof UnderstudyError && error.code === 'already-running')) throw error;
+    throw new UnderstudyError('restore-running', { path: root, ...error.details }, { cause: error });
+  }
+}
+
+/**
+ * Tries the writes that the swap needs while the cluster is still running, because disks are often full when a restore
+ * is needed. Throws `set-back-failed`.
+ */
+export async function preflightSwap({ paths, origin }: RestorePlan, { recovered }: StagedRestore): Promise<void> {
+  await withRestoreErrors(paths, async () => {
+    // This record is harmless if the swap never happens, because the cluster stays on an earlier timeline.
+    await origin.archive.recordRestore({ timeline: recovered.timeline, atMs: Date.now() });
+    const trial = join(paths.preRestore, 'trial');
+    ensureDirectory(trial);
+    copyFileSync(paths.state, join(trial, 'state.json'));
+    await rm(trial, { recursive: true });
+  });
+}
+
+/**
+ * Replaces the current data with the staged data, and returns the directory in which the current data is kept. The
+ * cluster must be stopped. It restarts in its first term, and the other members clone the restored one.
+ *
+ * Throws `already-running`, `set-back-failed`, or `set-back-overtaken` if the cluster has used up the reserved
+ * timelines. Nothing is changed in those cases.
+ */
+export async function swapInRestore(plan: RestorePlan, { recovered, spec }: StagedRestore): Promise<string> {
+  const { paths, origin } = plan;
+  const lock = lockDirectory(paths.lock);
+  try {
+    const store = EmbeddedStore.open(paths.state);
+    const { state, revision } = store.current;
+    if ((state.rule?.timeline ?? 0) >= recovered.timeline)
+      throw new UnderstudyError('set-back-overtaken', { path: paths.root });
+    const atMs = Date.now();
+    const kept = join(paths.preRestore, new Date(atMs).toISOString().replaceAll(/[-:]|[.]\d+/g, ''));
+    return await withRestoreErrors(paths, async () => {
+      await origin.archive.recordRestore({ timeline: recovered.timeline, atMs });
+      // Keep the current configuration files: the restore must not change who may connect, and the base backup may come
+      // from a replica.
+      const { dataDirectory } = memberPaths(memberDirectory(paths, primaryOrFirstMember(state).id));
+      await copySettingsFiles(spec.account, dataDirectory, spec.paths.dataDirectory);
+      beginSwap(paths, { id: primaryOrFirstMember(plan.state).id, directory: stagingDirectory(plan) }, kept);
+      const members = Object.values(state.members);
+      await store.change(revision, {
+        ...createInitialState(state.name, members, state.durability),
+        archive: state.archive,
+      });
+      await store.close();
+      await commitSwap(paths);
+      return kept;
+    });
+  } catch (error) {
+    rollBackSwap(paths);
+    throw error;
+  } finally {
+    lock.release();
+  }
+}
+
+async function withRestoreErrors<T>({ root }: ClusterPaths, work: () => Promise<T>): Promise<T> {
+  try {
+    return await work();
+  } catch (error) {
+    throw new UnderstudyError('set-back-failed', { path: root, why: (error as Error).message }, { cause: error });
+  }
+}
+
+const stagingDirectory = ({ paths, state }: RestorePlan): string =>
+  join(paths.restoreStaging, primaryOrFirstMember(state).id);
+
+/** Returns the member that receives the restored data: the primary, or the first member if there is none. */
+export function primaryOrFirstMember({ rule, members }: ClusterState): ClusterState['members'][string] {
+  const found = members[rule?.primary ?? ''] ?? Object.values(members)[0];
+  if (!found) throw new RangeError('a cluster has members');
+  return found;
+}

@@ -1,0 +1,156 @@
+// Reads the settings that describe a standby cluster's source, and checks that the source is reachable and compatible.
+
+import { readFileSync } from 'node:fs';
+import {
+  type ClusterState,
+  formatSourceAddress,
+  parseSourceConninfo,
+  type Settings,
+  type SourceFault,
+  type SourceSpec,
+  type StandbyClusterSpec,
+  standbySlotName,
+  UnderstudyError,
+} from '@understudy/core/cluster';
+import { type ClusterSecrets, readSecrets } from '../cluster-dir/secrets.ts';
+import { withConnection } from '../postgres/client/connection.ts';
+import type { Credentials } from '../postgres/client/credentials.ts';
+import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
+import { HOT_STANDBY_DEFAULTS, REPLICATION_ROLE } from '../postgres/config/settings.ts';
+import type { PostgresProvider } from '../postgres/install/provider.ts';
+import { observeSource, type SourceRequirements, toSourceFault } from '../postgres/instance/standby-source.ts';
+import type { SettingSource } from '../settings/load.ts';
+import type { DataOrigin } from './origin.ts';
+
+const CHECK_TIMEOUT_MS = 5000;
+
+/**
+ * Returns the source that a new standby cluster follows, and the secrets of the roles in its data. Both are null for an
+ * ordinary cluster. Throws `bad-option` or `state-corrupt`.
+ */
+export function readStandbySettings({ standby }: Settings): {
+  readonly source: SourceSpec | null;
+  readonly secrets: ClusterSecrets | null;
+} {
+  if (standby.of === null) return { source: null, secrets: null };
+  if (standby.secrets === null)
+    throw new UnderstudyError('bad-option', {
+      option: '--standby-secrets',
+      why: 'is missing: the standby needs the passwords in the secrets.json of the source',
+      command: 'up',
+    });
+  return { source: parseSourceOption(standby.of), secrets: readSecrets(standby.secrets) };
+}
+
+/** Returns the `standby` field of a new cluster's state, or an empty object for an ordinary cluster. */
+export function initialStandbyState({ standby }: Settings): Pick<ClusterState, 'standby'> {
+  return standby.of === null ? {} : { standby: { source: parseSourceOption(standby.of), sinceMs: Date.now() } };
+}
+
+/** Parses the value of --standby-of. Throws `bad-option`. */
+export function parseSourceOption(text: string): SourceSpec {
+  const result = parseSourceConninfo(text);
+  if (!result.ok) throw new UnderstudyError('bad-option', { option: '--standby-of', why: result.why, command: 'up' });
+  return result.source;
+}
+
+/**
+ * Reads the password of a dedicated replication role at the source. Returns an empty object if the cluster's own
+ * replication password is used. Throws `bad-config`.
+ */
+export function readSourcePassword({ standby }: Settings): Pick<Credentials, 'source'> {
+  if (standby.passwordFile === null) return {};
+  try {
+    return { source: readFileSync(standby.passwordFile, 'utf8').trim() };
+  } catch (error) {
+    throw new UnderstudyError(
+      'bad-config',
+      { path: standby.passwordFile, why: (error as Error).message },
+      { cause: error },
+    );
+  }
+}
+
+/**
+ * Checks, before anything is created, that the source responds and that this machine's binaries can follow it. Throws
+ * `source-unusable`, and the errors of `readStandbySettings`.
+ */
+export async function requireUsableSource(
+  settings: Settings,
+  provider: PostgresProvider,
+  origin: DataOrigin | null,
+): Promise<void> {
+  if (origin !== null)
+    throw new UnderstudyError('bad-option', {
+      option: origin.kind === 'backup' ? '--from-backup' : '--from',
+      why: 'cannot be used with --standby-of, which copies the source',
+      command: 'up',
+    });
+  const { source, secrets } = readStandbySettings(settings);
+  if (source === null || secrets === null) return;
+  const limits = Object.entries(HOT_STANDBY_DEFAULTS).map(
+    ([name, value]) => [name, Number(settings.postgres[name] ?? value)] as const,
+  );
+  const password = readSourcePassword(settings).source ?? secrets.replication;
+  await checkSourceCluster(source, {
+    password,
+    tls: null,
+    needs: {
+      systemId: null,
+      major: provider.version.major,
+      limits: Object.fromEntries(limits),
+      slot: standbySlotName(settings.cluster),
+    },
+  });
+}
+
+interface SourceCheckOptions {
+  readonly password: string;
+  /** The TLS files used between this cluster's members. They apply if the source specifies none. */
+  readonly tls: TlsFilePaths | null;
+  readonly needs: SourceRequirements;
+}
+
+/** Throws `source-unusable` unless at least one server of the source responds and none is incompatible. */
+export async function checkSourceCluster(
+  source: SourceSpec,
+  { password, tls, needs }: SourceCheckOptions,
+): Promise<void> {
+  const faults = await Promise.all(
+    source.hosts.map(async (address): Promise<SourceFault | null> => {
+      const endpoint = { ...address, user: source.user ?? REPLICATION_ROLE, password, tls: source.tls ?? tls };
+      try {
+        await withConnection(endpoint, { timeoutMs: CHECK_TIMEOUT_MS }, connection =>
+          observeSource(connection, address, needs, new Map()),
+        );
+        return null;
+      } catch (error) {
+        return toSourceFault(address, error);
+      }
+    }),
+  );
+  const incompatible = faults.find(fault => fault !== null && fault.code !== 'unreachable' && fault.code !== 'login');
+  const usable = faults.some(fault => fault === null);
+  const reported = incompatible ?? (usable ? null : faults[0]);
+  if (reported)
+    throw new UnderstudyError('source-unusable', { why: `${formatSourceAddress(reported)}: ${reported.why}` });
+}
+
+/**
+ * Applies `standby.of` to an existing cluster, where it can only update the source's addresses. A promoted cluster may
+ * still have the setting in its file and is never demoted by it. Throws `not-a-standby` if a flag sets it for such a
+ * cluster.
+ */
+export function updateStandbySpec(
+  { standby }: ClusterState,
+  settings: Settings,
+  settingSource: SettingSource | undefined,
+  path: string,
+): StandbyClusterSpec | null {
+  if (settingSource === undefined || settings.standby.of === null) return standby ?? null;
+  if (!standby) {
+    if (settingSource === 'flag') throw new UnderstudyError('not-a-standby', { path });
+    return null;
+  }
+  return { ...standby, source: parseSourceOption(settings.standby.of) };
+}

@@ -1,0 +1,102 @@
+// Authenticates a client with SCRAM-SHA-256. The exchange yields the client's key, with which the proxy logs in to the
+// servers.
+
+import { randomBytes } from 'node:crypto';
+import type { Socket } from 'node:net';
+import { TLSSocket } from 'node:tls';
+import type { ClientIdentity, LoginProfile } from '@understudy/router';
+import { authUnavailableError, protocolViolationError, readNextChunk } from '@understudy/router';
+import { backend, Frontend, frontend, HEADER_BYTES, ProtocolError, ScramServer } from '@understudy/wire';
+import type { VerifierStore } from './verifier-store.ts';
+
+/** No legitimate password message is larger than this. */
+const MAX_PASSWORD_BYTES = 10_000;
+
+export interface AuthenticationResult {
+  readonly identity: ClientIdentity;
+  readonly login: LoginProfile;
+  /** The role's connection limit, or -1 for none. */
+  readonly connectionLimit: number;
+  /** Bytes received after the last password message. */
+  readonly rest: Buffer;
+}
+
+/**
+ * Runs the SCRAM exchange for `user`. Returns `refused` for a wrong password, and null if the client disconnects, as
+ * psql does when it has no password yet.
+ *
+ * @param certificateBinding Channel binding data for TLS connections, or null to offer no channel binding.
+ * @throws RouterFailure on a protocol violation, or if the role's verifier cannot be looked up.
+ */
+export async function authenticateClient(
+  socket: Socket,
+  { user, database }: { readonly user: string; readonly database: string },
+  verifiers: VerifierStore,
+  certificateBinding: Buffer | null,
+  buffered: Buffer,
+): Promise<AuthenticationResult | 'refused' | null> {
+  const messages = new PasswordMessageReader(socket, buffered);
+  const binding = socket instanceof TLSSocket ? certificateBinding : null;
+  const { secret, connectionLimit, login } = await verifiers.lookup(user, database).catch((error: Error) => {
+    throw authUnavailableError(error.message);
+  });
+  const server = new ScramServer(secret, randomBytes(18).toString('base64'), binding);
+  try {
+    socket.write(backend.authenticationSasl(ScramServer.mechanisms(binding)));
+    const first = await messages.next();
+    if (first === null) return null;
+    const { mechanism, data } = frontend.readSaslInitialResponse(first);
+    socket.write(backend.authenticationSaslContinue(server.challenge(mechanism, data)));
+    const final = await messages.next();
+    if (final === null) return null;
+    const outcome = server.verify(frontend.readSaslResponse(final));
+    if (outcome.kind === 'refused') return 'refused';
+    socket.write(Buffer.concat([backend.authenticationSaslFinal(outcome.final), backend.AUTHENTICATION_OK]));
+    return { identity: { user, keys: outcome.keys }, login, connectionLimit, rest: messages.rest() };
+  } catch (error) {
+    if (error instanceof ProtocolError) throw protocolViolationError(error.message);
+    throw error;
+  }
+}
+
+/** Reads password messages from a client, and rejects all other messages. */
+class PasswordMessageReader {
+  readonly #socket: Socket;
+  #data: Buffer;
+
+  constructor(socket: Socket, buffered: Buffer) {
+    this.#socket = socket;
+    this.#data = buffered;
+  }
+
+  /**
+   * Returns the next complete message, or null if the client has disconnected. Throws ProtocolError for any other
+   * message type.
+   */
+  async next(): Promise<Buffer | null> {
+    for (;;) {
+      const frame = this.#takeMessage();
+      if (frame !== null) return frame;
+      const chunk = await readNextChunk(this.#socket);
+      if (chunk === null) return null;
+      this.#data = Buffer.concat([this.#data, chunk]);
+    }
+  }
+
+  rest(): Buffer {
+    return this.#data;
+  }
+
+  #takeMessage(): Buffer | null {
+    if (this.#data.length < HEADER_BYTES) return null;
+    if (this.#data[0] !== Frontend.password)
+      throw new ProtocolError(`expected SASL response, got message type ${this.#data[0]}`);
+    const bytes = 1 + this.#data.readInt32BE(1);
+    if (bytes < HEADER_BYTES || bytes > MAX_PASSWORD_BYTES)
+      throw new ProtocolError('a password message of impossible length');
+    if (this.#data.length < bytes) return null;
+    const frame = this.#data.subarray(0, bytes);
+    this.#data = this.#data.subarray(bytes);
+    return frame;
+  }
+}

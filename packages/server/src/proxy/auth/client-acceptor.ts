@@ -1,0 +1,213 @@
+// Takes a new client connection through TLS, the startup message and authentication, and enforces the connection
+// limits.
+
+import type { Socket } from 'node:net';
+import { performance } from 'node:perf_hooks';
+import type { ClientIdentity, LoginProfile } from '@understudy/router';
+import {
+  invalidStartupParameterError,
+  type LoginSettingsResult,
+  missingUserError,
+  noServerError,
+  RouterFailure,
+  resolveLoginSettings,
+  roleConnectionLimitError,
+  tooManyClientsError,
+  tooManyFailedLoginsError,
+  wrongPasswordError,
+} from '@understudy/router';
+import { type BackendKey, backend, negotiateProtocol } from '@understudy/wire';
+import { sleep } from '../../waiting.ts';
+import type { ProxyOptions } from '../options.ts';
+import { type AuthenticationResult, authenticateClient } from './authenticate.ts';
+import type { ClientTls } from './client-tls.ts';
+import { type HandshakeResult, performHandshake } from './handshake.ts';
+import { DEFAULT_LOGIN_THROTTLE, LoginThrottle } from './login-throttle.ts';
+import type { VerifierStore } from './verifier-store.ts';
+
+/** A client that has authenticated. */
+export interface AuthenticatedClient {
+  readonly socket: Socket;
+  readonly identity: ClientIdentity;
+  readonly login: LoginProfile;
+  /** The negotiated minor version of protocol 3. */
+  readonly minor: number;
+  /** Startup parameters to pass to the servers. Router settings and protocol options are removed. */
+  readonly parameters: ReadonlyMap<string, string>;
+  /** The router settings requested at login. */
+  readonly requested: Extract<LoginSettingsResult, { ok: true }>;
+  /** Bytes received after the last login message. */
+  readonly rest: Buffer;
+}
+
+/** The outcome for a new connection. With `closed`, the client has been sent any error and disconnected. */
+export type AcceptResult =
+  | ({ readonly kind: 'session' } & AuthenticatedClient)
+  | ({ readonly kind: 'replication' } & AuthenticatedClient)
+  | { readonly kind: 'cancel'; readonly socket: Socket; readonly key: BackendKey }
+  | { readonly kind: 'closed' };
+
+/**
+ * Beyond `maxClients`, this many more connections are authenticated, because their roles may be entitled to a reserved
+ * slot.
+ */
+const MAX_RESERVED_SLOTS = 10;
+
+const CLOSED: AcceptResult = { kind: 'closed' };
+
+export interface ClientAcceptorOptions {
+  readonly options: ProxyOptions;
+  readonly tls: ClientTls | null;
+  readonly verifiers: VerifierStore;
+  /** Current client counts, in total and by role. */
+  readonly clients: { readonly total: number; countByRole(user: string): Promise<number> };
+  readonly onRefusedLogin: (address: string, user: string) => void;
+}
+
+/** Turns accepted sockets into authenticated clients, within limits on time, message size and number of connections. */
+export class ClientAcceptor {
+  readonly #options: ProxyOptions;
+  #tls: ClientTls | null;
+  readonly #verifiers: VerifierStore;
+  readonly #clients: ClientAcceptorOptions['clients'];
+  readonly #onRefusedLogin: ClientAcceptorOptions['onRefusedLogin'];
+  readonly #throttle: LoginThrottle;
+  /** Connections that have not finished logging in, oldest first. */
+  readonly #pendingLogins = new Set<Socket>();
+
+  constructor({ options, tls, verifiers, clients, onRefusedLogin }: ClientAcceptorOptions) {
+    this.#options = options;
+    this.#tls = tls;
+    this.#verifiers = verifiers;
+    this.#clients = clients;
+    this.#onRefusedLogin = onRefusedLogin;
+    this.#throttle = new LoginThrottle({ ...DEFAULT_LOGIN_THROTTLE, delayMs: options.failureDelayMs });
+  }
+
+  /** Runs the handshake and authentication. Client misbehavior never causes a rejection; it results in `closed`. */
+  async accept(socket: Socket): Promise<AcceptResult> {
+    this.#evictOldestIfFull();
+    this.#pendingLogins.add(socket);
+    const timer = setTimeout(() => socket.destroy(), this.#options.loginTimeoutMs);
+    try {
+      const handshake = await performHandshake(socket, this.#tls);
+      return handshake.kind === 'startup' ? await this.#login(handshake) : toAcceptResult(handshake);
+    } finally {
+      clearTimeout(timer);
+      this.#pendingLogins.delete(socket);
+    }
+  }
+
+  /** Stalled logins must not lock other clients out, so at the limit the oldest one is dropped. */
+  #evictOldestIfFull(): void {
+    if (this.#pendingLogins.size < this.#options.maxClients) return;
+    const [slowest] = this.#pendingLogins;
+    slowest?.destroy();
+    if (slowest !== undefined) this.#pendingLogins.delete(slowest);
+  }
+
+  async #login(handshake: Extract<HandshakeResult, { kind: 'startup' }>): Promise<AcceptResult> {
+    const { socket, parameters } = handshake;
+    try {
+      const negotiated = negotiateProtocol(handshake.minor, parameters);
+      if (negotiated.mustNotifyClient)
+        socket.write(backend.negotiateProtocolVersion(negotiated.minor, negotiated.unknownOptions));
+      const kind = isReplication(parameters.get('replication')) ? 'replication' : 'session';
+      const user = parameters.get('user');
+      if (user === undefined || user === '') throw missingUserError();
+      if (this.#clients.total >= this.#options.maxClients + MAX_RESERVED_SLOTS) throw tooManyClientsError();
+      const result = await this.#authenticate(socket, user, parameters.get('database') ?? user, handshake.rest);
+      if (result === null) return CLOSED;
+      const { identity, login, rest, connectionLimit } = result;
+      if (this.#clients.total >= this.#options.maxClients + Math.min(login.reservedSlots, MAX_RESERVED_SLOTS))
+        throw tooManyClientsError();
+      if (connectionLimit >= 0 && (await this.#clients.countByRole(user)) >= connectionLimit)
+        throw roleConnectionLimitError(user);
+      const requested = resolveLoginSettings(parameters, this.#options, login.routerSettings);
+      if (!requested.ok) throw invalidStartupParameterError(requested.message);
+      const minor = kind === 'replication' ? 0 : negotiated.minor;
+      return {
+        kind,
+        socket,
+        identity,
+        login,
+        minor,
+        parameters: filterServerParameters(parameters, kind),
+        requested,
+        rest,
+      };
+    } catch (error) {
+      socket.end((error instanceof RouterFailure ? error : noServerError((error as Error).message)).frame());
+      return CLOSED;
+    }
+  }
+
+  /** Replaces the TLS configuration for new connections. Established connections are not affected. */
+  useTls(tls: ClientTls | null): void {
+    this.#tls = tls;
+  }
+
+  /** Records a login that failed on another worker of this proxy. */
+  recordPeerLoginFailure(address: string, user: string): void {
+    this.#throttle.recordFailure(address, user, performance.now());
+  }
+
+  async #authenticate(
+    socket: Socket,
+    user: string,
+    database: string,
+    buffered: Buffer,
+  ): Promise<AuthenticationResult | null> {
+    const address = socket.remoteAddress ?? '';
+    if (this.#throttle.isBlocked(address, user, performance.now())) throw tooManyFailedLoginsError();
+    const result = await authenticateClient(
+      socket,
+      { user, database },
+      this.#verifiers,
+      this.#tls?.channelBinding ?? null,
+      buffered,
+    );
+    if (result !== 'refused') return result;
+    this.#onRefusedLogin(address, user);
+    const delayMs = this.#throttle.recordFailure(address, user, performance.now());
+    if (delayMs > 0) await sleep(delayMs);
+    throw wrongPasswordError(user);
+  }
+}
+
+function toAcceptResult(handshake: Exclude<HandshakeResult, { kind: 'startup' }>): AcceptResult {
+  switch (handshake.kind) {
+    case 'cancel':
+      return handshake;
+    case 'refused':
+      handshake.socket.end(handshake.failure.frame());
+      return CLOSED;
+    case 'gone':
+      return CLOSED;
+    default:
+      return handshake satisfies never;
+  }
+}
+
+function filterServerParameters(
+  parameters: ReadonlyMap<string, string>,
+  kind: 'session' | 'replication',
+): ReadonlyMap<string, string> {
+  const isHandledByProxy = (name: string): boolean => name.startsWith('_pq_.') || name.startsWith('understudy.');
+  return new Map(
+    [...parameters].filter(([name]) => !isHandledByProxy(name) && (kind === 'replication' || name !== 'replication')),
+  );
+}
+
+const REPLICATION_ON_VALUES: ReadonlySet<string> = new Set(['database', 'true', 'on', 'yes', '1']);
+const REPLICATION_OFF_VALUES: ReadonlySet<string> = new Set(['false', 'off', 'no', '0']);
+
+function isReplication(value = 'false'): boolean {
+  const lowercase = value.toLowerCase();
+  if (REPLICATION_ON_VALUES.has(lowercase)) return true;
+  if (REPLICATION_OFF_VALUES.has(lowercase)) return false;
+  throw invalidStartupParameterError(
+    `invalid value for parameter "replication": "${value}"`,
+    'Valid values are: "false", 0, "true", 1, "database".',
+  );
+}

@@ -1,0 +1,79 @@
+// TLS for connections from clients to the proxy.
+
+import type { Socket } from 'node:net';
+import { createServer, type Server, type TLSSocket } from 'node:tls';
+
+/** The proxy's TLS configuration for clients. Certificates and keys are in PEM. */
+export interface ClientTlsOptions {
+  readonly cert: string;
+  readonly key: string;
+  /** CAs for client certificates (mutual TLS), or null to request none. */
+  readonly clientCa: string | null;
+  /** Clients without TLS are refused. */
+  readonly required: boolean;
+}
+
+/** Upgrades established client connections to TLS 1.2 or 1.3, and provides the channel binding data for SCRAM. */
+export class ClientTls {
+  readonly required: boolean;
+  /**
+   * The tls-server-end-point channel binding data. Null if the certificate's signature algorithm has no separate hash
+   * function (Ed25519).
+   */
+  readonly channelBinding: Buffer | null;
+  readonly #server: Server;
+  readonly #pendingHandshakes = new Map<string, (secured: TLSSocket) => void>();
+
+  private constructor({ cert, key, clientCa, required }: ClientTlsOptions, channelBinding: Buffer | null) {
+    this.required = required || clientCa !== null;
+    this.channelBinding = channelBinding;
+    // This server never listens. It only performs handshakes and rejects clients without a valid certificate.
+    this.#server = createServer({
+      cert,
+      key,
+      minVersion: 'TLSv1.2',
+      ALPNProtocols: ['postgresql'],
+      pauseOnConnect: true,
+      ...(clientCa === null ? {} : { ca: clientCa, requestCert: true, rejectUnauthorized: true }),
+    });
+    this.#server.on('secureConnection', secured => this.#pendingHandshakes.get(connectionKey(secured))?.(secured));
+    this.#server.on('tlsClientError', (_error, secured) => secured.destroy());
+  }
+
+  /** Rejects if the certificate or key is invalid. */
+  static async create(options: ClientTlsOptions): Promise<ClientTls> {
+    // Loaded lazily because it is large.
+    const { computeTlsServerEndPoint } = await import('../../certificates/channel-binding.ts');
+    return new ClientTls(options, computeTlsServerEndPoint(options.cert));
+  }
+
+  /**
+   * Upgrades the connection to TLS. `buffered` holds handshake bytes that were already read. Resolves to null if the
+   * handshake fails.
+   */
+  upgrade(raw: Socket, buffered: Buffer, alpn: 'alpn-required' | 'alpn-optional'): Promise<TLSSocket | null> {
+    const name = connectionKey(raw);
+    if (buffered.length > 0) raw.unshift(buffered);
+    return new Promise(resolve => {
+      const settle = (secured: TLSSocket | null): void => {
+        this.#pendingHandshakes.delete(name);
+        raw.off('close', onClose);
+        resolve(secured);
+      };
+      const onClose = (): void => settle(null);
+      raw.once('close', onClose);
+      this.#pendingHandshakes.set(name, secured => {
+        secured.on('error', () => secured.destroy());
+        if (alpn === 'alpn-optional' || secured.alpnProtocol === 'postgresql') return settle(secured);
+        secured.destroy();
+        settle(null);
+      });
+      this.#server.emit('connection', raw);
+    });
+  }
+}
+
+/** Returns a key that is the same for a raw socket and the TLS socket that wraps it. */
+function connectionKey(socket: Socket): string {
+  return `${socket.remoteAddress} ${socket.remotePort} ${socket.localAddress} ${socket.localPort}`;
+}

@@ -1,0 +1,46 @@
+// Derives a SCRAM verifier from a plaintext password in the `--users` file.
+
+import { randomBytes } from 'node:crypto';
+import type { ServerAddress } from '@understudy/router';
+import { connectAsRouter, LoginRefused } from '@understudy/router';
+import { makeVerifier, type ScramVerifier } from '@understudy/wire';
+import type { ProxyOptions } from '../options.ts';
+
+/**
+ * PostgreSQL's default iteration count (SCRAM_SHA_256_DEFAULT_ITERATIONS) and salt length. Used if the server requires
+ * no password.
+ */
+const ITERATIONS = 4096;
+const SALT_BYTES = 16;
+/** The SQLSTATE class for invalid authorization. */
+const INVALID_AUTHORIZATION = '28';
+
+/**
+ * Derives the verifier with the salt that the servers have for the role, so that the keys from a client's login also
+ * work on the servers. The salt is obtained by logging in to the first server that responds. Returns null if that
+ * server rejects the password, and rejects if no server responds.
+ */
+export async function deriveVerifierWithServerSalt(
+  servers: readonly ServerAddress[],
+  user: string,
+  password: string,
+  { router, serverTls, connectTimeoutMs }: Pick<ProxyOptions, 'router' | 'serverTls' | 'connectTimeoutMs'>,
+): Promise<ScramVerifier | null> {
+  let failure: Error = new Error('no server is known');
+  for (const address of servers) {
+    try {
+      const connection = await connectAsRouter(address, {
+        router: { ...router, user, password, otherPasswords: [] },
+        serverTls,
+        connectTimeoutMs,
+      });
+      const { salt, iterations } = connection.salt ?? { salt: randomBytes(SALT_BYTES), iterations: ITERATIONS };
+      connection.end();
+      return makeVerifier(password, salt, iterations);
+    } catch (error) {
+      if (error instanceof LoginRefused && error.fields.code.startsWith(INVALID_AUTHORIZATION)) return null;
+      failure = error as Error;
+    }
+  }
+  throw failure;
+}

@@ -1,0 +1,76 @@
+// Slows down password guessing with exponential backoff on failed logins.
+
+/** Parameters of the login throttle. Times are in milliseconds. */
+export interface LoginThrottleOptions {
+  /**
+   * Delay of the response to the first failure. It doubles with each further failure, up to `maxDelayMs`. 0 disables
+   * delays.
+   */
+  readonly delayMs: number;
+  readonly maxDelayMs: number;
+  /** Number of recorded failures at which further attempts are rejected without checking the password. */
+  readonly maxFailures: number;
+  /** One recorded failure expires per this interval. */
+  readonly decayMs: number;
+  /** Maximum number of tracked address and role pairs. The oldest is evicted first. */
+  readonly maxEntries: number;
+}
+
+export const DEFAULT_LOGIN_THROTTLE: Omit<LoginThrottleOptions, 'delayMs'> = {
+  maxDelayMs: 4_000,
+  maxFailures: 100,
+  decayMs: 1_000,
+  maxEntries: 10_000,
+};
+
+interface Entry {
+  failures: number;
+  atMs: number;
+}
+
+/**
+ * Tracks failed logins in one leaky bucket per address and role. The role is part of the key so that one misconfigured
+ * service does not lock out others behind the same address. Only failures are delayed, never a correct password.
+ */
+export class LoginThrottle {
+  readonly #options: LoginThrottleOptions;
+  readonly #entries = new Map<string, Entry>();
+
+  constructor(options: LoginThrottleOptions) {
+    this.#options = options;
+  }
+
+  get size(): number {
+    return this.#entries.size;
+  }
+
+  /** True if the attempt must be rejected without checking the password. */
+  isBlocked(address: string, user: string, nowMs: number): boolean {
+    const entry = this.#entries.get(bucketKey(address, user));
+    return entry !== undefined && this.#remainingFailures(entry, nowMs) >= this.#options.maxFailures;
+  }
+
+  /** Records a failure and returns the delay for its response, in milliseconds. */
+  recordFailure(address: string, user: string, nowMs: number): number {
+    const key = bucketKey(address, user);
+    const entry = this.#entries.get(key);
+    const failures = (entry === undefined ? 0 : this.#remainingFailures(entry, nowMs)) + 1;
+    // Delete and reinsert, so that the map stays ordered by the time of the last failure.
+    this.#entries.delete(key);
+    this.#entries.set(key, { failures, atMs: nowMs });
+    if (this.#entries.size > this.#options.maxEntries)
+      this.#entries.delete(this.#entries.keys().next().value as string);
+    return Math.min(this.#options.maxDelayMs, this.#options.delayMs * 2 ** Math.min(Math.ceil(failures) - 1, 20));
+  }
+
+  #remainingFailures(entry: Entry, nowMs: number): number {
+    return Math.max(0, entry.failures - (nowMs - entry.atMs) / this.#options.decayMs);
+  }
+}
+
+/** IPv6 addresses in the same /64 count as one, because a single customer usually has the whole prefix. */
+function bucketKey(address: string, user: string): string {
+  const plain = address.startsWith('::ffff:') ? address.slice(7) : address;
+  const network = plain.includes(':') ? plain.split(':').slice(0, 4).join(':') : plain;
+  return `${network} ${user}`;
+}

@@ -1,0 +1,88 @@
+// Connects replication clients (pg_basebackup, logical subscribers) directly to the primary, bypassing the router.
+
+import { connect, type Socket } from 'node:net';
+import type { ServerAddress } from '@understudy/router';
+import { BackendLogin, type ServerTls, startBackendTls } from '@understudy/router';
+import { FrameScanner, type ScramCredential, startupMessage } from '@understudy/wire';
+
+/**
+ * Logs in to the primary and then pipes bytes unchanged in both directions. Replication commands and bidirectional COPY
+ * cannot be routed, so the connection ends when the primary does. Resolves with the server socket once the two are
+ * connected. Rejects with LoginRefused or the socket's error.
+ */
+export async function pipeToPrimary(request: {
+  readonly client: Socket;
+  readonly buffered: Buffer;
+  readonly server: ServerAddress;
+  readonly parameters: ReadonlyMap<string, string>;
+  readonly credential: ScramCredential;
+  /** Null for an unencrypted connection. */
+  readonly tls: ServerTls | null;
+  readonly timeoutMs: number;
+}): Promise<Socket> {
+  const raw = connect({ host: request.server.host, port: request.server.port, noDelay: true, keepAlive: true });
+  const login = new BackendLogin(request.credential);
+  const timer = setTimeout(
+    () => raw.destroy(new Error('the server did not answer the login in time')),
+    request.timeoutMs,
+  );
+  // Everything after authentication is forwarded to the client: parameters, the server's own cancel key and
+  // ReadyForQuery.
+  const forClient: Buffer[] = [];
+  let server: Socket = raw;
+  try {
+    if (request.tls !== null) server = await startBackendTls(raw, request.tls);
+    await new Promise<void>((resolve, reject) => {
+      const scanner = new FrameScanner(
+        {
+          onFrame: (type, chunk, start, end) => {
+            const frame = chunk.subarray(start, end);
+            const step = login.handleMessage(type, frame);
+            if (step.kind === 'send') server.write(step.bytes);
+            if (type !== AUTHENTICATION) forClient.push(frame);
+            if (step.kind === 'ready') resolve();
+          },
+          onPart: () => undefined,
+        },
+        { streamed: new Set(), streamedFromBytes: 0, maxAssembledBytes: 1024 * 1024 },
+      );
+      server.on('data', chunk => {
+        try {
+          scanner.push(chunk as Buffer);
+        } catch (error) {
+          reject(error as Error);
+        }
+      });
+      server.once('error', reject);
+      server.once('close', () => reject(new Error('the server closed the connection')));
+      server.write(startupMessage(request.parameters));
+    });
+  } catch (error) {
+    raw.destroy();
+    throw error;
+  } finally {
+    clearTimeout(timer);
+  }
+  server.removeAllListeners('data');
+  server.removeAllListeners('error');
+  server.removeAllListeners('close');
+  pipeBothWays(request.client, server);
+  request.client.write(Buffer.concat(forClient));
+  if (request.buffered.length > 0) server.write(request.buffered);
+  return server;
+}
+
+const AUTHENTICATION = 0x52;
+
+/** Pipes both ways with backpressure. Closing either socket closes the other. */
+function pipeBothWays(client: Socket, server: Socket): void {
+  client.pipe(server);
+  server.pipe(client);
+  for (const [one, other] of [
+    [client, server],
+    [server, client],
+  ] as const) {
+    one.on('error', () => one.destroy());
+    one.on('close', () => other.destroy());
+  }
+}

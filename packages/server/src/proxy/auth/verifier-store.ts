@@ -1,0 +1,250 @@
+// Looks up the SCRAM verifiers against which the proxy authenticates clients, like PgBouncer's auth_query.
+
+import { createHash, randomBytes } from 'node:crypto';
+import { performance } from 'node:perf_hooks';
+import type { BackendConnection, ServerAddress } from '@understudy/router';
+import {
+  connectAsRouter,
+  LOGIN_PROFILE_COLUMNS,
+  type LoginProfile,
+  parseLoginProfile,
+  UNKNOWN_LOGIN_PROFILE,
+} from '@understudy/router';
+import { parseVerifier, type ScramSecret, type ScramVerifier } from '@understudy/wire';
+import type { ProxyOptions } from '../options.ts';
+import { deriveVerifierWithServerSalt } from './derive-verifier.ts';
+
+/**
+ * The verifier comes either from a SECURITY DEFINER function with a fixed search_path, which is created with the
+ * cluster, or directly from pg_authid.
+ */
+const VERIFIER_SOURCES: Readonly<Record<'function' | 'catalog', (user: string) => string>> = {
+  function: user => `understudy.user_secret(${user})`,
+  catalog: user =>
+    `(SELECT rolpassword AS verifier, rolvaliduntil AS valid_until, rolcanlogin AS can_login
+        FROM pg_catalog.pg_authid WHERE rolname OPERATOR(pg_catalog.=) ${user}::pg_catalog.name)`,
+};
+
+const rolesAndDatabase = (user: string, database: string): string =>
+  `pg_catalog.pg_roles AS r LEFT JOIN pg_catalog.pg_database AS d ON d.datname OPERATOR(pg_catalog.=) ${quoteUntrusted(database)}::pg_catalog.name
+    WHERE r.rolname OPERATOR(pg_catalog.=) ${quoteUntrusted(user)}::pg_catalog.name`;
+
+/**
+ * Builds the query for a role's verifier. All names are schema-qualified, so that objects planted in another schema are
+ * never called. A role whose password has expired returns no row. NOLOGIN is left for the server to report. As in
+ * PostgreSQL, CONNECTION LIMIT does not apply to superusers.
+ */
+const secretQuery = (user: string, database: string, kind: 'function' | 'catalog'): string =>
+  `SELECT s.verifier, CASE WHEN r.rolsuper THEN -1 ELSE r.rolconnlimit END, ${LOGIN_PROFILE_COLUMNS}
+     FROM ${VERIFIER_SOURCES[kind](quoteUntrusted(user))} AS s, ${rolesAndDatabase(user, database)}
+      AND (s.valid_until IS NULL OR s.valid_until OPERATOR(pg_catalog.>) pg_catalog.now())`;
+
+const profileQuery = (user: string, database: string): string =>
+  `SELECT ${LOGIN_PROFILE_COLUMNS} FROM ${rolesAndDatabase(user, database)}`;
+
+/** Quotes untrusted text with every character as a Unicode escape, so that none can have a special meaning. */
+function quoteUntrusted(text: string): string {
+  return `U&'${[...text].map(c => `\\+${(c.codePointAt(0) as number).toString(16).padStart(6, '0')}`).join('')}'`;
+}
+
+/** A role's verifier and login properties, as stored on the servers. */
+interface Role {
+  readonly verifier: ScramVerifier;
+  readonly connectionLimit: number;
+  readonly login: LoginProfile;
+}
+
+interface CacheEntry {
+  readonly role: Role | null;
+  /** The password from the users file from which the verifier was derived. */
+  readonly password?: string;
+  readonly atMs: number;
+}
+
+/** The data that a login is checked against. */
+export interface RoleSecret {
+  readonly secret: ScramSecret;
+  /** The role's connection limit, or -1 for none. */
+  readonly connectionLimit: number;
+  readonly login: LoginProfile;
+}
+
+/** Fetches role verifiers from the servers, and caches them for use while no server is reachable. */
+export class VerifierStore {
+  readonly #options: ProxyOptions;
+  /** Returns the servers to query, in order of preference. */
+  readonly #servers: () => readonly ServerAddress[];
+  readonly #cache = new Map<string, CacheEntry>();
+  readonly #pendingLookups = new Map<
+    string,
+    { readonly result: Promise<Role | null>; next: Promise<Role | null> | null }
+  >();
+  /** Seeds the mock salt of nonexistent roles, so that it is the same on every attempt, like a real one. */
+  readonly #mockSecret: Buffer = randomBytes(32);
+  #connection: BackendConnection | null = null;
+  readonly #opening = new Set<AbortController>();
+  #term = 0;
+
+  constructor(options: ProxyOptions, servers: () => readonly ServerAddress[]) {
+    this.#options = options;
+    this.#servers = servers;
+  }
+
+  /**
+   * Returns the secret to authenticate `user` against, or a mock secret if there is no such role. It is fetched on
+   * every login, so that new roles and passwords work immediately. If no server is reachable, a recently cached value
+   * is used; without one, the promise rejects.
+   */
+  async lookup(user: string, database: string): Promise<RoleSecret> {
+    const role = await this.#lookupShared(user, database).catch((error: unknown) =>
+      this.#getCachedOrThrow(user, database, error as Error),
+    );
+    if (role !== null) {
+      const { verifier, connectionLimit, login } = role;
+      return { secret: { kind: 'verifier', verifier }, connectionLimit, login };
+    }
+    const salt = createHash('sha256').update(this.#mockSecret).update(user).digest().subarray(0, 16);
+    return { secret: { kind: 'mock', salt }, connectionLimit: -1, login: UNKNOWN_LOGIN_PROFILE };
+  }
+
+  /** Drops the connections when a new term begins, so that a query stuck on a hung server is retried on another. */
+  onTerm(term: number): void {
+    if (term === this.#term) return;
+    this.#term = term;
+    this.#connection?.destroy(new Error('a new term has begun'));
+    this.#connection = null;
+    for (const abort of this.#opening) abort.abort();
+  }
+
+  end(): void {
+    this.#connection?.end();
+    this.#connection = null;
+  }
+
+  #getCachedOrThrow(user: string, database: string, failure: Error): Role | null {
+    const cached = this.#cache.get(cacheKey(user, database));
+    if (cached === undefined || performance.now() - cached.atMs > this.#options.secretTtlMs) throw failure;
+    return cached.role;
+  }
+
+  /**
+   * Callers that arrive during a lookup share the next one, because the running one may predate a change that they
+   * depend on.
+   */
+  #lookupShared(user: string, database: string): Promise<Role | null> {
+    const name = cacheKey(user, database);
+    const pending = this.#pendingLookups.get(name);
+    if (pending !== undefined) {
+      pending.next ??= pending.result.then(
+        () => this.#lookupShared(user, database),
+        () => this.#lookupShared(user, database),
+      );
+      return pending.next;
+    }
+    const result = this.#fetch(user, database).finally(() => this.#pendingLookups.delete(name));
+    this.#pendingLookups.set(name, { result, next: null });
+    return result;
+  }
+
+  async #fetch(user: string, database: string): Promise<Role | null> {
+    const { secrets } = this.#options;
+    const name = cacheKey(user, database);
+    const role =
+      secrets.kind === 'users'
+        ? await this.#fetchFromUsersFile(user, database, secrets.passwords)
+        : await this.#fetchStored(secretQuery(user, database, secrets.kind));
+    if (this.#cache.size >= this.#options.maxSecrets) this.#cache.delete(this.#cache.keys().next().value as string);
+    const password = secrets.kind === 'users' ? secrets.passwords[user] : undefined;
+    this.#cache.set(name, { role, atMs: performance.now(), ...(password === undefined ? {} : { password }) });
+    return role;
+  }
+
+  async #fetchStored(sql: string): Promise<Role | null> {
+    const [row] = await this.#query(sql);
+    const [text, limit] = row ?? [];
+    const verifier = typeof text === 'string' ? parseVerifier(text) : null;
+    return verifier === null ? null : { verifier, connectionLimit: Number(limit ?? -1), login: parseLoginProfile(row) };
+  }
+
+  /**
+   * Looks up a role in the users file. Its verifier uses the servers' salt, so that the client's keys work there too.
+   * The servers enforce its connection limit.
+   */
+  async #fetchFromUsersFile(
+    user: string,
+    database: string,
+    passwords: Readonly<Record<string, string>>,
+  ): Promise<Role | null> {
+    const password = Object.hasOwn(passwords, user) ? passwords[user] : undefined;
+    if (password === undefined) return null;
+    const verifier = await this.#deriveVerifier(user, database, password);
+    if (verifier === null) return null;
+    const [row] = await this.#query(profileQuery(user, database));
+    return { verifier, connectionLimit: -1, login: parseLoginProfile(row) };
+  }
+
+  async #deriveVerifier(user: string, database: string, password: string): Promise<ScramVerifier | null> {
+    const cached = this.#cache.get(cacheKey(user, database));
+    if (cached?.password === password && performance.now() - cached.atMs <= this.#options.secretTtlMs)
+      return cached.role?.verifier ?? null;
+    return (
+      parseVerifier(password) ?? (await deriveVerifierWithServerSalt(this.#servers(), user, password, this.#options))
+    );
+  }
+
+  async #query(sql: string): Promise<(string | null)[][]> {
+    const [best] = this.#servers();
+    // Reconnect to the preferred server: a replica that was used while there was no primary may be behind.
+    if (this.#connection !== null && best !== undefined && !isConnectedTo(this.#connection, best)) {
+      this.#connection.end();
+      this.#connection = null;
+    }
+    if (this.#connection !== null) {
+      try {
+        return await this.#queryWithTimeout(this.#connection, sql);
+      } catch {
+        this.#connection?.destroy(new Error('asked in vain'));
+        this.#connection = null;
+      }
+    }
+    let failure: Error = new Error('no server is known');
+    for (const address of this.#servers()) {
+      try {
+        const connection = await this.#open(address);
+        this.#connection = connection;
+        connection.socket.once('close', () => {
+          if (this.#connection === connection) this.#connection = null;
+        });
+        return await this.#queryWithTimeout(connection, sql);
+      } catch (error) {
+        failure = error as Error;
+      }
+    }
+    throw failure;
+  }
+
+  async #queryWithTimeout(connection: BackendConnection, sql: string): Promise<(string | null)[][]> {
+    const timer = setTimeout(
+      () => connection.destroy(new Error('the server did not answer in time')),
+      this.#options.connectTimeoutMs,
+    );
+    try {
+      return await connection.query(sql);
+    } finally {
+      clearTimeout(timer);
+    }
+  }
+
+  async #open(address: ServerAddress): Promise<BackendConnection> {
+    const abort = new AbortController();
+    this.#opening.add(abort);
+    return await connectAsRouter(address, this.#options, { signal: abort.signal }).finally(() =>
+      this.#opening.delete(abort),
+    );
+  }
+}
+
+const cacheKey = (user: string, database: string): string => JSON.stringify([user, database]);
+
+const isConnectedTo = ({ address }: BackendConnection, { host, port }: ServerAddress): boolean =>
+  address.host === host && address.port === port;

@@ -1,0 +1,149 @@
+// Tracks the clients that are connected to one proxy worker, issues their cancel keys and routes cancel requests.
+
+import { randomBytes, randomInt, timingSafeEqual } from 'node:crypto';
+import type { Socket } from 'node:net';
+import { performance } from 'node:perf_hooks';
+import { TLSSocket } from 'node:tls';
+import type { RouterTraffic } from '@understudy/core/routing';
+import type { RouterFailure, Session } from '@understudy/router';
+import type { BackendKey } from '@understudy/wire';
+import type { ClientTableRow } from './admin/tables.ts';
+import type { WorkerContext } from './workers/worker-context.ts';
+
+/**
+ * The largest PID on Linux (PID_MAX_LIMIT). Clients get higher numbers, so that none mistakes itself for the sender of
+ * another's notification.
+ */
+const MAX_REAL_PROCESS_ID = 4_194_304;
+
+/** A client that has logged in. */
+export interface ConnectedClient {
+  readonly key: BackendKey;
+  readonly user: string;
+  readonly database: string;
+  readonly applicationName: string;
+  readonly socket: Socket;
+  readonly connectedAtMs: number;
+  /** Null for a replication connection. */
+  readonly session: Session | null;
+  readonly end: (failure: RouterFailure) => void;
+}
+
+/**
+ * The clients of one worker, indexed by the process ID in their cancel key. That ID also identifies the worker that
+ * issued it.
+ */
+export class ClientRegistry {
+  readonly #clients = new Map<number, ConnectedClient>();
+  readonly #worker: WorkerContext;
+
+  constructor(workerContext: WorkerContext) {
+    this.#worker = workerContext;
+  }
+
+  get size(): number {
+    return this.#clients.size;
+  }
+
+  /** Number of clients across all workers. */
+  get total(): number {
+    return this.#worker.clients.total;
+  }
+
+  add(client: ConnectedClient): void {
+    this.#clients.set(client.key.processId, client);
+    this.#worker.clients.set(this.#worker.slot, this.#clients.size);
+  }
+
+  remove(key: BackendKey): void {
+    this.#clients.delete(key.processId);
+    this.#worker.clients.set(this.#worker.slot, this.#clients.size);
+  }
+
+  endAll(failure: RouterFailure): void {
+    for (const client of this.#clients.values()) client.end(failure);
+  }
+
+  /** Disconnects the clients that have no running or waiting statement and no open transaction. */
+  endIdle(failure: RouterFailure): void {
+    for (const client of this.#clients.values()) if (client.session?.activity === 'idle') client.end(failure);
+  }
+
+  *sessions(): IterableIterator<Session> {
+    for (const { session } of this.#clients.values()) if (session !== null) yield session;
+  }
+
+  /** Counts this worker's clients of a role. */
+  countLocalByRole(user: string): number {
+    let count = 0;
+    for (const client of this.#clients.values()) if (client.user === user) count += 1;
+    return count;
+  }
+
+  /** Counts the clients of a role across all workers. */
+  async countByRole(user: string): Promise<number> {
+    const responses = await this.#worker.request({ kind: 'role', user });
+    return responses.reduce(
+      (sum, response) => sum + (response.kind === 'role' ? response.clients : 0),
+      this.countLocalByRole(user),
+    );
+  }
+
+  /**
+   * Creates a cancel key. Protocol 3.2 allows a secret that is long enough to be unguessable; 3.0 allows only four
+   * bytes.
+   */
+  newKey(minor: number): BackendKey {
+    const { slot, slots } = this.#worker;
+    const draw = (): number =>
+      randomInt(Math.ceil(MAX_REAL_PROCESS_ID / slots), Math.floor(0x7fffffff / slots)) * slots + slot;
+    let processId = draw();
+    while (this.#clients.has(processId)) processId = draw();
+    return { processId, secret: randomBytes(minor >= 2 ? 32 : 4) };
+  }
+
+  /** Cancels the running statement of the client with this key, on whichever worker serves it. */
+  async cancel(key: BackendKey): Promise<void> {
+    const owner = key.processId % this.#worker.slots;
+    if (owner === this.#worker.slot) return this.cancelLocal(key);
+    await this.#worker.request({ kind: 'cancel', key }, owner);
+  }
+
+  async cancelLocal({ processId, secret }: BackendKey): Promise<void> {
+    const client = this.#clients.get(processId);
+    if (client === undefined || client.key.secret.length !== secret.length) return;
+    if (timingSafeEqual(client.key.secret, secret)) await client.session?.cancel();
+  }
+
+  /** Counts this worker's clients by activity. A replication connection counts as active. */
+  countByActivity(): RouterTraffic['sessions'] {
+    const count = { active: 0, idle: 0, inTransaction: 0, pinned: 0 };
+    for (const { session } of this.#clients.values()) {
+      const activity = session?.activity ?? 'active';
+      count[activity === 'in-transaction' ? 'inTransaction' : activity] += 1;
+      if (session?.pinned) count.pinned += 1;
+    }
+    return count;
+  }
+
+  *tableRows(): IterableIterator<ClientTableRow> {
+    const worker = this.#worker.slot + 1;
+    for (const { user, database, applicationName, socket, connectedAtMs, session } of this.#clients.values()) {
+      const connectedMs = performance.now() - connectedAtMs;
+      const from = `${socket.remoteAddress}:${socket.remotePort}`;
+      const [state, lastRoute] =
+        session === null ? (['replication', ''] as const) : ([session.activity, session.lastRoute] as const);
+      yield {
+        user,
+        database,
+        applicationName,
+        from,
+        tls: socket instanceof TLSSocket,
+        connectedMs,
+        state,
+        lastRoute,
+        worker,
+      };
+    }
+  }
+}

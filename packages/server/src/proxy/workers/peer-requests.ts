@@ -1,0 +1,56 @@
+// The hub's bookkeeping for requests between workers.
+
+import type { PeerRequest, PeerResponse } from './worker-context.ts';
+
+/** A worker that does not respond within this time is omitted from the result. */
+const RESPONSE_TIMEOUT_MS = 2_000;
+/** Maximum number of pending requests. Further ones complete immediately with no responses. */
+const MAX_PENDING = 10_000;
+
+interface PendingRequest {
+  readonly waitingFor: Set<number>;
+  readonly responses: PeerResponse[];
+  readonly done: (responses: readonly PeerResponse[]) => void;
+  readonly timer: NodeJS.Timeout;
+}
+
+/** Fans a request out to several workers and collects their responses. */
+export class PeerRequestTracker {
+  readonly #pending = new Map<number, PendingRequest>();
+  #lastId = 0;
+
+  /** Sends the request to these workers. `done` is called once, with the responses that arrived. */
+  request(
+    slots: readonly number[],
+    request: PeerRequest,
+    send: (slot: number, id: number, request: PeerRequest) => void,
+    done: PendingRequest['done'],
+  ): void {
+    if (slots.length === 0 || this.#pending.size >= MAX_PENDING) return done([]);
+    this.#lastId += 1;
+    const id = this.#lastId;
+    const timer = setTimeout(() => this.#complete(id), RESPONSE_TIMEOUT_MS);
+    this.#pending.set(id, { waitingFor: new Set(slots), responses: [], done, timer });
+    for (const slot of slots) send(slot, id, request);
+  }
+
+  onResponse(id: number, slot: number, response: PeerResponse | null): void {
+    const pending = this.#pending.get(id);
+    if (pending === undefined || !pending.waitingFor.delete(slot)) return;
+    if (response !== null) pending.responses.push(response);
+    if (pending.waitingFor.size === 0) this.#complete(id);
+  }
+
+  /** Stops waiting for a worker that has exited. */
+  onWorkerExit(slot: number): void {
+    for (const id of this.#pending.keys()) this.onResponse(id, slot, null);
+  }
+
+  #complete(id: number): void {
+    const pending = this.#pending.get(id);
+    if (pending === undefined) return;
+    this.#pending.delete(id);
+    clearTimeout(pending.timer);
+    pending.done(pending.responses);
+  }
+}

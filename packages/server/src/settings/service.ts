@@ -1,0 +1,191 @@
+// Loads and validates the configuration file of `understudy member` and `understudy proxy`: the settings of `up`, plus
+// those for etcd, certificates and the member's role.
+
+import { dirname, resolve } from 'node:path';
+import { parseRecoveryTarget, type RecoveryTarget } from '@understudy/core/archive';
+import { APPLY_DELAY_MS_MAX, didYouMean, isMemberId, type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { describeSettings, parseSettings } from '@understudy/core/schemas';
+import * as z from 'zod';
+import { defaultReadWeight } from '../cluster-dir/members.ts';
+import type { EtcdTls } from '../store/etcd/gateway.ts';
+import type { EtcdStoreOptions } from '../store/etcd/store.ts';
+import { settingsFromEnvironment } from './environment.ts';
+import { readConfigFile, readReferencedFile } from './file.ts';
+
+/** An etcd node gets the lease duration divided by this number to respond before the next node is tried. */
+const ATTEMPTS_PER_LEASE = 2;
+
+const path = z.string('must be a path').min(1, 'must not be empty');
+const endpoint = z.url({ protocol: /^https?$/, error: 'must be a URL such as https://10.0.0.1:2379' });
+const recoveryTarget = z.string('must be a time').transform((text, context): RecoveryTarget => {
+  const result = parseRecoveryTarget(text, Date.now(), atMs => -new Date(atMs).getTimezoneOffset() * 60_000);
+  if (result.ok) return result.target;
+  context.addIssue(result.why);
+  return z.NEVER;
+});
+
+/** The keys that a service's file has in addition to the settings of `up`. */
+const schema = z.strictObject({
+  name: z
+    .string('must be the name of this member or proxy, e.g. n1')
+    .refine(isMemberId, 'must be a lower-case letter, then letters and digits'),
+  secrets: path,
+  etcd: z.strictObject({
+    endpoints: z.array(endpoint).min(1, 'must not be empty').max(15),
+    ca: path.optional(),
+    cert: path.optional(),
+    key: path.optional(),
+    user: z.string().min(1).optional(),
+    passwordFile: path.optional(),
+  }),
+  machineTls: z.strictObject({ ca: path, cert: path, key: path }).optional(),
+  httpTls: z.enum(['off', 'machine'], 'must be off or machine').default('off'),
+  viewTtlMs: z.number().int().min(100).max(3_600_000).default(2000),
+  priority: z.number().int().min(0).max(1000).default(100),
+  nofailover: z.boolean().default(false),
+  nosync: z.boolean().default(false),
+  applyDelayMs: z.number().int().min(0).max(APPLY_DELAY_MS_MAX).default(0),
+  follows: z.string().refine(isMemberId, 'must be the name of a member, e.g. n2').nullable().default(null),
+  zone: z.string().min(1).max(63).nullable().default(null),
+  readWeight: z.number().min(0).max(1000).optional(),
+  restore: z
+    .strictObject({
+      from: path,
+      at: recoveryTarget.prefault('latest'),
+      by: z.string().refine(isMemberId, 'must be the name of a member, e.g. n1'),
+    })
+    .nullable()
+    .default(null),
+});
+
+/** This machine's certificate files, in PEM format. */
+export interface TlsFiles {
+  readonly ca: string;
+  readonly cert: string;
+  readonly key: string;
+}
+
+/** The PEM files for connecting to etcd. Without a client certificate, etcd uses a password or no authentication. */
+export interface EtcdTlsFiles {
+  readonly ca: string;
+  readonly cert: string | null;
+  readonly key: string | null;
+}
+
+/** The validated configuration of a member or proxy. All paths are absolute. */
+export interface ServiceSettings {
+  readonly name: string;
+  readonly file: string;
+  readonly secrets: string;
+  readonly etcd: EtcdStoreOptions;
+  /** The files behind `etcd.tls`, which may be renewed while in use. */
+  readonly etcdTls: EtcdTlsFiles | null;
+  /**
+   * TLS between the machines (`settings.tls` is between clients and a router). Null disables encryption between
+   * machines.
+   */
+  readonly machineTls: TlsFiles | null;
+  /** TLS for the API: `machine` uses the certificate of `machineTls`, and `off` is plain HTTP. */
+  readonly httpTls: 'off' | 'machine';
+  /** A router that cannot confirm its view of the cluster for this long stops serving `strong` reads. */
+  readonly viewTtlMs: number;
+  readonly priority: number;
+  readonly nofailover: boolean;
+  readonly nosync: boolean;
+  readonly applyDelayMs: number;
+  readonly follows: string | null;
+  readonly zone: string | null;
+  readonly readWeight: number;
+  /**
+   * The archive that a new cluster starts from, and the member that restores it. Ignored once the cluster exists. Null
+   * for an empty cluster.
+   */
+  readonly restore: { readonly from: string; readonly at: RecoveryTarget; readonly by: string } | null;
+  /** The settings shared with `up`. */
+  readonly settings: Settings;
+}
+
+/**
+ * Reads the configuration file of a member or proxy. Environment variables override it. Throws `bad-config` or
+ * `unknown-key`.
+ */
+export function loadServiceSettings(
+  cwd: string,
+  fileName: string,
+  env: Readonly<Record<string, string | undefined>>,
+): ServiceSettings {
+  const { path: file, content } = readConfigFile(cwd, fileName)!;
+  const serviceKeys: Record<string, unknown> = {};
+  const commonKeys: Record<string, unknown> = {};
+  for (const [key, value] of Object.entries(content))
+    (Object.hasOwn(schema.shape, key) ? serviceKeys : commonKeys)[key] = value;
+  for (const [key, value] of settingsFromEnvironment(env)) setKey(commonKeys, key, value);
+  const settings = parseCommonSettings(commonKeys, file);
+  const parsed = schema.safeParse(serviceKeys);
+  if (!parsed.success) {
+    const issue = parsed.error.issues[0]!;
+    throw new UnderstudyError('bad-config', { path: file, why: `${issue.path.join('.') || 'it'} ${issue.message}` });
+  }
+  if (parsed.data.follows === parsed.data.name)
+    throw new UnderstudyError('bad-config', { path: file, why: 'follows names this member itself' });
+  if (parsed.data.httpTls === 'machine' && !parsed.data.machineTls)
+    throw new UnderstudyError('bad-config', {
+      path: file,
+      why: 'httpTls is machine, but machineTls names no certificate',
+    });
+  const { secrets, etcd, machineTls, readWeight, ...rest } = parsed.data;
+  const at = (text: string): string => resolve(dirname(file), text);
+  const etcdTls =
+    etcd.ca === undefined
+      ? null
+      : { ca: at(etcd.ca), cert: etcd.cert ? at(etcd.cert) : null, key: etcd.key ? at(etcd.key) : null };
+  return {
+    ...rest,
+    readWeight: readWeight ?? defaultReadWeight(rest.applyDelayMs),
+    file,
+    secrets: at(secrets),
+    etcd: {
+      endpoints: etcd.endpoints,
+      prefix: `/understudy/${settings.cluster}/`,
+      tls: etcdTls && readEtcdTls(etcdTls),
+      login:
+        etcd.user === undefined || etcd.passwordFile === undefined
+          ? null
+          : { user: etcd.user, password: readReferencedFile(at(etcd.passwordFile)).trim() },
+      attemptMs: Math.ceil(settings.failover.leaseMs / ATTEMPTS_PER_LEASE),
+    },
+    etcdTls,
+    machineTls: machineTls ? { ca: at(machineTls.ca), cert: at(machineTls.cert), key: at(machineTls.key) } : null,
+    settings: { ...settings, data: at(settings.data) },
+  };
+}
+
+/** Returns the current content of this machine's certificate files. Throws `bad-config`. */
+export function readTlsFiles({ ca, cert, key }: TlsFiles): TlsFiles {
+  return { ca: readReferencedFile(ca), cert: readReferencedFile(cert), key: readReferencedFile(key) };
+}
+
+/** Returns the current content of the certificate files for etcd. Throws `bad-config`. */
+export function readEtcdTls({ ca, cert, key }: EtcdTlsFiles): EtcdTls {
+  return { ca: readReferencedFile(ca), cert: readOptionalFile(cert), key: readOptionalFile(key) };
+}
+
+function parseCommonSettings(commonKeys: Record<string, unknown>, file: string): Settings {
+  const result = parseSettings(commonKeys);
+  if (result.ok) return result.settings;
+  const issue = result.issues[0]!;
+  if (issue.kind === 'bad-value')
+    throw new UnderstudyError('bad-config', { path: file, why: `${issue.key} ${issue.why}` });
+  const known = new Set([...describeSettings().map(({ key }) => key), ...Object.keys(schema.shape)]);
+  throw new UnderstudyError('unknown-key', { key: issue.key, path: file, hint: didYouMean(issue.key, known) });
+}
+
+function setKey(target: Record<string, unknown>, key: string, value: string): void {
+  const [first, second] = key.split('.') as [string, string | undefined];
+  if (second === undefined) target[first] = value;
+  else target[first] = { ...(target[first] as object | undefined), [second]: value };
+}
+
+function readOptionalFile(file: string | null): string | null {
+  return file === null ? null : readReferencedFile(file);
+}

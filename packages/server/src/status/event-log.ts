@@ -1,0 +1,112 @@
+// The log of cluster events behind `understudy events` and the API's event stream.
+
+import { appendFileSync, readFileSync, renameSync, statSync } from 'node:fs';
+import {
+  type ClusterEvent,
+  type ClusterState,
+  deriveStateChangeEvents,
+  type EventDraft,
+} from '@understudy/core/cluster';
+import { notifyListeners } from '../store/listeners.ts';
+
+/** The number of events kept in memory for `understudy events` and for clients that resume a stream. */
+const MEMORY_LIMIT = 2000;
+/** The file is rotated at this size. One old file is kept. */
+const FILE_LIMIT_BYTES = 8 * 1024 * 1024;
+
+/** Numbers the cluster's events, keeps them in a bounded buffer and in a file, and notifies subscribers. */
+export class EventLog {
+  readonly #path: string;
+  readonly #share: (event: EventDraft) => void;
+  readonly #listeners = new Set<(event: ClusterEvent) => void>();
+  readonly #ring: ClusterEvent[];
+  #nextId: number;
+  /** True if the file may end in a partial line, after a crash or a full disk. */
+  #endsMidLine: boolean;
+
+  /** `share` receives every local event, to forward it to the logs of other machines. */
+  constructor(path: string, share: (event: EventDraft) => void = () => undefined) {
+    this.#share = share;
+    const text = readOrEmpty(path);
+    this.#path = path;
+    this.#endsMidLine = text !== '' && !text.endsWith('\n');
+    this.#ring = [...parseEvents(readOrEmpty(rotatedPath(path))), ...parseEvents(text)].slice(-MEMORY_LIMIT);
+    this.#nextId = (this.#ring.at(-1)?.id ?? 0) + 1;
+  }
+
+  append(draft: EventDraft): ClusterEvent {
+    this.#share(draft);
+    return this.appendRemote(draft);
+  }
+
+  /** Appends an event without sharing it. Used for events that come from other machines. */
+  appendRemote(draft: EventDraft): ClusterEvent {
+    const event: ClusterEvent = { id: this.#nextId++, ...draft };
+    this.#ring.push(event);
+    if (this.#ring.length > MEMORY_LIMIT) this.#ring.shift();
+    this.#write(event);
+    notifyListeners(this.#listeners, listener => listener(event));
+    return event;
+  }
+
+  /** Appends the events that describe an operator's change of the cluster state. */
+  appendChange(before: ClusterState, after: ClusterState, reason: string): void {
+    for (const event of deriveStateChangeEvents(before, after, { by: null, atMs: Date.now(), reason, inputs: {} }))
+      this.append(event);
+  }
+
+  after(id: number, limit: number): readonly ClusterEvent[] {
+    const later = this.#ring.filter(event => event.id > id);
+    return later.slice(Math.max(0, later.length - limit));
+  }
+
+  subscribe(listener: (event: ClusterEvent) => void): () => void {
+    this.#listeners.add(listener);
+    return () => this.#listeners.delete(listener);
+  }
+
+  /** A write error must not interrupt a failover, so it is only printed. The event is still in memory. */
+  #write(event: ClusterEvent): void {
+    try {
+      if ((statSync(this.#path, { throwIfNoEntry: false })?.size ?? 0) > FILE_LIMIT_BYTES)
+        renameSync(this.#path, rotatedPath(this.#path));
+      const line = `${this.#endsMidLine ? '\n' : ''}${JSON.stringify(event)}\n`;
+      this.#endsMidLine = true;
+      appendFileSync(this.#path, line, { mode: 0o600 });
+      this.#endsMidLine = false;
+    } catch (error) {
+      process.stderr.write(`the event log cannot be written: ${(error as Error).message}\n`);
+    }
+  }
+}
+
+/** The path of the rotated file. */
+function rotatedPath(path: string): string {
+  return `${path}.1`;
+}
+
+/** An unreadable log must not prevent the cluster from starting. */
+function readOrEmpty(path: string): string {
+  try {
+    return readFileSync(path, 'utf8');
+  } catch {
+    return '';
+  }
+}
+
+function parseEvents(text: string): readonly ClusterEvent[] {
+  return text
+    .split('\n')
+    .slice(-MEMORY_LIMIT - 1)
+    .flatMap(line => parseEvent(line) ?? []);
+}
+
+/** Returns null for a truncated or invalid line. */
+function parseEvent(line: string): ClusterEvent | null {
+  try {
+    const event = JSON.parse(line) as Partial<ClusterEvent> | null;
+    return typeof event?.id === 'number' && typeof event.kind === 'string' ? (event as ClusterEvent) : null;
+  } catch {
+    return null;
+  }
+}

@@ -1,0 +1,76 @@
+// Collects the resource usage behind warnings and metrics: server load, disk space, certificate expiry and the health
+// of etcd.
+
+import { X509Certificate } from 'node:crypto';
+import { readFile, statfs } from 'node:fs/promises';
+import { basename } from 'node:path';
+import type { MemberId } from '@understudy/core/cluster';
+import type { CertificateExpiry, ClusterLoad } from '../api/facade.ts';
+import type { Endpoint } from '../postgres/client/connection.ts';
+import { readServerLoad, type ServerLoad } from '../postgres/instance/server-load.ts';
+import type { EtcdNodeStatus } from '../store/etcd/nodes.ts';
+
+/** Concurrent scrapers share one result, because computing a database's size reads from disk. */
+const CACHE_TTL_MS = 10_000;
+
+/** Access to what a cluster depends on besides its PostgreSQL servers. */
+export interface InfrastructureProbes {
+  /** Returns the files of the certificates that this machine presents or trusts. The files need not exist. */
+  readonly certificates: () => readonly string[];
+  /** Returns the status of the etcd nodes; empty if the store is a file. */
+  readonly etcd: () => Promise<readonly EtcdNodeStatus[]>;
+}
+
+interface LoadCacheDeps extends InfrastructureProbes {
+  /** Returns the running members with their superuser endpoints. */
+  readonly servers: () => readonly (readonly [MemberId, Endpoint])[];
+  /** Major version of PostgreSQL. */
+  readonly major: number;
+  /** The directory whose file system is measured. */
+  readonly directory: string;
+}
+
+/** Measures the load of the servers and their disk on demand, and caches the result briefly. */
+export class ClusterLoadCache {
+  readonly #deps: LoadCacheDeps;
+  #last: { readonly atMs: number; readonly load: Promise<ClusterLoad> } | null = null;
+
+  constructor(deps: LoadCacheDeps) {
+    this.#deps = deps;
+  }
+
+  /** Returns the cached or newly measured load. Servers that do not respond are omitted. */
+  read(nowMs: number): Promise<ClusterLoad> {
+    if (this.#last === null || nowMs - this.#last.atMs > CACHE_TTL_MS) this.#last = { atMs: nowMs, load: this.#read() };
+    return this.#last.load;
+  }
+
+  async #read(): Promise<ClusterLoad> {
+    const { servers, major, directory, certificates } = this.#deps;
+    const queries = servers().map(async ([id, endpoint]): Promise<readonly [MemberId, ServerLoad] | null> => {
+      const load = await readServerLoad(endpoint, major).catch(() => null);
+      return load === null ? null : [id, load];
+    });
+    const [members, disk, etcd, expiries] = await Promise.all([
+      Promise.all(queries),
+      statfs(directory).catch(() => null),
+      this.#deps.etcd(),
+      Promise.all([...new Set(certificates())].map(readCertificateExpiry)),
+    ]);
+    return {
+      members: new Map(members.filter(each => each !== null)),
+      disk: disk === null ? null : { freeBytes: disk.bavail * disk.bsize, sizeBytes: disk.blocks * disk.bsize },
+      certificates: expiries.filter(each => each !== null),
+      etcd,
+    };
+  }
+}
+
+/** Returns null if the file is missing or is not a certificate. The code that uses the file reports that. */
+async function readCertificateExpiry(path: string): Promise<CertificateExpiry | null> {
+  try {
+    return { file: basename(path), endsAtMs: Date.parse(new X509Certificate(await readFile(path)).validTo) };
+  } catch {
+    return null;
+  }
+}

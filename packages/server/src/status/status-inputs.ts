@@ -1,0 +1,61 @@
+// The inputs of the status document, and helpers that ordinary and standby clusters share.
+
+import type { ArchiveStatus } from '@understudy/core/archive';
+import {
+  type ClusterState,
+  type Lsn,
+  type MemberId,
+  type MemberReport,
+  maxLsn,
+  type ServerReport,
+} from '@understudy/core/cluster';
+import type { LagTracker, Topology } from '@understudy/core/routing';
+import type { RouterStatus, StatusDocument } from '../api/types.ts';
+
+/** A member's report with the time since it arrived. */
+export interface AgedReport {
+  readonly report: MemberReport;
+  readonly ageMs: number;
+  /** True if the agent has exited since it sent the report. */
+  readonly agentEnded: boolean;
+}
+
+/** Everything that the status document is computed from. */
+export interface StatusInputs {
+  readonly state: ClusterState;
+  readonly topology: Topology;
+  readonly reports: ReadonlyMap<MemberId, AgedReport>;
+  readonly agentPids: ReadonlyMap<MemberId, number>;
+  readonly router: RouterStatus;
+  /** True if the cluster has a single router and it is not accepting clients. */
+  readonly isRouterDown: boolean;
+  readonly endpoints: StatusDocument['endpoints'];
+  readonly lag: LagTracker;
+  readonly nowMs: number;
+  /** A member without a report for this long is shown as unreachable. */
+  readonly unreachableMs: number;
+  readonly supervisorPid: number;
+  readonly dataDirectory: string;
+  /** Null if there is no archive, or the archiver has not reported yet. */
+  readonly archive: ArchiveStatus | null;
+  /**
+   * The member that builds the status, and the time since its last contact with etcd. Null if the store is in this
+   * process.
+   */
+  readonly storeContact: { readonly member: MemberId; readonly sinceContactMs: number } | null;
+}
+
+/**
+ * Returns the lag of a position as of the time of the member's report, so that later writes on the primary do not count
+ * against it.
+ */
+export function lagMs(inputs: StatusInputs, reporter: MemberId, position: Lsn): number {
+  return inputs.lag.lagMs(position, inputs.nowMs - (inputs.reports.get(reporter)?.ageMs ?? 0));
+}
+
+/** Returns the WAL position up to which commits are visible on the server, or null if it is unknown. */
+export function visibleLsn(server: ServerReport | undefined): Lsn | null {
+  if (server?.kind === 'primary') return server.flushLsn;
+  if (server?.kind !== 'replica') return null;
+  return server.replayLsn === null ? null : maxLsn(server.replayLsn, 0n);
+}

@@ -1,0 +1,329 @@
+// Computes the status document of `understudy status` and the API from the cluster state and the members' reports. All
+// functions are pure.
+
+import {
+  type ClusterState,
+  formatDuration,
+  formatLsn,
+  type Lsn,
+  lagBytes,
+  type MemberId,
+  type MemberReport,
+  type MemberSpec,
+  type PrimaryServer,
+  parseReplicationName,
+  parseStreamName,
+  type ServerReport,
+  type Settings,
+} from '@understudy/core/cluster';
+import { ALARMS, type AlarmCode, isDelayingReplay, shouldBeInCohort, toMajorVersion } from '@understudy/core/failover';
+import type { LagStages, MemberStatus, StageLag, StatusDocument } from '../api/types.ts';
+import {
+  buildStandbyStatus,
+  computeStandbyVerdict,
+  formatStandbySummary,
+  latestSourcePosition,
+} from './standby-status.ts';
+import { lagMs, type StatusInputs, visibleLsn } from './status-inputs.ts';
+
+const ROUTER_DOWN = ' The router is not listening yet: clients cannot connect.';
+
+export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
+  const { state, topology } = inputs;
+  const primaryId = topology.primary.kind === 'absent' ? null : topology.primary.server.id;
+  const members = Object.values(state.members).map(spec => memberStatus(inputs, spec, primaryId));
+  const isProtected = (state.rule?.acks ?? 0) > 0;
+  const verdict = computeVerdict(inputs, members);
+  return {
+    schema: 1,
+    cluster: state.name,
+    verdict: inputs.isRouterDown && verdict === 'healthy' ? 'degraded' : verdict,
+    summary: `${formatSummary(inputs, verdict, members)}${inputs.isRouterDown ? ROUTER_DOWN : ''}`,
+    term: state.rule?.term ?? 0,
+    primary: primaryId,
+    paused: state.paused !== null,
+    durability: {
+      mode: state.durability.mode,
+      acks: state.rule?.acks ?? 0,
+      cohort: state.rule?.cohort ?? [],
+      protected: isProtected,
+    },
+    endpoints: inputs.endpoints,
+    members,
+    router: inputs.router,
+    ...(state.standby ? { standby: buildStandbyStatus(inputs, state.standby) } : {}),
+    ...(inputs.archive ? { archive: inputs.archive } : {}),
+    alarms: [...storeAlarms(inputs), ...members.flatMap(({ id }) => memberAlarms(inputs, id))],
+    supervisorPid: inputs.supervisorPid,
+    dataDirectory: inputs.dataDirectory,
+  };
+}
+
+function memberAlarms({ reports }: StatusInputs, member: MemberId): StatusDocument['alarms'] {
+  const { alarms = [], findings = [] } = reports.get(member)?.report ?? {};
+  return [
+    ...alarms.map(code => ({ member, code, message: describeAlarm(code) })),
+    ...findings.map(({ code, words }) => ({ member, code, message: `${words}: ${describeAlarm(code)}` })),
+  ];
+}
+
+/**
+ * True if this member has lost contact with etcd. Its information about other members is then stale, and it cannot take
+ * part in an election.
+ */
+function hasLostStore({ storeContact, unreachableMs: limitMs }: StatusInputs): boolean {
+  return storeContact !== null && storeContact.sinceContactMs > limitMs;
+}
+
+function storeAlarms(inputs: StatusInputs): StatusDocument['alarms'] {
+  const code: AlarmCode = 'store-unheard';
+  return inputs.storeContact && hasLostStore(inputs)
+    ? [{ member: inputs.storeContact.member, code, message: describeAlarm(code) }]
+    : [];
+}
+
+function computeVerdict(inputs: StatusInputs, members: readonly MemberStatus[]): StatusDocument['verdict'] {
+  const { state, topology } = inputs;
+  if (state.standby) return computeStandbyVerdict(inputs, members);
+  if (topology.primary.kind !== 'open' && topology.primary.kind !== 'draining') return 'no-primary';
+  const wantsProtection = state.durability.mode === 'quorum' && members.length > 1;
+  if (hasLostStore(inputs)) return 'degraded';
+  const complete = members.every(m => isMemberHealthy(inputs, m));
+  return complete && (!wantsProtection || (state.rule?.acks ?? 0) > 0) ? 'healthy' : 'degraded';
+}
+
+/**
+ * A replica that is not a synchronous standby must at least be streaming, because a running server may not be receiving
+ * any WAL.
+ */
+function isMemberHealthy({ state, reports }: StatusInputs, member: MemberStatus): boolean {
+  if (reports.get(member.id)?.report.diskFullForMs !== undefined) return false;
+  if (member.role === 'primary') return member.state === 'running';
+  if (member.role !== 'replica' || member.state !== 'running') return false;
+  const spec = state.members[member.id];
+  if (spec && shouldBeInCohort(state, state.rule, spec)) return member.inCohort;
+  const server = reports.get(member.id)?.report.server;
+  return (
+    server?.kind === 'replica' &&
+    (server.receiver?.streaming === true || (server.followsAs !== null && isDelayingReplay(spec, server)))
+  );
+}
+
+function formatSummary(
+  inputs: StatusInputs,
+  verdict: StatusDocument['verdict'],
+  members: readonly MemberStatus[],
+): string {
+  const { state, topology } = inputs;
+  const paused = state.paused ? ' Paused: there are no automatic actions.' : '';
+  if (state.standby) return `${formatStandbySummary(inputs, state.standby, members)}${paused}`;
+  if (topology.primary.kind === 'absent') return `No primary: ${topology.primary.reason}.${paused}`;
+  const primary = topology.primary.server.id;
+  if (inputs.storeContact && hasLostStore(inputs)) {
+    const since = Number.isFinite(inputs.storeContact.sinceContactMs)
+      ? ` for ${formatDuration(Math.floor(inputs.storeContact.sinceContactMs / 1000) * 1000)}`
+      : '';
+    return `${inputs.storeContact.member} has heard nothing from etcd${since}. Before that, ${primary} was the primary of term ${topology.term}. This member does not know whether it still is. Without etcd there is no failover.${paused}`;
+  }
+  if (topology.primary.kind === 'unconfirmed')
+    return `No primary: ${primary} was elected in term ${topology.term} and is waiting for its replicas.${paused}`;
+  const replicas = members.filter(m => m.role === 'replica' && m.state === 'running').length;
+  const lead = `${primary} is the primary of term ${topology.term} with ${replicas} replica${replicas === 1 ? '' : 's'}`;
+  if (verdict === 'healthy') return `${lead}; ${describeProtection(state)}.${paused}`;
+  const problems = members.filter(m => !isMemberHealthy(inputs, m)).map(m => `${m.id} is ${m.detail ?? m.state}`);
+  return `${lead}; ${[...problems, describeProtection(state)].join('; ')}.${paused}`;
+}
+
+function describeProtection(state: ClusterState): string {
+  const acks = state.rule?.acks ?? 0;
+  if (acks > 0) return `every commit is on ${acks + 1} servers before it is acknowledged`;
+  return state.durability.mode === 'async'
+    ? 'commits are acknowledged before replicas have them (async)'
+    : 'WRITES ARE NOT PROTECTED: commits do not wait for a replica';
+}
+
+function memberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: MemberId | null): MemberStatus {
+  const latest = inputs.reports.get(spec.id);
+  const server = latest?.report.server;
+  const isUnreachable =
+    !latest || latest.agentEnded || latest.ageMs > inputs.unreachableMs + (latest.report.restMs ?? 0);
+  const lag = computeLag(inputs, spec.id, server);
+  const stages = isUnreachable || server?.kind !== 'replica' ? null : computeLagStages(inputs, spec.id);
+  return {
+    id: spec.id,
+    role: isUnreachable ? 'none' : spec.id === primaryId ? 'primary' : server?.kind === 'replica' ? 'replica' : 'none',
+    state: isUnreachable ? 'unreachable' : memberState(latest.report),
+    host: spec.host,
+    port: spec.port,
+    ...(spec.zone === null ? {} : { zone: spec.zone }),
+    postmasterPid: latest?.report.postmasterPid ?? null,
+    timeline: server && 'timeline' in server ? server.timeline : null,
+    receiveLsn: formatOptionalLsn(
+      server?.kind === 'replica' ? server.receiveLsn : server?.kind === 'primary' ? server.flushLsn : null,
+    ),
+    replayLsn: formatOptionalLsn(visibleLsn(server)),
+    lagBytes: lag?.bytes ?? null,
+    lagMs: lag?.ms ?? null,
+    ...(stages ? { lagStages: stages } : {}),
+    ...(server?.kind === 'replica' && server.replayPaused ? { replayPaused: true as const } : {}),
+    ...restartStatus(latest?.report),
+    ...(spec.applyDelayMs > 0 ? { applyDelayMs: spec.applyDelayMs } : {}),
+    ...(spec.follows !== null && spec.id !== primaryId && !inputs.state.standby
+      ? { cascade: { upstream: spec.follows, from: isUnreachable ? null : streamsFrom(inputs, server) } }
+      : {}),
+    ...(inputs.state.standby && inputs.state.rule?.primary === spec.id ? { standbyLeader: true as const } : {}),
+    inCohort: inputs.state.rule?.cohort.includes(spec.id) ?? false,
+    ...(isUnreachable ? {} : startupProgress(latest.report)),
+    detail: latest?.agentEnded
+      ? 'without its agent, which is restarting'
+      : isUnreachable
+        ? 'not responding'
+        : describeMember(latest.report, spec),
+    agentPid: inputs.agentPids.get(spec.id) ?? null,
+  };
+}
+
+/** Returns the progress of a clone or a recovery. */
+function startupProgress({ operation, server }: MemberReport): Pick<MemberStatus, 'copied' | 'replaying'> {
+  if (operation?.kind === 'cloning')
+    return { copied: { bytes: operation.bytesDone, totalBytes: operation.bytesTotal } };
+  return server.kind === 'starting' && server.replaying !== undefined ? { replaying: server.replaying } : {};
+}
+
+/** Returns the running version, and what a restart would change. */
+function restartStatus(
+  report: MemberReport | undefined,
+): Pick<MemberStatus, 'version' | 'installedVersion' | 'pendingRestart'> {
+  const { serverVersion = null, installedVersion = null, pendingRestart = [] } = report ?? {};
+  return {
+    ...(serverVersion === null ? {} : { version: formatVersion(serverVersion) }),
+    // Show the installed version only if a running server has a different one.
+    ...(installedVersion === null || serverVersion === null || installedVersion === serverVersion
+      ? {}
+      : { installedVersion: formatVersion(installedVersion) }),
+    ...(pendingRestart.length === 0 ? {} : { pendingRestart }),
+  };
+}
+
+/** Formats a server_version_num: 180004 becomes 18.4. */
+function formatVersion(version: number): string {
+  return `${toMajorVersion(version)}.${version % 10_000}`;
+}
+
+function streamsFrom({ state }: StatusInputs, server: ServerReport | undefined): MemberId | null {
+  if (server?.kind !== 'replica' || !server.receiver?.streaming) return null;
+  const name = parseReplicationName(server.receiver.applicationName);
+  if (name === null || name.upstream === 'source') return null;
+  return name.upstream?.member ?? state.rule?.primary ?? null;
+}
+
+function computeLag(
+  inputs: StatusInputs,
+  id: MemberId,
+  server: ServerReport | undefined,
+): { bytes: number; ms: number } | null {
+  const primary = inputs.state.standby
+    ? (latestSourcePosition(inputs)?.lsn ?? null)
+    : (primaryServer(inputs)?.flushLsn ?? null);
+  const replayed = visibleLsn(server);
+  if (server?.kind === 'primary' && inputs.state.rule?.primary === id) return { bytes: 0, ms: 0 };
+  if (primary === null || replayed === null) return null;
+  return { bytes: lagBytes(primary, replayed), ms: lagMs(inputs, id, replayed) };
+}
+
+/** Returns the replica's lag at each replication stage, as reported by the primary's walsender. */
+function computeLagStages(inputs: StatusInputs, id: MemberId): LagStages | null {
+  const primary = primaryServer(inputs);
+  const sender = primary?.senders.find(({ applicationName }) => parseStreamName(applicationName)?.id === id);
+  const primaryId = inputs.state.rule?.primary;
+  if (!primary || !sender || primaryId === undefined) return null;
+  const stage = (lsn: Lsn | null): StageLag | null =>
+    lsn === null ? null : { bytes: lagBytes(primary.flushLsn, lsn), ms: lagMs(inputs, primaryId, lsn) };
+  return {
+    sent: stage(sender.sentLsn),
+    written: stage(sender.writeLsn),
+    flushed: stage(sender.flushLsn),
+    replayed: stage(sender.replayLsn),
+  };
+}
+
+/** Returns the latest server report of the current primary, or null if it is not running as a primary. */
+function primaryServer({ state, reports }: StatusInputs): PrimaryServer | null {
+  const server = state.rule ? reports.get(state.rule.primary)?.report.server : undefined;
+  return server?.kind === 'primary' ? server : null;
+}
+
+function formatOptionalLsn(lsn: Lsn | null | undefined): string | null {
+  return lsn === null || lsn === undefined ? null : formatLsn(lsn);
+}
+
+function memberState(report: MemberReport): MemberStatus['state'] {
+  switch (report.operation?.kind) {
+    case 'cloning':
+      return 'cloning';
+    case 'rewinding':
+      return 'rewinding';
+    case 'initdb':
+    case 'starting':
+    case 'promoting':
+      return 'starting';
+    default:
+  }
+  switch (report.server.kind) {
+    case 'primary':
+    case 'replica':
+      return 'running';
+    case 'starting':
+      return 'starting';
+    case 'unresponsive':
+    case 'failing':
+      return 'failed';
+    case 'stopped':
+    case 'absent':
+      return 'stopped';
+    default:
+      return report.server satisfies never;
+  }
+}
+
+function describeMember(report: MemberReport, spec: MemberSpec): string | null {
+  const { operation, server } = report;
+  if (operation?.kind === 'cloning') {
+    const done = megabytes(operation.bytesDone);
+    return operation.bytesTotal ? `cloning, ${done} of ${megabytes(operation.bytesTotal)}` : `cloning, ${done}`;
+  }
+  if (report.diskFullForMs !== undefined) return 'out of disk space';
+  if (operation && !(operation.kind === 'starting' && server.kind === 'starting')) return operation.kind;
+  switch (server.kind) {
+    case 'unresponsive':
+      return `not answering for ${Math.round(server.forMs / 100) / 10} s`;
+    case 'failing':
+      return server.fault === 'disk-full' ? 'out of disk space' : 'unable to write to its disk';
+    case 'replica':
+      if (server.lacks) return `about to restart: ${server.lacks.join(', ')}`;
+      if (server.replayPaused) return 'replay is paused by an operator';
+      if (server.receiver?.streaming) return null;
+      if (server.followsAs === null) return 'not following any server';
+      return isDelayingReplay(spec, server) ? null : 'not streaming';
+    case 'starting':
+      if (server.closed) return 'closed until a transaction with more than 64 savepoints ends on the primary';
+      return server.replaying === undefined ? server.kind : `starting, replaying WAL file ${server.replaying}`;
+    default:
+      return server.kind === 'primary' ? null : server.kind;
+  }
+}
+
+function megabytes(bytes: number): string {
+  return `${(bytes / 1_048_576).toFixed(1)} MB`;
+}
+
+/** Returns how long a member may go without reporting before it is shown as unreachable. */
+export function unreachableMs({ failover }: Settings): number {
+  return Math.max(2000, failover.leaseMs * 2);
+}
+
+/** Returns an alarm's explanation and remedy. */
+function describeAlarm(code: string): string {
+  const text = ALARMS[code as AlarmCode];
+  return text ? `${text.sentence} ${text.remedy}` : code;
+}

@@ -1,0 +1,60 @@
+// The in-memory cache and listener registry that all store implementations share.
+
+import type { MemberId, MemberReport, StoreListener, VersionedState } from '@understudy/core/cluster';
+import { notifyListeners } from './listeners.ts';
+
+/** Holds the latest cluster state and each member's latest report, and notifies listeners of updates. */
+export class StoreCache {
+  readonly #listeners = new Set<StoreListener>();
+  readonly #reports = new Map<MemberId, MemberReport>();
+  #current: VersionedState | null;
+
+  constructor(versioned: VersionedState | null) {
+    this.#current = versioned;
+  }
+
+  /** Null until the first state has arrived. */
+  get state(): VersionedState | null {
+    return this.#current;
+  }
+
+  get reporters(): Iterable<MemberId> {
+    return this.#reports.keys();
+  }
+
+  /**
+   * Calls the listener with everything that is cached, and then with each update. Returns a function that unsubscribes.
+   */
+  watch(listener: StoreListener): () => void {
+    this.#listeners.add(listener);
+    if (this.#current) listener.state(this.#current);
+    for (const report of this.#reports.values()) if (this.#current?.state.members[report.id]) listener.report(report);
+    return () => this.#listeners.delete(listener);
+  }
+
+  /**
+   * Caches a newer state and notifies the listeners. If a listener changes the state itself, all listeners have already
+   * received the newer one, so the older one is not delivered to the rest.
+   */
+  applyState(versioned: VersionedState): void {
+    if (versioned.revision <= (this.#current?.revision ?? 0)) return;
+    this.#current = versioned;
+    notifyListeners(this.#listeners, listener => {
+      if (this.#current === versioned) listener.state(versioned);
+    });
+  }
+
+  applyReport(report: MemberReport): void {
+    this.#reports.set(report.id, report);
+    notifyListeners(this.#listeners, listener => listener.report(report));
+  }
+
+  removeReport(id: MemberId): void {
+    this.#reports.delete(id);
+  }
+
+  /** Removes all listeners. */
+  close(): void {
+    this.#listeners.clear();
+  }
+}

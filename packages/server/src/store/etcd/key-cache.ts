@@ -1,0 +1,129 @@
+// The local cache of the cluster's keys in etcd, kept up to date by the watch.
+
+import { type ClusterState, type MemberReport, UnderstudyError, type VersionedState } from '@understudy/core/cluster';
+import { parseClusterState } from '@understudy/core/schemas';
+import { StoreCache } from '../cache.ts';
+import { notifyListeners } from '../listeners.ts';
+import { decodeEtcdValue, type EtcdKeyValue, fromBase64, type StampedValue, type WriteStamp } from './values.ts';
+import type { EtcdKeyEvent } from './watch.ts';
+
+/**
+ * A message that a router or a machine publishes through the store, other than a member report. `content` is null once
+ * the publishing process has exited.
+ */
+export interface StoreNotice {
+  readonly topic: string;
+  readonly from: string;
+  readonly content: unknown;
+}
+
+export type NoticeListener = (notice: StoreNotice) => void;
+
+/** The value of the state key. `change` is a unique ID of the write that produced it. */
+export interface StoredState {
+  readonly change: string;
+  readonly state: ClusterState;
+}
+
+/**
+ * Caches the cluster's keys and notifies listeners of changes. The keys below the prefix are `state`, `members/ID`
+ * (reports), `notices/TOPIC/FROM`, and `news/FROM` (broadcasts, which are delivered once and not cached).
+ */
+export class EtcdKeyCache {
+  readonly cache: StoreCache = new StoreCache(null);
+  readonly #prefix: string;
+  readonly #notices = new Map<string, StoreNotice>();
+  readonly #listeners = new Set<NoticeListener>();
+  /** The latest stamp of each key, used to ignore puts that arrive out of order. */
+  readonly #stamps = new Map<string, WriteStamp>();
+
+  constructor(prefix: string) {
+    this.#prefix = prefix;
+  }
+
+  /** Calls the listener with every current notice and then with each new one. Returns a function that unsubscribes. */
+  watchNotices(listener: NoticeListener): () => void {
+    this.#listeners.add(listener);
+    for (const notice of this.#notices.values()) listener(notice);
+    return () => this.#listeners.delete(listener);
+  }
+
+  /** Removes all listeners. */
+  close(): void {
+    this.cache.close();
+    this.#listeners.clear();
+  }
+
+  /**
+   * Replaces the cache with a full listing of the keys. In the first listing, broadcasts are skipped, because they were
+   * sent before this process started watching.
+   */
+  applySnapshot(pairs: readonly EtcdKeyValue[], isFirst: boolean): void {
+    const present = new Set(pairs.map(pair => this.#relativeKey(pair)));
+    const removed = [...[...this.cache.reporters].map(id => `members/${id}`), ...this.#notices.keys()].filter(
+      name => !present.has(name),
+    );
+    for (const name of removed) this.#remove(name);
+    for (const pair of pairs) {
+      const name = this.#relativeKey(pair);
+      if (isFirst && name.startsWith('news/')) this.#stamps.set(name, decodeEtcdValue(pair.value ?? '').stamp);
+      else this.applyEvent({ pair, deleted: false });
+    }
+  }
+
+  /**
+   * Applies one watch event. A foreign or unreadable value is logged and ignored, so a running process continues with
+   * the last state that it could read.
+   */
+  applyEvent({ pair, deleted }: EtcdKeyEvent): void {
+    const name = this.#relativeKey(pair);
+    try {
+      if (deleted) this.#remove(name);
+      else if (name === 'state') this.cache.applyState(this.readState(pair));
+      else this.#applyValue(name, decodeEtcdValue(pair.value ?? ''));
+    } catch (error) {
+      const isNewerSchema = error instanceof UnderstudyError;
+      if (isNewerSchema && this.cache.state === null) throw error;
+      const message = isNewerSchema
+        ? `${error.message} ${error.action}`
+        : `the store holds something unreadable under ${name}: ${(error as Error).message}`;
+      process.stderr.write(`${message}\n`);
+    }
+  }
+
+  /** Decodes the state key. Throws `state-newer` or `ZodError`. */
+  readState(pair: EtcdKeyValue): VersionedState {
+    const { state } = decodeEtcdValue(pair.value ?? '').content as { state: { schema?: unknown } };
+    if (typeof state.schema === 'number' && state.schema > 1)
+      throw new UnderstudyError('state-newer', { path: `${this.#prefix}state`, found: state.schema });
+    return { revision: Number(pair.mod_revision), state: parseClusterState(state) };
+  }
+
+  #relativeKey({ key }: EtcdKeyValue): string {
+    return fromBase64(key).slice(this.#prefix.length);
+  }
+
+  #applyValue(name: string, { stamp, content }: StampedValue<unknown>): void {
+    const previous = this.#stamps.get(name);
+    if (previous?.by === stamp.by && previous.n >= stamp.n) return;
+    this.#stamps.set(name, stamp);
+    const [kind, topic, from] = name.split('/') as [string, string | undefined, string | undefined];
+    if (kind === 'members') this.cache.applyReport(content as MemberReport);
+    else if (kind === 'notices' && topic !== undefined && from !== undefined) {
+      const notice = { topic, from, content };
+      this.#notices.set(name, notice);
+      this.#notify(notice);
+    } else if (kind === 'news' && topic !== undefined)
+      for (const each of content as readonly unknown[]) this.#notify({ topic: 'news', from: topic, content: each });
+  }
+
+  #notify(notice: StoreNotice): void {
+    notifyListeners(this.#listeners, listener => listener(notice));
+  }
+
+  #remove(name: string): void {
+    if (name.startsWith('members/')) this.cache.removeReport(name.slice('members/'.length));
+    const notice = this.#notices.get(name);
+    if (notice && this.#notices.delete(name)) this.#notify({ ...notice, content: null });
+  }
+}

@@ -1,0 +1,289 @@
+// The actions of the tour's chapters. Each one does something to the running cluster and reports what it measures. The
+// chapters' texts are in chapter-texts.ts.
+
+import { formatBytes, parseLsn, UnderstudyError } from '@understudy/core/cluster';
+import pg from 'pg';
+import { computePhaseDurations } from '../api/metrics/failover-meter.ts';
+import type { RouterStatus } from '../api/types.ts';
+import { runAsyncLossChapter } from './async-loss.ts';
+import { TOUR_SCHEMA } from './blog-workload.ts';
+import { type ChapterContext, healthyReplicas, requirePrimary, requireReplicas, waitFor } from './chapter-context.ts';
+import type { ChapterId } from './chapter-texts.ts';
+import { memberUrl, queryLastRoute, withClient } from './connections.ts';
+import { withReplayDelay } from './replay-delay.ts';
+import { TrackedWriter, whileWriting } from './tracked-writer.ts';
+import { runViralPostChapter } from './viral-post.ts';
+import { measureWritesPerSecond, WRITER_COUNT } from './write-rate.ts';
+
+/** The action of each chapter, by chapter ID. */
+export const CHAPTER_ACTIONS: Readonly<Record<ChapterId, (context: ChapterContext) => Promise<void>>> = {
+  'reads-and-writes': readsAndWrites,
+  'refused-write': refusedWrite,
+  'add-replica': addReplica,
+  'viral-post': runViralPostChapter,
+  lag,
+  'stale-read': staleRead,
+  failover,
+  'async-loss': runAsyncLossChapter,
+  return: comeBack,
+  'kill-two': killTwo,
+  names,
+};
+
+/** The number of reads to wait for, so that each member's share is meaningful. */
+const READ_SAMPLE_SIZE = 150;
+const COUNT_TIMEOUT_MS = 60_000;
+const RECOVERY_TIMEOUT_MS = 120_000;
+const ADD_REPLICA_TIMEOUT_MS = 600_000;
+/** The number of acknowledged writes to wait for before the primary is killed, and again after the failover. */
+const WRITES_AROUND_FAILOVER = 20;
+const EVENTUAL_TRIES = 400;
+const BULK_ROWS = 4000;
+
+async function readsAndWrites(context: ChapterContext): Promise<void> {
+  requirePrimary(context.facade.status());
+  reportReadShares(context, await countTraffic(context));
+}
+
+/** Waits until the router has served a sample of reads, and returns its counters for that period. */
+async function countTraffic({ facade }: ChapterContext): Promise<RouterStatus> {
+  const before = facade.status().router;
+  const sum = (reads: RouterStatus['reads']): number => Object.values(reads).reduce((total, count) => total + count, 0);
+  const after = await waitFor(`${READ_SAMPLE_SIZE} reads`, COUNT_TIMEOUT_MS, () => {
+    const { router } = facade.status();
+    return sum(router.reads) - sum(before.reads) >= READ_SAMPLE_SIZE && router.writes > before.writes ? router : null;
+  });
+  const reads = Object.entries(after.reads).map(([id, count]) => [id, count - (before.reads[id] ?? 0)] as const);
+  return { ...after, reads: Object.fromEntries(reads), writes: after.writes - before.writes };
+}
+
+function reportReadShares({ facade, report }: ChapterContext, { reads, writes }: RouterStatus): void {
+  const status = facade.status();
+  const total = Object.values(reads).reduce((sum, count) => sum + count, 0);
+  for (const { id } of status.members) {
+    const share = `${reads[id] ?? 0} of ${total} reads (${Math.round(((reads[id] ?? 0) / total) * 100)} %)`;
+    report(
+      id === status.primary ? `${id}, the primary` : id,
+      id === status.primary ? `all ${writes} writes, ${share}` : share,
+    );
+  }
+}
+
+async function refusedWrite({ facade, report }: ChapterContext): Promise<void> {
+  const [replica] = requireReplicas(facade.status(), 1);
+  const insert = `insert into ${TOUR_SCHEMA}.comments(post, words) values (1, 'hello')`;
+  const refused = await withClient(memberUrl(facade, replica!.id), client =>
+    client.query(insert).then(
+      () => null,
+      (error: unknown) => error,
+    ),
+  );
+  if (!(refused instanceof pg.DatabaseError))
+    throw refused ?? new UnderstudyError('internal-error', { why: 'a replica took a write' });
+  report(`INSERT on ${replica!.id}`, `${refused.message} (SQLSTATE ${refused.code})`);
+  await withClient(facade.url('router'), async client => {
+    await client.query(insert);
+    report('INSERT through the router', `done, by ${await queryLastRoute(client)}`);
+  });
+}
+
+async function addReplica(context: ChapterContext): Promise<void> {
+  const { facade, report } = context;
+  const clients = `to ${WRITER_COUNT} clients that write as fast as they can`;
+  report(
+    `with ${healthyReplicas(facade.status()).length} replicas`,
+    `${await measureWritesPerSecond(facade)} writes a second ${clients}`,
+  );
+  const startedAt = performance.now();
+  const { member } = await facade.perform({ kind: 'add-replica' }, ADD_REPLICA_TIMEOUT_MS);
+  report(
+    `${member} copied and following`,
+    `after ${formatElapsed(performance.now() - startedAt)}, while the blog went on`,
+  );
+  const { members } = await waitFor('replicas that have replayed all', RECOVERY_TIMEOUT_MS, () => {
+    const status = facade.status();
+    return status.members.every(each => each.lagBytes !== null && each.lagBytes < 100_000) ? status : null;
+  });
+  report('replayed by each', members.map(each => `${each.id} to ${each.replayLsn}`).join(', '));
+  report(
+    `with ${healthyReplicas(facade.status()).length} replicas`,
+    `${await measureWritesPerSecond(facade)} writes a second ${clients}`,
+  );
+  reportReadShares(context, await countTraffic(context));
+}
+
+async function lag({ facade, report }: ChapterContext): Promise<void> {
+  const replica = requireReplicas(facade.status(), 1).at(-1)!;
+  await withReplayDelay(facade, replica.id, async () => {
+    const lagging = await withClient(facade.url('router'), async client => {
+      const comments = `insert into ${TOUR_SCHEMA}.comments(post, words) select 1, repeat('x', 500) from generate_series`;
+      // Only commit records are delayed, so the first commit holds back the many rows behind it.
+      await client.query(`${comments}(1, 1)`);
+      await client.query(`${comments}(1, ${BULK_ROWS})`);
+      return waitFor('a replica that lags', RECOVERY_TIMEOUT_MS, async () => {
+        // The replica lags only as long as there are new commits.
+        await client.query(`${comments}(1, 1)`);
+        const member = facade.status().members.find(each => each.id === replica.id);
+        return member && (member.lagBytes ?? 0) > 0 && (member.lagMs ?? 0) > 500 ? member : null;
+      });
+    });
+    report(`${replica.id} is behind`, `${formatBytes(lagging.lagBytes ?? 0)}, ${Math.round(lagging.lagMs ?? 0)} ms`);
+    report('received', `${lagging.receiveLsn}: it is on its disk`);
+    report('replayed', `${lagging.replayLsn}: this is what a read there sees`);
+  });
+  const startedAt = performance.now();
+  await waitFor(`${replica.id} caught up`, RECOVERY_TIMEOUT_MS, () => {
+    const member = facade.status().members.find(each => each.id === replica.id);
+    return member && member.lagBytes !== null && member.lagBytes < 100_000 ? member : null;
+  });
+  report('caught up', `${formatElapsed(performance.now() - startedAt)} after the delay was taken away`);
+}
+
+async function staleRead({ facade, report }: ChapterContext): Promise<void> {
+  const replica = requireReplicas(facade.status(), 1).at(-1)!;
+  const title = `select title from ${TOUR_SCHEMA}.posts where id = 1`;
+  const [before, after] = ['The draft', 'The post'];
+  await withClient(facade.url('router'), async client => {
+    const write = (text: string): Promise<unknown> =>
+      client.query(`update ${TOUR_SCHEMA}.posts set title = $1 where id = 1`, [text]);
+    const read = async (): Promise<string> => (await client.query<{ title: string }>(title)).rows[0]?.title ?? '';
+    await write(before);
+    const { rows } = await client.query<{ lsn: string }>('select pg_current_wal_insert_lsn() as lsn');
+    const written = parseLsn(rows[0]?.lsn ?? '0/0');
+    await waitFor(`${replica.id} with the draft`, RECOVERY_TIMEOUT_MS, () => {
+      const replayed = facade.status().members.find(each => each.id === replica.id)?.replayLsn;
+      return replayed && parseLsn(replayed) >= written ? replayed : null;
+    });
+    await withReplayDelay(facade, replica.id, async () => {
+      await write(after);
+      // Read the replica directly, because the router might send none of the reads below to it.
+      const onReplica = await withClient(memberUrl(facade, replica.id), direct =>
+        direct.query<{ title: string }>(title),
+      );
+      await client.query("set understudy.consistency = 'eventual'");
+      let reads = 0;
+      let seen = after;
+      while (seen === after && reads < EVENTUAL_TRIES) {
+        seen = await read();
+        reads += 1;
+      }
+      report('written', `“${after}”, acknowledged`);
+      report(`read on ${replica.id}, past the router`, `gives “${onReplica.rows[0]?.title}”`);
+      if (seen === after)
+        report('eventual', `${reads} reads happened to get a replica that had the post; that is not promised`);
+      else
+        report(
+          'eventual',
+          `read ${reads} gives “${seen}”: stale, from ${(await queryLastRoute(client)).split(':')[0]}`,
+        );
+      await client.query("set understudy.consistency = 'strong'");
+      const startedAt = performance.now();
+      const fresh = await read();
+      report(
+        'strong',
+        `gives “${fresh}” after ${Math.round(performance.now() - startedAt)} ms, from ${await queryLastRoute(client)}`,
+      );
+    });
+  });
+}
+
+async function failover({ facade, report }: ChapterContext): Promise<void> {
+  requireReplicas(facade.status(), 1);
+  await measureFailover({ facade, report }, [requirePrimary(facade.status()).id]);
+}
+
+async function killTwo({ facade, report }: ChapterContext): Promise<void> {
+  const replicas = requireReplicas(facade.status(), 2);
+  await measureFailover({ facade, report }, [requirePrimary(facade.status()).id, replicas[0]!.id]);
+}
+
+/** Kills the given members, including the primary, while a client writes, and reports the effect on that client. */
+async function measureFailover({ facade, report }: ChapterContext, victims: readonly string[]): Promise<void> {
+  const writer = new TrackedWriter(facade.url('router'));
+  await whileWriting([writer], () => killAndMeasure(writer, { facade, report }, victims));
+}
+
+async function killAndMeasure(
+  writer: TrackedWriter,
+  { facade, report }: ChapterContext,
+  victims: readonly string[],
+): Promise<void> {
+  const before = facade.status();
+  await waitFor('writes before', COUNT_TIMEOUT_MS, () => (writer.acknowledged >= WRITES_AROUND_FAILOVER ? true : null));
+  const killedAt = performance.now();
+  for (const id of victims) {
+    const pid = before.members.find(member => member.id === id)?.postmasterPid;
+    if (pid) process.kill(pid, 'SIGKILL');
+    report('killed', `${id}${id === before.primary ? ', the primary' : ''} (process ${pid})`);
+  }
+  const open = await waitFor('an open primary of a new term', RECOVERY_TIMEOUT_MS, () => {
+    const status = facade.status();
+    return status.term > before.term && status.verdict !== 'no-primary' ? status : null;
+  });
+  report(
+    'led by',
+    `${open.primary} in term ${open.term}, ${Math.round(performance.now() - killedAt)} ms after the kill`,
+  );
+  const reached = writer.acknowledged + WRITES_AROUND_FAILOVER;
+  await waitFor('writes after', COUNT_TIMEOUT_MS, () => (writer.acknowledged >= reached ? true : null));
+  reportPhases({ facade, report }, open.term);
+  const { acknowledged, lost, errors, longestGapMs, reconnects } = await writer.finish();
+  report('no write acknowledged for', `${longestGapMs} ms at the longest`);
+  report('the client', `${acknowledged} writes acknowledged, ${errors} errors, ${reconnects} connections broken`);
+  report('acknowledged and lost', String(lost));
+}
+
+function reportPhases({ facade, report }: ChapterContext, term: number): void {
+  const record = facade.state().history.find(each => each.term === term);
+  if (!record) return;
+  const phases = Object.entries(computePhaseDurations(record)).flatMap(([name, ms]) =>
+    ms === null ? [] : [`${name} ${Math.round(ms)} ms`],
+  );
+  report('phases', phases.join(', '));
+  report('because', record.reason);
+}
+
+async function comeBack({ facade, report }: ChapterContext): Promise<void> {
+  const { history } = facade.state();
+  const leader = history.at(-1)?.primary;
+  // A repeated election leaves several terms with the same primary.
+  const beforeLeader = history.findLastIndex(({ primary }) => primary !== leader);
+  const former = history[beforeLeader]?.primary;
+  const last = history[beforeLeader + 1];
+  if (!former || !last) {
+    throw new UnderstudyError('intent-refused', {
+      why: 'No primary has been replaced yet: play the chapter “The primary dies” first.',
+    });
+  }
+  const rejoined = await waitFor(`${former} as a replica`, RECOVERY_TIMEOUT_MS, () => {
+    const member = facade.status().members.find(each => each.id === former);
+    return member?.role === 'replica' && member.state === 'running' && member.detail === null ? member : null;
+  });
+  const events = facade
+    .eventsAfter(0, Number.MAX_SAFE_INTEGER)
+    .filter(event => event.member === former && event.atMs >= last.raisedAtMs);
+  for (const { kind, message, atMs } of events) {
+    const shown = ['server-exited', 'wal-archived', 'rewind-finished', 'clone-finished', 'following'].includes(kind);
+    if (shown) report(`${kind}, ${formatElapsed(atMs - last.raisedAtMs)} after the election began`, message);
+  }
+  report(former, `replica on timeline ${rejoined.timeline}, ${formatBytes(rejoined.lagBytes ?? 0)} behind`);
+}
+
+async function names({ facade, report }: ChapterContext): Promise<void> {
+  const status = facade.status();
+  const primary = requirePrimary(status);
+  for (const { id } of [primary, ...healthyReplicas(status)]) {
+    const inRecovery = await withClient(memberUrl(facade, id), async client => {
+      const { rows } = await client.query<{ answer: boolean }>('select pg_is_in_recovery() as answer');
+      return rows[0]?.answer;
+    });
+    const label = inRecovery ? 'replica (once: slave, follower, standby)' : 'primary (once: master, leader)';
+    report(id, `pg_is_in_recovery() = ${inRecovery}: ${label}`);
+  }
+  const leaders = facade.state().history.map(({ term, primary: id }) => `term ${term}: ${id}`);
+  report('who has led', leaders.slice(-8).join(', '));
+}
+
+function formatElapsed(ms: number): string {
+  return ms < 1000 ? `${Math.round(ms)} ms` : `${(ms / 1000).toFixed(1)} s`;
+}

@@ -1,0 +1,49 @@
+// The context that a chapter of the tour runs in, and helpers for waiting on the cluster and selecting members.
+
+import { setTimeout as pause } from 'node:timers/promises';
+import { UnderstudyError } from '@understudy/core/cluster';
+import type { ClusterFacade } from '../api/facade.ts';
+import type { MemberStatus, StatusDocument } from '../api/types.ts';
+
+const POLL_INTERVAL_MS = 20;
+
+/** Gives a chapter access to the cluster, and a function for reporting its measurements. */
+export interface ChapterContext {
+  readonly facade: ClusterFacade;
+  report(label: string, value: string): void;
+}
+
+/** Polls until `probe` returns a value other than null. Throws `timed-out`. */
+export async function waitFor<T>(what: string, limitMs: number, probe: () => Promise<T | null> | T | null): Promise<T> {
+  const end = performance.now() + limitMs;
+  for (;;) {
+    const result = await probe();
+    if (result !== null) return result;
+    if (performance.now() > end) throw new UnderstudyError('timed-out', { what, limitMs });
+    await pause(POLL_INTERVAL_MS);
+  }
+}
+
+export function requirePrimary(status: StatusDocument): MemberStatus {
+  const primary = status.members.find(member => member.id === status.primary && member.state === 'running');
+  if (!primary || status.verdict === 'no-primary')
+    throw new UnderstudyError('no-primary', { why: status.summary.replace(/[.]$/, '') });
+  return primary;
+}
+
+export function healthyReplicas(status: StatusDocument): readonly MemberStatus[] {
+  return status.members.filter(
+    member => member.role === 'replica' && member.state === 'running' && member.detail === null,
+  );
+}
+
+/** Returns the healthy replicas. Throws `no-such-role` if there are fewer than `count`. */
+export function requireReplicas(status: StatusDocument, count: number): readonly MemberStatus[] {
+  const replicas = healthyReplicas(status);
+  if (replicas.length < count)
+    throw new UnderstudyError('no-such-role', {
+      role: 'replica',
+      why: `the chapter needs ${count}; ${status.summary}`,
+    });
+  return replicas;
+}

@@ -1,0 +1,110 @@
+// A client that writes continuously and remembers which writes were acknowledged, so that the tour can count lost
+// writes after a failover.
+
+import { randomUUID } from 'node:crypto';
+import { setTimeout as pause } from 'node:timers/promises';
+import pg from 'pg';
+import { TOUR_SCHEMA } from './blog-workload.ts';
+import { withClient } from './connections.ts';
+
+const RECONNECT_MS = 20;
+
+export interface WriterResult {
+  readonly acknowledged: number;
+  /** Writes that were acknowledged but are missing. */
+  readonly lost: number;
+  /** Statements that failed. The client cannot know their outcome, so they count as neither acknowledged nor lost. */
+  readonly errors: number;
+  /** The longest time between two acknowledged writes. */
+  readonly longestGapMs: number;
+  /** Connections that broke. */
+  readonly reconnects: number;
+}
+
+/**
+ * Whether commits use the cluster's durability, or are acknowledged before any replica has them, as with `durability:
+ * async`.
+ */
+export type CommitMode = 'as-configured' | 'async';
+
+/** Runs `action` while the writers write, and stops them afterwards even if it fails. */
+export async function whileWriting<T>(writers: readonly TrackedWriter[], action: () => Promise<T>): Promise<T> {
+  try {
+    return await action();
+  } finally {
+    await Promise.all(writers.map(writer => writer.stop()));
+  }
+}
+
+/** Inserts numbered rows as fast as they are acknowledged, and records the acknowledged numbers. */
+export class TrackedWriter {
+  readonly #url: string;
+  readonly #commitMode: CommitMode;
+  readonly #run = randomUUID();
+  readonly #acknowledged: number[] = [];
+  readonly #done: Promise<void>;
+  #stopped = false;
+  #next = 1;
+  #errors = 0;
+  #reconnects = 0;
+  #lastAckMs = performance.now();
+  #longestGapMs = 0;
+
+  constructor(url: string, commitMode: CommitMode = 'as-configured') {
+    this.#url = url;
+    this.#commitMode = commitMode;
+    this.#done = this.#writeLoop();
+  }
+
+  get acknowledged(): number {
+    return this.#acknowledged.length;
+  }
+
+  async stop(): Promise<void> {
+    this.#stopped = true;
+    await this.#done;
+  }
+
+  /** Stops writing and compares the acknowledged rows with those on the primary. */
+  async finish(): Promise<WriterResult> {
+    await this.stop();
+    const result = await withClient(this.#url, client =>
+      client.query<{ n: number }>(`/* understudy:primary */ select n from ${TOUR_SCHEMA}.ledger where run = $1`, [
+        this.#run,
+      ]),
+    );
+    const found = new Set(result.rows.map(row => row.n));
+    return {
+      acknowledged: this.#acknowledged.length,
+      lost: this.#acknowledged.filter(n => !found.has(n)).length,
+      errors: this.#errors,
+      longestGapMs: Math.round(this.#longestGapMs),
+      reconnects: this.#reconnects,
+    };
+  }
+
+  async #writeLoop(): Promise<void> {
+    while (!this.#stopped) {
+      await withClient(this.#url, async client => {
+        if (this.#commitMode === 'async') await client.query('set synchronous_commit = local');
+        while (!this.#stopped) await this.#write(client);
+      }).catch(() => (this.#reconnects += 1));
+      if (!this.#stopped) await pause(RECONNECT_MS);
+    }
+  }
+
+  async #write(client: pg.Client): Promise<void> {
+    const n = this.#next++;
+    try {
+      await client.query(`insert into ${TOUR_SCHEMA}.ledger values ($1, $2)`, [this.#run, n]);
+    } catch (error) {
+      this.#errors += 1;
+      if (!(error instanceof pg.DatabaseError)) throw error;
+      return;
+    }
+    const now = performance.now();
+    if (this.#acknowledged.length > 0) this.#longestGapMs = Math.max(this.#longestGapMs, now - this.#lastAckMs);
+    this.#lastAckMs = now;
+    this.#acknowledged.push(n);
+  }
+}

@@ -1,0 +1,42 @@
+import { describe, expect, it } from 'vitest';
+import {
+  detectProgramName,
+  findDataFlag,
+  formatCommand,
+  rewriteCommandHints,
+} from '../../../src/cli/context/command-hints.ts';
+
+describe('commands in hints', () => {
+  it.each([
+    ['/home/me/.npm/_npx/0a1b2c/node_modules/.bin/understudy', '/srv/app', 'npx pg-understudy'],
+    ['/srv/app/node_modules/.bin/understudy', '/srv/app/src', 'npx understudy'],
+    ['/src/understudy/packages/server/bin/understudy.mjs', '/src/understudy', 'npx understudy'],
+    ['/home/me/.local/share/pnpm/global/5/node_modules/pg-understudy/bin/understudy.mjs', '/srv/app', 'understudy'],
+    ['/usr/local/bin/understudy', '/srv/app', 'understudy'],
+  ])('%s in %s is called as %s', (path, cwd, program) => expect(detectProgramName(path, cwd)).toBe(program));
+
+  it.each([
+    [['status', '--data', './west'], './west'],
+    [['status', '--data=./west'], './west'],
+    [['psql', '--', '--data', 'x'], null],
+    [['status'], null],
+  ])('%j names the directory %s', (argv, data) => expect(findDataFlag(argv)).toBe(data));
+
+  it.each([
+    ['status --watch', 'npx understudy status --data ./west --watch'],
+    ['replica add', 'npx understudy replica add --data ./west'],
+    ['replica remove n3', 'npx understudy replica remove --data ./west n3'],
+    ['psql -- -c "select 1"', 'npx understudy psql --data ./west -- -c "select 1"'],
+    ['up --help', 'npx understudy up --help'],
+    ['init --machines 10.0.0.1', 'npx understudy init --machines 10.0.0.1'],
+  ])('%s is formatted as %s', (command, expected) =>
+    expect(formatCommand({ program: 'npx understudy', data: './west' }, command)).toBe(expected),
+  );
+
+  it('rewrites only commands in backticks', () => {
+    const caller = { program: 'npx pg-understudy', data: "my data's" };
+    expect(rewriteCommandHints(caller, 'Run `understudy up`, and see `understudy.continuity` of understudy.')).toBe(
+      "Run `npx pg-understudy up --data 'my data'\\''s'`, and see `understudy.continuity` of understudy.",
+    );
+  });
+});

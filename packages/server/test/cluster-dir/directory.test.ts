@@ -1,0 +1,118 @@
+import { mkdirSync, readdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { describe, expect, test } from 'vitest';
+import {
+  type DirectoryMarker,
+  ensureDirectory,
+  hasMemberData,
+  inspectDirectory,
+  requireDiskSpace,
+  requireMajorVersion,
+  writeMarker,
+} from '../../src/cluster-dir/directory.ts';
+import { clusterPaths } from '../../src/cluster-dir/paths.ts';
+import { testDirectory } from '../store/fixture.ts';
+
+const MARKER: DirectoryMarker = {
+  schema: 1,
+  cluster: 'main',
+  createdAtMs: 1,
+  provider: 'embedded',
+  major: 18,
+  port: 5432,
+  httpPort: 8008,
+};
+
+const paths = () => clusterPaths(join(testDirectory(), 'data'));
+
+describe('inspecting a directory', () => {
+  test('new: missing, empty, or with only the log and run directories', () => {
+    const p = paths();
+    expect(inspectDirectory(p)).toEqual({ kind: 'new' });
+    ensureDirectory(p.root);
+    expect(inspectDirectory(p)).toEqual({ kind: 'new' });
+    for (const folder of [p.log, p.run]) ensureDirectory(folder);
+    expect(inspectDirectory(p)).toEqual({ kind: 'new' });
+  });
+
+  test('ours: it has the marker', () => {
+    const p = paths();
+    ensureDirectory(p.root);
+    writeMarker(p, MARKER);
+    expect(inspectDirectory(p)).toEqual({ kind: 'ours', marker: MARKER });
+  });
+
+  test.each(['file', '.hidden', 'members'])('not ours: it holds %s and no marker', name => {
+    const p = paths();
+    ensureDirectory(p.root);
+    writeFileSync(join(p.root, name), 'precious');
+    expect(() => inspectDirectory(p)).toThrow(expect.objectContaining({ code: 'not-our-directory' }));
+    expect(readdirSync(p.root)).toEqual([name]);
+  });
+
+  test('a PostgreSQL data directory is recognized', () => {
+    const p = paths();
+    ensureDirectory(p.root);
+    writeFileSync(join(p.root, 'PG_VERSION'), '15');
+    expect(() => inspectDirectory(p)).toThrow(expect.objectContaining({ code: 'plain-data-directory' }));
+  });
+
+  test('not ours: it is a file', () => {
+    const p = paths();
+    writeFileSync(p.root, 'precious');
+    expect(() => inspectDirectory(p)).toThrow(expect.objectContaining({ code: 'not-our-directory' }));
+  });
+
+  test.each<[string, string, string]>([
+    ['cut off', '{"schema":1,', 'state-corrupt'],
+    ['empty', '', 'state-corrupt'],
+    ['of no schema', '{}', 'state-corrupt'],
+    ['with an unknown key', JSON.stringify({ ...MARKER, extra: 1 }), 'state-corrupt'],
+    ['null', 'null', 'state-corrupt'],
+    ['of a newer program', JSON.stringify({ ...MARKER, schema: 2 }), 'state-newer'],
+  ])('a marker that is %s is refused and left alone', (_what, content, code) => {
+    const p = paths();
+    ensureDirectory(p.root);
+    writeFileSync(p.marker, content);
+    expect(() => inspectDirectory(p)).toThrow(expect.objectContaining({ code }));
+    expect(readFileSync(p.marker, 'utf8')).toBe(content);
+  });
+});
+
+test('a member has data only if its data directory has PG_VERSION', () => {
+  const p = paths();
+  expect(hasMemberData(p)).toBe(false);
+  mkdirSync(join(p.members, 'n1', 'data'), { recursive: true });
+  expect(hasMemberData(p)).toBe(false);
+  writeFileSync(join(p.members, 'n1', 'data', 'PG_VERSION'), '18\n');
+  expect(hasMemberData(p)).toBe(true);
+});
+
+test('data of another major version is refused, with both versions', () => {
+  const p = paths();
+  requireMajorVersion(p, 18, '18.0');
+  mkdirSync(join(p.members, 'n1', 'data'), { recursive: true });
+  writeFileSync(join(p.members, 'n1', 'data', 'PG_VERSION'), '15\n');
+  requireMajorVersion(p, 15, '15.1');
+  expect(() => requireMajorVersion(p, 18, '18.0')).toThrow(
+    expect.objectContaining({
+      code: 'wrong-pg-version',
+      details: expect.objectContaining({ found: '15', offered: '18.0' }),
+    }),
+  );
+});
+
+test('disk space is checked on the nearest existing parent', () => {
+  const root = join(testDirectory(), 'not', 'yet', 'there');
+  requireDiskSpace(root, 0);
+  expect(() => requireDiskSpace(root, 1e9)).toThrow(expect.objectContaining({ code: 'disk-full' }));
+});
+
+test('an existing directory is left as it is, even behind a symbolic link', () => {
+  const root = testDirectory();
+  mkdirSync(join(root, 'real'), { mode: 0o700 });
+  symlinkSync(join(root, 'real'), join(root, 'link'));
+  ensureDirectory(join(root, 'link'));
+  ensureDirectory(join(root, 'link', 'a', 'b'));
+  expect(readdirSync(join(root, 'real', 'a'))).toEqual(['b']);
+});

@@ -1,0 +1,57 @@
+import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { expect, test } from 'vitest';
+import { type ClusterPaths, clusterPaths } from '../../src/cluster-dir/paths.ts';
+import { beginSwap, commitSwap, rollBackSwap } from '../../src/cluster-dir/swap.ts';
+import { testDirectory } from '../store/fixture.ts';
+
+/** Creates a cluster with members n1 and n2, and staged restore data. */
+function clusterWithEarlierData(): ClusterPaths {
+  const paths = clusterPaths(testDirectory());
+  for (const path of [
+    join(paths.members, 'n1'),
+    join(paths.members, 'n2'),
+    join(paths.restoreStaging, 'n1'),
+    paths.run,
+  ])
+    mkdirSync(path, { recursive: true });
+  writeFileSync(paths.state, 'present');
+  writeFileSync(join(paths.members, 'n1', 'data'), 'present');
+  writeFileSync(join(paths.restoreStaging, 'n1', 'data'), 'earlier');
+  return paths;
+}
+
+const next = (paths: ClusterPaths) => ({ id: 'n1', directory: join(paths.restoreStaging, 'n1') });
+const dataOf = (paths: ClusterPaths): string => readFileSync(join(paths.members, 'n1', 'data'), 'utf8');
+const keptOf = (paths: ClusterPaths): string => join(paths.preRestore, 'today');
+
+const expectRolledBack = (paths: ClusterPaths): void => {
+  expect([dataOf(paths), readFileSync(paths.state, 'utf8')]).toEqual(['present', 'present']);
+  expect([join(paths.members, 'n2'), keptOf(paths), paths.swapMarker].map(existsSync)).toEqual([true, false, false]);
+};
+
+test('an uncommitted swap is rolled back, including the state', () => {
+  const paths = clusterWithEarlierData();
+  beginSwap(paths, next(paths), keptOf(paths));
+  expect(dataOf(paths)).toBe('earlier');
+  writeFileSync(paths.state, 'earlier');
+  rollBackSwap(paths);
+  expectRolledBack(paths);
+});
+
+test('a swap that failed midway is rolled back', () => {
+  const paths = clusterWithEarlierData();
+  renameSync(paths.restoreStaging, `${paths.restoreStaging}-gone`);
+  expect(() => beginSwap(paths, next(paths), keptOf(paths))).toThrow(/ENOENT/);
+  rollBackSwap(paths);
+  expectRolledBack(paths);
+});
+
+test('a committed swap is not rolled back', async () => {
+  const paths = clusterWithEarlierData();
+  beginSwap(paths, next(paths), keptOf(paths));
+  await commitSwap(paths);
+  rollBackSwap(paths);
+  expect(dataOf(paths)).toBe('earlier');
+  expect(existsSync(join(keptOf(paths), 'members', 'n2'))).toBe(true);
+});

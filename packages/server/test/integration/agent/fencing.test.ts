@@ -1,0 +1,90 @@
+import { mkdir } from 'node:fs/promises';
+import { join } from 'node:path';
+import { DEFAULT_FAILOVER_CONFIG, type EventDraft, type MemberReport } from '@understudy/core/cluster';
+import { afterAll, beforeAll, expect, test } from 'vitest';
+import { CREDENTIALS, createSandbox, eventually, type Sandbox } from '../../../../../test/support/postgres-fixture.ts';
+import { Agent } from '../../../src/agent/agent.ts';
+import { InstalledBinaries } from '../../../src/agent/state/installed-binaries.ts';
+import { PromiseFile } from '../../../src/agent/state/promise-file.ts';
+import { PromotionMarker } from '../../../src/agent/state/promotion-marker.ts';
+import { createInitialState, createMemberSpec } from '../../../src/cluster-dir/members.ts';
+import { chownToAccount, PostgresServer } from '../../../src/postgres/index.ts';
+import { EmbeddedStore } from '../../../src/store/embedded.ts';
+
+let sandbox: Sandbox;
+
+beforeAll(async () => {
+  sandbox = await createSandbox('embedded');
+});
+
+afterAll(async () => {
+  await sandbox.close();
+});
+
+test('a running primary is fenced exactly once when a newer term is proposed, and its agent keeps running', async () => {
+  const { spec } = await sandbox.member('n1');
+  const directory = join(sandbox.directory, 'n1');
+  await mkdir(directory, { recursive: true, mode: 0o700 });
+  await chownToAccount(sandbox.account, directory);
+  const durability = { mode: 'quorum', acks: 1, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 0 } as const;
+  const members = [createMemberSpec('n1', '127.0.0.1', spec.settings.port)];
+  const store = EmbeddedStore.create(
+    join(sandbox.directory, 'state.json'),
+    createInitialState('main', members, durability),
+  );
+  const events: EventDraft[] = [];
+  let report: MemberReport | null = null;
+  store.watch({
+    state: () => undefined,
+    report: received => {
+      report = received;
+    },
+  });
+  const server: PostgresServer = new PostgresServer(spec, () => agent.onPostmasterExit('killed'));
+  const agent = new Agent(
+    {
+      member: 'n1',
+      host: '127.0.0.1',
+      port: spec.settings.port,
+      directory,
+      provider: { kind: 'embedded' },
+      binaryCopies: '/var/lib/understudy/bin',
+      credentials: CREDENTIALS,
+      failover: DEFAULT_FAILOVER_CONFIG,
+      postgres: {},
+      repository: { fetchBackup: null, fetchWal: null },
+      applyDelayMs: 0,
+      idleDelayMs: { primary: 0, replica: 0 },
+      tls: null,
+    },
+    {
+      store,
+      server,
+      binaries: new InstalledBinaries(
+        spec.provider,
+        async () => spec.provider,
+        ({ postgres }) => postgres,
+      ),
+      promises: new PromiseFile(directory),
+      promotionMarker: new PromotionMarker(directory),
+      onEvent: event => events.push(event),
+      onLeft: () => undefined,
+      onReleased: () => undefined,
+    },
+  );
+  const running = agent.run();
+  const waitUntilOpen = (term: number) =>
+    eventually(async () => report?.openTerm === term, `a primary open in term ${term}`);
+  try {
+    await waitUntilOpen(1);
+    const { revision, state } = store.current;
+    const proposal = { term: 2, by: 'n1', trigger: 'operator', atMs: Date.now(), noticedMs: 0 } as const;
+    expect((await store.change(revision, { ...state, proposal })).kind).toBe('done');
+    await waitUntilOpen(2);
+  } finally {
+    await agent.stop(10_000);
+    await running;
+  }
+  expect(events.filter(event => event.kind === 'server-fenced')).toHaveLength(1);
+  expect(server.pid).toBeNull();
+});

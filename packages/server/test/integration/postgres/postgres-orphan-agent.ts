@@ -1,0 +1,10 @@
+// A minimal stand-in for an agent. It starts the primary described by its JSON argument, prints the postmaster's PID,
+// and runs until the test kills it.
+
+import { PostgresServer, type ServerSpec } from '../../../src/postgres/index.ts';
+
+const server = new PostgresServer(JSON.parse(process.argv[2] ?? '') as ServerSpec);
+await server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
+await server.waitUntilReady(20_000);
+process.stdout.write(`${server.pid}\n`);
+setInterval(() => undefined, 1000);

@@ -1,0 +1,63 @@
+import { describe, expect, test } from 'vitest';
+import { formatInitialCluster, type LocalEtcdNode, planEtcdJoin } from '../../src/machine/etcd-join-plan.ts';
+import type { EtcdMember } from '../../src/store/etcd/nodes.ts';
+
+const peer = (n: number): string => `https://10.0.0.${n}:2380`;
+const node = (n: number, change: Partial<EtcdMember> = {}): EtcdMember => ({
+  ID: `${n}00`,
+  name: `e${n}`,
+  peerURLs: [peer(n)],
+  clientURLs: [`https://10.0.0.${n}:2379`],
+  ...change,
+});
+const own = (change: Partial<LocalEtcdNode> = {}): LocalEtcdNode => ({
+  name: 'e2',
+  peerUrl: peer(2),
+  hasData: false,
+  ...change,
+});
+const ALL = [node(1), node(2), node(3)];
+
+describe('planning how a machine joins etcd', () => {
+  test('nothing is needed for a joint bootstrap or for a node that has data', () => {
+    expect(planEtcdJoin(own(), null, false)).toEqual({ kind: 'stay' });
+    expect(planEtcdJoin(own({ hasData: true }), ALL, false)).toEqual({ kind: 'stay' });
+  });
+
+  test('the last node of a new cluster is already registered', () => {
+    expect(planEtcdJoin(own(), [node(1), node(2, { clientURLs: [] }), node(3)], false)).toEqual({
+      kind: 'enter',
+      remove: null,
+      add: false,
+    });
+  });
+
+  test('a node that was added but never started is not added again', () => {
+    const { name: _name, clientURLs: _urls, ...added } = node(2);
+    expect(planEtcdJoin(own(), [node(1), node(3), added], false)).toEqual({ kind: 'enter', remove: null, add: false });
+  });
+
+  test('a reinstalled machine replaces its previous node', () => {
+    expect(planEtcdJoin(own(), ALL, false)).toEqual({ kind: 'enter', remove: node(2), add: true });
+  });
+
+  test('a machine takes over a node name only if replacing is allowed', () => {
+    const moved = own({ peerUrl: peer(4) });
+    expect(planEtcdJoin(moved, ALL, false)).toEqual({ kind: 'taken', by: node(2) });
+    expect(planEtcdJoin(moved, ALL, true)).toEqual({ kind: 'enter', remove: node(2), add: true });
+  });
+
+  test('an additional machine is added', () => {
+    expect(planEtcdJoin(own({ name: 'e4', peerUrl: peer(4) }), ALL, false)).toEqual({
+      kind: 'enter',
+      remove: null,
+      add: true,
+    });
+  });
+});
+
+test('initial-cluster lists all current nodes, and the joining node under its own name', () => {
+  const { name: _name, ...unnamed } = node(4);
+  const members = [node(3), unnamed, node(1)];
+  expect(formatInitialCluster(own({ peerUrl: peer(4) }), members)).toBe(`e1=${peer(1)},e2=${peer(4)},e3=${peer(3)}`);
+});

@@ -1,0 +1,87 @@
+import { expect, test } from 'vitest';
+import { parseSystemdService } from '../../../src/agent/actions/release-check.ts';
+import { renderReleasedAutoConf } from '../../../src/postgres/config/auto-conf.ts';
+import { withManagedBlock, withoutManagedBlock } from '../../../src/postgres/config/managed-block.ts';
+import {
+  DEFAULT_SETTINGS,
+  ISOLATED_REPLICATION,
+  renderConfig,
+  renderDefaults,
+} from '../../../src/postgres/config/settings.ts';
+import { managedHbaLines } from '../../../src/postgres/config/settings-files.ts';
+import { withoutIncludes } from '../../../src/postgres/instance/release.ts';
+
+test('a managed block can be added, replaced, and removed without a trace', () => {
+  for (const text of ['', 'port = 5432\n', 'port = 5432', '# a\n\n\nb\n']) {
+    const once = withManagedBlock(text, 'end', 'why', ['include = x']);
+    expect(withManagedBlock(once, 'end', 'why', ['include = x'])).toBe(once);
+    expect(withManagedBlock(once, 'end', 'why', ['include = y'])).toContain('include = y');
+    expect(withoutManagedBlock(once)).toBe(text === '' || text.endsWith('\n') ? text : `${text}\n`);
+    const front = withManagedBlock(text, 'front', 'why', ['host all']);
+    expect(front.startsWith('# >>> Understudy: why\nhost all\n# <<< Understudy\n')).toBe(true);
+    expect(withoutManagedBlock(front)).toBe(text);
+  }
+});
+
+test('a released server keeps its running settings and gets its original ones back, except for replication settings', () => {
+  const now = "# written by ALTER SYSTEM\nwork_mem = '9MB'\nmax_wal_senders = '5'\n";
+  const before =
+    "wal_keep_size = '1GB'\nwork_mem = '1MB'\nprimary_conninfo = 'host=old'\nsynchronous_standby_names = 'r1'\n";
+  const settings = new Map([
+    ['max_wal_senders', '32'],
+    ['primary_conninfo', "host='new' password='it''s'"],
+  ]);
+  expect(renderReleasedAutoConf(now, before, settings)).toBe(
+    "# written by ALTER SYSTEM\nwork_mem = '9MB'\nwal_keep_size = '1GB'\nmax_wal_senders = '32'\nprimary_conninfo = 'host=''new'' password=''it''''s'''\n",
+  );
+  const again = renderReleasedAutoConf(renderReleasedAutoConf(now, before, settings), before, settings);
+  expect(again).toBe(renderReleasedAutoConf(now, before, settings));
+});
+
+test('an adopted server keeps its listen addresses, its higher limits and its own defaults', () => {
+  const adopted = {
+    listenAddresses: '*',
+    socketDirectories: ['/run/postgresql'],
+    maxWalSenders: 50,
+    maxReplicationSlots: 4,
+  };
+  const settings = { ...DEFAULT_SETTINGS, port: 5432, operator: { work_mem: '5MB' }, adopted };
+  const text = renderConfig(15, settings, ISOLATED_REPLICATION, '/pass');
+  for (const line of [
+    "listen_addresses = '*'",
+    "max_wal_senders = '50'",
+    "max_replication_slots = '32'",
+    "restore_command = ''",
+  ])
+    expect(text.split('\n')).toContain(line);
+  expect(renderDefaults(settings).split('\n').slice(1)).toEqual(["work_mem = '5MB'", '']);
+});
+
+test('releasing a server that Understudy created inlines the defaults into postgresql.conf', () => {
+  const made =
+    "port = 1\n\n# Added by Understudy: x\ninclude = 'understudy-defaults.conf'\ninclude_if_exists = 'user.conf'\ninclude = 'understudy.conf'\n";
+  const plain = withoutIncludes(made, "max_connections = '200'\n");
+  expect(plain).toBe("port = 1\n\nmax_connections = '200'\ninclude_if_exists = 'user.conf'\n");
+  expect(withoutIncludes(plain, '')).toBe(plain);
+});
+
+test("managed HBA rules match only Understudy's roles", () => {
+  const roles = ['understudy_replication', 'understudy', 'understudy_router'];
+  for (const streaming of ['password', 'certificate'] as const) {
+    for (const line of managedHbaLines({ streaming, roles }))
+      expect(line.split(/ +/)[2]).toMatch(/^understudy[a-z_,]*$/);
+  }
+});
+
+test("finds the systemd unit in a process's cgroup file", () => {
+  expect(parseSystemdService('0::/system.slice/understudy-member.service\n')).toBe('understudy-member.service');
+  expect(parseSystemdService('0::/system.slice/system-postgresql.slice/postgresql@15-main.service\n')).toBe(
+    'postgresql@15-main.service',
+  );
+  expect(parseSystemdService('12:pids:/x.service\n1:name=systemd:/system.slice/a.service/sub\n')).toBe('a.service');
+  expect(parseSystemdService('0::/user.slice/user-0.slice/session-1.scope\n')).toBeNull();
+  expect(
+    parseSystemdService('0::/user.slice/user-1000.slice/user@1000.service/app.slice/vte-spawn-1.scope\n'),
+  ).toBeNull();
+  expect(parseSystemdService('')).toBeNull();
+});

@@ -1,0 +1,122 @@
+import { validatePostgresSetting } from '@understudy/core/cluster';
+import { describe, expect, test } from 'vitest';
+import { formatConninfo, parseConninfo } from '../../../src/postgres/client/conninfo.ts';
+import {
+  computeWalLimits,
+  DEFAULT_SETTINGS,
+  ISOLATED_REPLICATION,
+  managedSettingNames,
+  quoteSetting,
+  type ReplicationSettings,
+  readReplicationSettings,
+  renderConfig,
+  renderDefaults,
+} from '../../../src/postgres/config/settings.ts';
+import { withoutSettings } from '../../../src/postgres/config/settings-files.ts';
+
+const settings = { ...DEFAULT_SETTINGS, port: 5433 };
+const following: ReplicationSettings = {
+  synchronousNames: { kind: 'blocked' },
+  upstream: { host: '127.0.0.1', port: 5432, applicationName: 'n2_t7', slotName: 'slot_n2' },
+};
+
+describe('renderConfig', () => {
+  test('blocks commits and has no upstream when isolated', () => {
+    const config = renderConfig(18, settings, ISOLATED_REPLICATION, '/p');
+    expect(config).toContain("synchronous_standby_names = 'ANY 1 (understudy_nobody)'\n");
+    expect(config).toContain("primary_conninfo = ''\n");
+    expect(config).toContain("restart_after_crash = 'off'\n");
+  });
+
+  test('streams under a name that contains the term, with the password in a file', () => {
+    const config = renderConfig(18, settings, following, '/pass/n2_t7.pgpass');
+    expect(config).toMatch(/^primary_conninfo = '.*application_name=''n2_t7''.*'$/m);
+    expect(config).toMatch(/^primary_conninfo = '.*passfile=''\/pass\/n2_t7\.pgpass''.*'$/m);
+    expect(config).toContain("primary_slot_name = 'slot_n2'\n");
+    expect(config).not.toMatch(/password=/);
+  });
+
+  test('synchronizes slots only where PostgreSQL supports it', () => {
+    expect(renderConfig(18, settings, following, '/p')).toContain("sync_replication_slots = 'on'");
+    expect(renderConfig(18, settings, ISOLATED_REPLICATION, '/p')).toContain("sync_replication_slots = 'off'");
+    const cascading = { ...following, upstream: { ...following.upstream!, applicationName: 'n3_t7_from_n2' } };
+    expect(renderConfig(18, settings, cascading, '/p')).toContain("sync_replication_slots = 'off'");
+    expect(renderConfig(16, settings, following, '/p')).not.toContain('sync_replication_slots');
+    const leading = {
+      synchronousNames: { kind: 'quorum', acks: 1, names: ['n2_t7', 'n3_t7'] },
+      upstream: null,
+    } as const;
+    expect(renderConfig(18, settings, leading, '/p')).toContain(
+      "synchronized_standby_slots = 'understudy_n2, understudy_n3'",
+    );
+    expect(renderConfig(18, settings, ISOLATED_REPLICATION, '/p')).toContain("synchronized_standby_slots = ''");
+    expect(renderConfig(16, settings, leading, '/p')).not.toContain('synchronized_standby_slots');
+  });
+
+  test('embeds its replication settings so that they can be read back', () => {
+    expect(readReplicationSettings(renderConfig(18, settings, following, '/p'))).toEqual(following);
+    expect(readReplicationSettings('# something else\n')).toBeNull();
+    expect(readReplicationSettings('# state: {broken\n')).toBeNull();
+  });
+});
+
+test('quoting a setting escapes quotes and backslashes', () => {
+  expect(quoteSetting("it's C:\\x")).toBe("'it''s C:\\\\x'");
+});
+
+describe('conninfo', () => {
+  test('parses what it formats', () => {
+    const options = { host: '::1', password: "a'b\\c d", application_name: '' };
+    expect(parseConninfo(formatConninfo(options))).toEqual(options);
+  });
+
+  test('parses the unquoted form that PostgreSQL shows', () => {
+    expect(
+      parseConninfo('user=u passfile=/x/y application_name=n2_t7 fallback_application_name=walreceiver'),
+    ).toMatchObject({
+      application_name: 'n2_t7',
+      user: 'u',
+    });
+    expect(parseConninfo('')).toEqual({});
+  });
+});
+
+test('only failover settings and recovery targets are removed from postgresql.auto.conf', () => {
+  const text =
+    "# comment\nwork_mem = '5MB'\nSynchronous_Standby_Names = ''\nfsync='off'\nrecovery_target_time = '2026-12-24'\nmy.setting = 'x'\n";
+  expect(withoutSettings(text, managedSettingNames(18))).toBe("# comment\nwork_mem = '5MB'\nmy.setting = 'x'\n");
+});
+
+test('disables the idle slot timeout on versions that have it', () => {
+  const line = "idle_replication_slot_timeout = '0'\n";
+  expect([17, 18].map(major => renderConfig(major, settings, ISOLATED_REPLICATION, '/p').includes(line))).toEqual([
+    false,
+    true,
+  ]);
+});
+
+test('an operator cannot override any setting of understudy.conf, and gets the reason', () => {
+  const tls = renderConfig(18, { ...settings, tlsDirectory: '/tls' }, ISOLATED_REPLICATION, '/p');
+  const owned = [...tls.matchAll(/^(\w+) = /gm)].map(match => match[1]!);
+  expect(owned.length).toBeGreaterThan(30);
+  for (const name of owned) expect(validatePostgresSetting(name, 'x'), name).toMatch(/^is set by Understudy itself: /);
+  expect(validatePostgresSetting('max_connections', '300')).toBeNull();
+});
+
+test("the operator's settings come after the defaults", () => {
+  const text = renderDefaults({ ...settings, operator: { shared_buffers: '1GB', 'my.setting': "it's" } });
+  expect(text.indexOf("shared_buffers = '128MB'")).toBeLessThan(text.indexOf("shared_buffers = '1GB'"));
+  expect(text).toContain("my.setting = 'it''s'\n");
+});
+
+describe('WAL size limits', () => {
+  const GIB = 1024 ** 3;
+
+  test.each([
+    ['a large disk: the defaults', 500 * GIB, { maxWalMb: 2048, slotWalKeepMb: 4096, walKeepMb: 128 }],
+    ['a small one: a part of it', 4 * GIB, { maxWalMb: 409, slotWalKeepMb: 1024, walKeepMb: 128 }],
+    ['a tiny one: what PostgreSQL needs at least', GIB / 4, { maxWalMb: 96, slotWalKeepMb: 96, walKeepMb: 32 }],
+  ])('%s', (_name, bytes, limits) => {
+    expect(computeWalLimits(bytes)).toEqual(limits);
+  });
+});

@@ -1,0 +1,19 @@
+import { expect, it } from 'vitest';
+import { BufferReleaser, freeBuffer, markDisposable } from '../../../src/postgres/os/buffer-release.ts';
+
+const BYTES = 1024 * 1024;
+
+it('frees only disposable buffers that the reader has moved past', () => {
+  const parts = [markDisposable(Buffer.alloc(BYTES)), Buffer.alloc(BYTES), markDisposable(Buffer.alloc(BYTES))];
+  const spent = new BufferReleaser();
+  for (const part of parts) for (const half of [part.subarray(0, 100), part.subarray(100)]) spent.advanceTo(half);
+  expect(parts.map(({ length }) => length)).toEqual([BYTES, BYTES, BYTES]);
+  spent.releaseConsumed();
+  expect(parts.map(({ length }) => length)).toEqual([0, BYTES, BYTES]);
+});
+
+it('does not free the pool that small buffers share', () => {
+  const small = Buffer.from('kept');
+  freeBuffer(small.buffer);
+  expect(small.toString()).toBe('kept');
+});

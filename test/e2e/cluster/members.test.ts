@@ -1,0 +1,62 @@
+import { existsSync } from 'node:fs';
+import { join } from 'node:path';
+import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { TestCluster } from '../../support/cluster.ts';
+import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
+import { until } from '../../support/wait.ts';
+
+useRelaxedTimeouts();
+
+describe('adding and removing members under load', () => {
+  let cluster: TestCluster;
+
+  beforeAll(async () => {
+    cluster = await TestCluster.start('--replicas', '1');
+    const client = cluster.client();
+    await client.connect();
+    await client.query('create table counters(id int primary key, value int)');
+    await client.query('insert into counters select i, 0 from generate_series(1, 1000) i');
+    await client.end();
+  });
+  afterAll(() => cluster.destroy());
+
+  it('adds a replica under writes and reads and then removes it, without an error', async () => {
+    const pool = cluster.pool(4);
+    let statements = 0;
+    let stopped = false;
+    const workers = Array.from({ length: 4 }, async (_, worker) => {
+      for (let i = 0; !stopped; i++) {
+        const id = 1 + ((i * 4 + worker) % 1000);
+        await pool.query('update counters set value = value + 1 where id = $1', [id]);
+        await pool.query('select value from counters where id = $1', [id]);
+        statements += 2;
+      }
+    });
+    await until('some statements', () => (statements > 50 ? true : null));
+
+    const added = await cluster.command('replica', 'add', '--json');
+    expect([added.code, JSON.parse(added.stdout).member]).toEqual([0, 'n3']);
+    const grown = await cluster.waitForStatus('n3 in the cohort', s => s.durability.cohort.includes('n3'));
+    expect(grown.members.map(m => m.id)).toEqual(['n1', 'n2', 'n3']);
+    await cluster.waitForStatus('reads on n3', s => (s.router.reads['n3'] ?? 0) > 0);
+
+    const removed = await cluster.command('replica', 'remove', 'n3');
+    expect(removed.code).toBe(0);
+    const shrunk = await cluster.waitUntilHealthy();
+    expect(shrunk.members.map(m => m.id)).toEqual(['n1', 'n2']);
+    await until('its directory gone', () => (existsSync(join(cluster.data, 'members', 'n3')) ? null : true));
+
+    const before = statements;
+    await until('statements afterwards', () => (statements > before + 50 ? true : null));
+    stopped = true;
+    await Promise.all(workers);
+    await pool.end();
+  });
+
+  it('refuses to remove the primary or an unknown member', async () => {
+    const primary = await cluster.command('replica', 'remove', 'n1');
+    expect([primary.code, primary.stderr]).toEqual([6, expect.stringContaining('n1 is the primary')]);
+    const unknownMember = await cluster.command('replica', 'remove', 'n9');
+    expect([unknownMember.code, unknownMember.stderr]).toEqual([2, expect.stringContaining('There is no member n9')]);
+  });
+});

@@ -1,0 +1,135 @@
+import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import type { StatusDocument } from '../../../packages/server/src/api/types.ts';
+import { primaryOf, TestCluster } from '../../support/cluster.ts';
+import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
+import { has } from '../../support/requirements.ts';
+
+useRelaxedTimeouts();
+
+describe('one command starts a cluster', () => {
+  let cluster: TestCluster;
+  let status: StatusDocument;
+
+  beforeAll(async () => {
+    cluster = await TestCluster.prepare();
+    const outcome = await cluster.up();
+    expect(outcome.stderr).not.toMatch(/^error:/m);
+    expect(outcome.code).toBe(0);
+    status = JSON.parse(outcome.stdout) as StatusDocument;
+  });
+  afterAll(() => cluster.destroy());
+
+  it('prints a healthy status of schema 1', () => {
+    expect(status).toMatchObject({
+      schema: 1,
+      cluster: 'main',
+      verdict: 'healthy',
+      term: 1,
+      primary: 'n1',
+      paused: false,
+      durability: { mode: 'quorum', acks: 1, cohort: ['n2', 'n3'], protected: true },
+    });
+    expect(status.members.map(m => [m.id, m.role, m.state])).toEqual([
+      ['n1', 'primary', 'running'],
+      ['n2', 'replica', 'running'],
+      ['n3', 'replica', 'running'],
+    ]);
+    expect(status.endpoints.router).toContain(`:${cluster.port}/`);
+  });
+
+  it('a read sees a preceding write, on the same connection and on another', async () => {
+    const writer = cluster.client();
+    const reader = cluster.client();
+    await writer.connect();
+    await reader.connect();
+    await writer.query('create table posts(id int primary key, title text)');
+    for (let id = 1; id <= 50; id++) {
+      await writer.query('insert into posts values ($1, $2)', [id, `post ${id}`]);
+      const own = await writer.query('select title from posts where id = $1', [id]);
+      const other = await reader.query('select title from posts where id = $1', [id]);
+      expect([own.rows, other.rows]).toEqual([[{ title: `post ${id}` }], [{ title: `post ${id}` }]]);
+    }
+    await writer.end();
+    await reader.end();
+  });
+
+  it('sends autocommit reads to replicas, and reads in a transaction to the primary', async () => {
+    const pool = cluster.pool(8);
+    const ports = new Set<number>();
+    // Repeat, because a replica whose first response was slow is skipped for a few milliseconds, and the primary may
+    // serve reads right after a write.
+    let areAllOnReplicas = false;
+    while (ports.size < 2 || !areAllOnReplicas) {
+      const results = await Promise.all(
+        Array.from({ length: 80 }, () =>
+          pool.query('select pg_is_in_recovery() as recovering, inet_server_port() as port'),
+        ),
+      );
+      areAllOnReplicas = results.every(({ rows }) => rows[0].recovering === true);
+      for (const { rows } of results) if (rows[0].recovering === true) ports.add(rows[0].port);
+    }
+    await pool.end();
+
+    const client = cluster.client();
+    await client.connect();
+    await client.query('begin');
+    expect((await client.query('select pg_is_in_recovery() as recovering')).rows).toEqual([{ recovering: false }]);
+    await client.query('commit');
+    await client.end();
+  });
+
+  it('is idempotent: a second up prints the status of the running cluster', async () => {
+    const outcome = await cluster.up();
+    expect(outcome.code).toBe(0);
+    expect(JSON.parse(outcome.stdout)).toMatchObject({ verdict: 'healthy', supervisorPid: status.supervisorPid });
+  });
+
+  it('reports the same in status --json, and a summary in status', async () => {
+    const json = await cluster.command('status', '--json');
+    expect([json.code, JSON.parse(json.stdout).primary]).toEqual([0, 'n1']);
+    const text = await cluster.command('status');
+    expect(text.stdout).toContain('n1 is the primary of term 1 with 2 replicas');
+  });
+
+  it.runIf(has('psql'))('runs psql against the endpoint', async () => {
+    const outcome = await cluster.command('psql', '--', '-Atc', 'select 6 * 7');
+    expect([outcome.code, outcome.stdout.trim()]).toEqual([0, '42']);
+  });
+
+  it('keeps its data across down and up', async () => {
+    const down = await cluster.command('down');
+    expect(down.code).toBe(0);
+    expect((await cluster.command('status')).code).toBe(4);
+    const up = await cluster.up();
+    expect([up.code, JSON.parse(up.stdout).verdict]).toEqual([0, 'healthy']);
+    const client = cluster.client();
+    await client.connect();
+    expect((await client.query('select count(*)::int as n from posts')).rows).toEqual([{ n: 50 }]);
+    await client.end();
+  });
+
+  it('is not reported as healthy until a killed router is listening again', async () => {
+    const { pid } = (await cluster.status()).router;
+    process.kill(pid!, 'SIGKILL');
+    await cluster.waitForStatus('another router', ({ router, verdict }) => router.pid !== pid && verdict === 'healthy');
+    const client = cluster.client();
+    await client.connect();
+    await client.end();
+  });
+
+  it('survives a killed supervisor: PostgreSQL keeps running and nothing is lost', async () => {
+    const before = await cluster.status();
+    process.kill(before.supervisorPid, 'SIGKILL');
+    // A new supervisor takes over automatically.
+    const after = await cluster.waitForStatus(
+      'another supervisor',
+      ({ supervisorPid, verdict }) => supervisorPid !== before.supervisorPid && verdict === 'healthy',
+    );
+    expect(after.members.map(m => m.postmasterPid)).toEqual(before.members.map(m => m.postmasterPid));
+    expect([after.term, primaryOf(after).id]).toEqual([before.term, primaryOf(before).id]);
+    const client = cluster.client();
+    await client.connect();
+    expect((await client.query('select count(*)::int as n from posts')).rows).toEqual([{ n: 50 }]);
+    await client.end();
+  });
+});

@@ -1,0 +1,209 @@
+import { spawn } from 'node:child_process';
+import { cpSync, existsSync, mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import pg from 'pg';
+import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { lockDirectory } from '../../../packages/server/src/cluster-dir/lock.ts';
+import { clusterPaths } from '../../../packages/server/src/cluster-dir/paths.ts';
+import { primaryOf, TestCluster, UNDERSTUDY_BIN } from '../../support/cluster.ts';
+import { expectSuccess, run, waitForExit } from '../../support/program.ts';
+import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
+import { until } from '../../support/wait.ts';
+
+useRelaxedTimeouts();
+
+let cluster: TestCluster;
+
+beforeAll(async () => {
+  cluster = await TestCluster.prepare();
+  const config = join(cluster.parent, 'shop.yaml');
+  writeFileSync(config, 'postgres: { log_min_duration_statement: 5s }\n');
+  expectSuccess(
+    await cluster.up('--replicas', '1', '--backups-to', join(cluster.parent, 'archive'), '--config', config),
+  );
+});
+
+afterAll(async () => {
+  await cluster?.destroy();
+});
+
+const command = (...args: string[]) => cluster.command(...args);
+
+describe('backups', () => {
+  let directory: string;
+
+  it('are taken from a running cluster, and verified', async () => {
+    await command(
+      'psql',
+      '--',
+      '-c',
+      'create table kept(i int)',
+      '-c',
+      'insert into kept select generate_series(1, 1000)',
+    );
+    const created = await command('backup', 'create', '--json');
+    expect(created).toMatchObject({ code: 0 });
+    ({ directory } = JSON.parse(created.stdout) as { directory: string });
+    expect(JSON.parse((await command('backup', 'list', '--json')).stdout)).toMatchObject({
+      backups: [{ directory, cluster: 'main' }],
+    });
+    expect(await command('backup', 'verify', directory)).toMatchObject({ code: 0 });
+  });
+
+  it('with one corrupted byte fail verification', async () => {
+    const corrupted = join(cluster.parent, 'damaged');
+    cpSync(directory, corrupted, { recursive: true });
+    const file = join(corrupted, 'base.tar');
+    const bytes = readFileSync(file);
+    bytes[bytes.length >> 1]! ^= 0xff;
+    writeFileSync(file, bytes);
+    expect(await command('backup', 'verify', corrupted)).toMatchObject({
+      code: 1,
+      stderr: expect.stringContaining('is not a complete backup') as string,
+    });
+  });
+
+  it('can seed a new cluster, which gets its own passwords', async () => {
+    const restored = await TestCluster.start('--replicas', '1', '--from-backup', directory);
+    try {
+      const { stdout } = await restored.command('psql', '--', '-Atc', 'select count(*) from kept');
+      expect(stdout.trim()).toBe('1000');
+      expect(new URL(restored.url).password).not.toBe(new URL(cluster.url).password);
+      expect(await restored.up('--from-backup', directory)).toMatchObject({ code: 6 });
+    } finally {
+      await restored.destroy();
+    }
+  });
+});
+
+describe('an archive', () => {
+  const rows = async (): Promise<string> =>
+    (await command('psql', '--', '-Atc', 'select count(*) from kept')).stdout.trim();
+
+  it('G12: restores the cluster to any point in time, and keeps the previous data, the configuration and the password of `postgres`', async () => {
+    await cluster.waitForStatus('a base backup in the archive', ({ archive }) => (archive?.backups ?? 0) > 0);
+    const before = await rows();
+    const generated = new URL(cluster.url).password;
+    await command('psql', '--', '-c', "alter role postgres password 'my-own'");
+    const targetTime = new Date(Date.now() + 1).toISOString();
+    await until('the moment is over', () => (new Date().toISOString() > targetTime ? true : null));
+    const query = async (text: string): Promise<unknown> => {
+      const client = new pg.Client({
+        host: '127.0.0.1',
+        port: cluster.port,
+        user: 'postgres',
+        password: 'my-own',
+        database: 'postgres',
+      });
+      await client.connect();
+      try {
+        return Object.values((await client.query<Record<string, unknown>>(text)).rows[0] ?? {})[0];
+      } finally {
+        await client.end();
+      }
+    };
+    await query('delete from kept');
+    await query("alter system set work_mem = '7MB'");
+    expect(await command('restore', '--to', targetTime)).toMatchObject({ code: 2 });
+    expect(await command('restore', '--to', targetTime, '--dry-run')).toMatchObject({ code: 0 });
+    expect(await query('select count(*) from kept')).toBe('0');
+    const restored = await command('restore', '--to', targetTime, '--yes');
+    expect(restored).toMatchObject({
+      code: 0,
+      stderr: expect.stringContaining('The data from before the restore is in') as string,
+    });
+    expect(await query('select count(*) from kept')).toBe(before);
+    expect(await query('show log_min_duration_statement')).toBe('5s');
+    expect(await query('show work_mem')).toBe('7MB');
+    await query(`alter role postgres password '${generated}'`);
+  });
+
+  it('stops no server for a restore that cannot succeed, and allows one restore at a time', async () => {
+    const { postmasterPid } = primaryOf(await cluster.waitUntilHealthy());
+    const paths = clusterPaths(cluster.data);
+    const lock = lockDirectory(paths.restoreLock);
+    expect(await command('restore', '--to', 'latest', '--yes')).toMatchObject({
+      code: 6,
+      stderr: expect.stringContaining('Another `') as string,
+    });
+    lock.release();
+    renameSync(paths.preRestore, `${paths.preRestore}-aside`);
+    writeFileSync(paths.preRestore, 'in the way');
+    const failed = await command('restore', '--to', new Date().toISOString(), '--yes');
+    expect(failed).toMatchObject({
+      code: 1,
+      stderr: expect.stringMatching(/cannot be set back: .*\n.*Nothing was changed/) as string,
+    });
+    expect(existsSync(paths.restoreStaging)).toBe(false);
+    expect(primaryOf(await cluster.status())).toMatchObject({ postmasterPid });
+    rmSync(paths.preRestore);
+    renameSync(`${paths.preRestore}-aside`, paths.preRestore);
+  });
+
+  it('treats Ctrl-C at a confirmation prompt as no', async () => {
+    const child = spawn('script', [
+      '-qec',
+      `'${process.execPath}' '${UNDERSTUDY_BIN}' destroy --data '${cluster.data}'`,
+      '/dev/null',
+    ]);
+    child.stdout.on('data', (text: Buffer) => {
+      if (text.toString().includes('[y/N]')) child.stdin.write('\u0003');
+    });
+    expect(await waitForExit(child, null, 30_000)).toMatchObject({
+      code: 6,
+      stdout: expect.stringContaining('was not confirmed') as string,
+    });
+  });
+
+  it('finds the point in time just before a table was dropped', async () => {
+    // The table is recreated and truncated afterwards, which must not be mistaken for the drop.
+    const laterStatements = [
+      'drop table kept',
+      'create table kept (i int)',
+      'insert into kept values (1)',
+      'truncate kept',
+    ];
+    await command('psql', '--', ...laterStatements.flatMap(statement => ['-c', statement]));
+    const restored = await command('restore', '--before', 'DROP TABLE kept;', '--yes');
+    expect(restored).toMatchObject({
+      code: 0,
+      stderr: expect.stringMatching(/Transaction \d+ dropped kept at /) as string,
+    });
+    expect(await rows()).toBe('1000');
+  });
+
+  it('forks a copy that runs as its own cluster', async () => {
+    await command('psql', '--', '-c', 'insert into kept values (-1)');
+    const into = join(cluster.parent, 'copy');
+    // The target already exists as an empty directory, like a mount point.
+    mkdirSync(into);
+    const forked = await command('fork', '--into', into);
+    expect(forked).toMatchObject({ code: 0, stdout: expect.stringContaining(`down --data ${into}`) as string });
+    expect(forked.stdout).not.toContain(cluster.data);
+    const copy = (...args: string[]) => run(process.execPath, [UNDERSTUDY_BIN, ...args, '--data', into]);
+    try {
+      expect(
+        (
+          await run(process.execPath, [UNDERSTUDY_BIN, 'psql', '--data', into, '--', '-Atc', 'select min(i) from kept'])
+        ).stdout.trim(),
+      ).toBe('-1');
+    } finally {
+      expectSuccess(await copy('destroy', '--yes'));
+    }
+  });
+
+  it('of a running cluster is not changed silently', async () => {
+    const elsewhere = join(cluster.parent, 'elsewhere');
+    expect(await cluster.up('--backups-to', elsewhere)).toMatchObject({
+      code: 6,
+      stderr: expect.stringContaining('needs-restart') as string,
+    });
+  });
+
+  it('belongs to one cluster', async () => {
+    const other = await TestCluster.prepare();
+    const refused = await other.up('--backups-to', join(cluster.parent, 'archive'));
+    expect(refused).toMatchObject({ code: 6, stderr: expect.stringContaining('archive-foreign') as string });
+    await other.destroy().catch(() => undefined);
+  });
+});

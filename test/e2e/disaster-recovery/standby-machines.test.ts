@@ -1,0 +1,110 @@
+import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import pg from 'pg';
+import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { fenceServer } from '../../../packages/server/src/postgres/instance/fence.ts';
+import { EtcdCluster } from '../../support/etcd-fixture.ts';
+import { type MemberService, MemberServiceFactory } from '../../support/member-services.ts';
+import { expectSuccess } from '../../support/program.ts';
+import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
+import { has } from '../../support/requirements.ts';
+import { until } from '../../support/wait.ts';
+
+useRelaxedTimeouts();
+
+/**
+ * Two regions of member services, each with its own etcd, that trust the same authority. What differs from the
+ * single-machine case is the files, the certificates and the connection to the source.
+ */
+describe.runIf(has('etcd'))('a standby cluster of services', () => {
+  const directory = mkdtempSync(join(tmpdir(), 'understudy-regions-'));
+  const etcds: EtcdCluster[] = [];
+  let east: MemberService[] = [];
+  let west: MemberService[] = [];
+
+  beforeAll(async () => {
+    chmodSync(directory, 0o755);
+    etcds.push(await EtcdCluster.start(1), await EtcdCluster.start(1));
+    const [eastEtcd, westEtcd] = etcds as [EtcdCluster, EtcdCluster];
+    const services = new MemberServiceFactory(directory, eastEtcd.endpoints, { provider: 'embedded' }, 'postgres');
+    await services.useTls();
+    east = [await services.write('e1', null), await services.write('e2', null)];
+    for (const member of east) member.start();
+    await east[0]!.waitForStatus(
+      'a healthy source',
+      ({ verdict, members }) => verdict === 'healthy' && members.length === 2,
+    );
+    const of = `host=${east.map(() => '127.0.0.1').join(',')} port=${east.map(({ port }) => port).join(',')}`;
+    const westSettings = { cluster: 'west', etcd: { endpoints: westEtcd.endpoints }, standby: { of } };
+    west = [await services.write('w1', null, westSettings), await services.write('w2', null, westSettings)];
+    for (const member of west) member.start();
+  });
+
+  afterAll(async () => {
+    const members = [...west, ...east];
+    for (const member of members) await member.stop();
+    for (const { data } of members) await fenceServer(data, 60_000);
+    for (const etcd of etcds) await etcd.stop();
+    rmSync(directory, { recursive: true, force: true, maxRetries: 5 });
+  });
+
+  async function queryMember<T extends pg.QueryResultRow>(
+    { port, secrets }: MemberService,
+    text: string,
+  ): Promise<readonly T[]> {
+    const client = new pg.Client({
+      host: '127.0.0.1',
+      port,
+      user: 'postgres',
+      password: secrets.superuser,
+      database: 'postgres',
+      ssl: { rejectUnauthorized: false },
+    });
+    await client.connect();
+    try {
+      return (await client.query<T>(text)).rows;
+    } finally {
+      await client.end();
+    }
+  }
+
+  it('follows its source over TLS, is promoted with all writes of the source, and continues independently', async () => {
+    const [w1] = west as [MemberService, MemberService];
+    const status = await w1.waitForStatus(
+      'a healthy standby',
+      s => s.verdict === 'healthy' && s.members.length === 2 && s.standby?.streamsFromRole === 'primary',
+    );
+    expect(status.primary).toBeNull();
+    const source = await east[0]!.waitForStatus('a primary', ({ primary }) => primary !== null);
+    const primary = east.find(({ name }) => name === source.primary)!;
+    await queryMember(primary, 'create table t (i int)');
+    await queryMember(primary, 'insert into t select generate_series(1, 1000)');
+    for (const member of west)
+      await until(`the rows at ${member.name}`, async () => {
+        const rows = await queryMember<{ n: number }>(member, 'select count(*)::int as n from t').catch(() => []);
+        return rows[0]?.n === 1000 ? true : null;
+      });
+    const leader = west.find(({ name }) => name === status.standby?.leader)!;
+    expect(await queryMember(leader, 'select slot_name from pg_stat_wal_receiver')).toEqual([
+      { slot_name: 'standby_west' },
+    ]);
+    const slotCondition = "pid = (select active_pid from pg_replication_slots where slot_name = 'standby_west')";
+    expect(
+      await queryMember(
+        primary,
+        `select ssl, client_serial is not null as shows from pg_stat_ssl where ${slotCondition}`,
+      ),
+    ).toEqual([{ ssl: true, shows: true }]);
+    expect(await w1.operate('promote', '--yes')).toMatchObject({ code: 6 });
+
+    // Stop the source's replicas first. The primary then ends with a clean shutdown whose last record reaches the
+    // standby.
+    for (const member of [...east.filter(each => each !== primary), primary]) await member.stop();
+    expectSuccess(await w1.operate('promote', '--yes'));
+    const promoted = await w1.waitForStatus('protected writes', s => s.primary !== null && s.durability.protected);
+    const newPrimary = west.find(({ name }) => name === promoted.primary)!;
+    await queryMember(newPrimary, 'insert into t values (0)');
+    expect(await queryMember(newPrimary, 'select count(*)::int as n from t')).toEqual([{ n: 1001 }]);
+  });
+});

@@ -1,0 +1,39 @@
+import { afterAll, beforeAll, expect, it } from 'vitest';
+import { BlogSite } from '../../../examples/blog/src/site.ts';
+import { primaryOf, TestCluster } from '../../support/cluster.ts';
+import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
+import { until } from '../../support/wait.ts';
+
+useRelaxedTimeouts();
+
+let cluster: TestCluster;
+
+beforeAll(async () => {
+  cluster = await TestCluster.start();
+});
+afterAll(() => cluster.destroy());
+
+it('the primary dies under blog traffic: no reader sees an error, and authors retry at most once and see their own posts', async () => {
+  const { username, password, pathname } = new URL(cluster.url);
+  const blog = new BlogSite(`understudy://${username}:${password}@127.0.0.1:${cluster.httpPort}${pathname}`, 'strong');
+  await blog.prepare();
+  const traffic = blog.createTraffic({ visitors: 20, thinkMs: 10, readsPerWrite: 5, cookies: true });
+  traffic.start();
+  const waitForMoreReads = (more: number): Promise<true> => {
+    const reads = (): number => Object.values(blog.pool.routes.reads).reduce((sum, n) => sum + n, 0);
+    const wanted = reads() + more;
+    return until(`${more} reads`, () => (reads() >= wanted ? true : null));
+  };
+  await waitForMoreReads(500);
+  const before = await cluster.status();
+  process.kill(primaryOf(before).postmasterPid!, 'SIGKILL');
+  await cluster.waitForStatus('another term', ({ term }) => term > before.term);
+  await waitForMoreReads(500);
+  await traffic.stop();
+  const { reads, writes, failedReads, failedWrites, stale, retriedWrites, maxRetriesPerAuthor } = traffic.takeStats();
+  expect({ failedReads, failedWrites, stale }).toEqual({ failedReads: 0, failedWrites: 0, stale: 0 });
+  expect(reads).toBeGreaterThan(500);
+  expect(maxRetriesPerAuthor).toBeLessThanOrEqual(1);
+  expect(writes).toBeGreaterThan(retriedWrites);
+  await blog.close();
+});

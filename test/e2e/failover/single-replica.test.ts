@@ -1,0 +1,109 @@
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import pg from 'pg';
+import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { primaryOf, TestCluster } from '../../support/cluster.ts';
+import { freeze } from '../../support/freeze.ts';
+import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
+import { isSettled } from '../../support/settled.ts';
+import { until } from '../../support/wait.ts';
+
+// Use a shorter lease, because the test waits two leases for a replica to be considered lost.
+useRelaxedTimeouts({ leaseMs: 2500 });
+
+const SLOT = 'feed';
+
+describe('a cluster that blocks commits when it has no replica', () => {
+  let cluster: TestCluster;
+  let client: pg.Client;
+
+  beforeAll(async () => {
+    cluster = await TestCluster.prepare();
+    // `up` runs in this directory and finds the file there.
+    writeFileSync(
+      join(cluster.parent, 'understudy.yaml'),
+      'whenAlone: block\nfailover:\n  replicaTimeoutMs: 1500\n  flapBlockMs: 1\n',
+    );
+    const outcome = await cluster.up('--replicas', '1');
+    expect([outcome.code, outcome.stderr]).toEqual([0, expect.anything()]);
+    client = cluster.client();
+    await client.connect();
+    await client.query('create table notes(n int)');
+  });
+  afterAll(async () => {
+    await client.end();
+    await cluster.destroy();
+  });
+
+  it('whenAlone block: a commit waits while the last replica is down, and is acknowledged when it returns', async () => {
+    const before = await cluster.waitUntilHealthy();
+    const replica = before.members.find(m => m.role === 'replica')!;
+    const thaw = await freeze(cluster, replica);
+    let acknowledged = false;
+    const insert = client.query('insert into notes values (0)').then(() => {
+      acknowledged = true;
+    });
+    // The replica is considered lost but stays a synchronous standby, so commits keep waiting for it.
+    const alone = await cluster.waitForStatus('the replica given up', s =>
+      s.members.some(m => m.id === replica.id && m.state !== 'running'),
+    );
+    await cluster.waitForStatus('a verdict that says so', s => s.verdict !== 'healthy');
+    expect([acknowledged, alone.durability.acks, alone.durability.cohort]).toEqual([false, 1, [replica.id]]);
+    thaw();
+    await insert;
+    const after = await cluster.waitUntilHealthy();
+    expect([after.term, after.primary]).toEqual([before.term, before.primary]);
+  });
+
+  it('a logical failover slot continues on the new primary without a gap', async () => {
+    await client.query(`select pg_create_logical_replication_slot('${SLOT}', 'test_decoding', false, false, true)`);
+    const seen = new Set<number>();
+    const replicaUrl = (await cluster.command('url', '--role', 'replica')).stdout.trim();
+    // The synchronized copy becomes persistent only when the slot has advanced to a point where the replica can start
+    // (slotsync.c), so keep consuming from it.
+    await until(
+      'a copy of the slot on the replica',
+      async () => {
+        await client.query('insert into notes values (0)');
+        await client.query('select pg_log_standby_snapshot()');
+        await consume(seen);
+        return (await isCopied(replicaUrl)) ? true : null;
+      },
+      60_000,
+    );
+    await client.query('insert into notes select generate_series(1, 50)');
+    await consume(seen);
+    await client.query('insert into notes select generate_series(51, 100)');
+    const before = await cluster.waitForStatus('a settled cluster', isSettled);
+    process.kill(primaryOf(before).postmasterPid!, 'SIGKILL');
+    await cluster.waitForStatus('another primary', s => s.primary !== before.primary && s.verdict !== 'no-primary');
+    await client.query('insert into notes select generate_series(101, 150)');
+    await consume(seen);
+    expect([...seen].filter(n => n > 0).sort((a, b) => a - b)).toEqual(Array.from({ length: 150 }, (_, i) => i + 1));
+  });
+
+  async function isCopied(url: string): Promise<boolean> {
+    const replica = new pg.Client({ connectionString: url });
+    await replica.connect();
+    try {
+      const { rows } = await replica.query(
+        'select synced and not temporary as ready from pg_replication_slots where slot_name = $1',
+        [SLOT],
+      );
+      return rows[0]?.ready === true;
+    } finally {
+      await replica.end();
+    }
+  }
+
+  /** Consumes the slot's changes and adds the inserted numbers to `seen`. */
+  async function consume(seen: Set<number>): Promise<void> {
+    const { rows } = await client.query<{ data: string }>(
+      `select data from pg_logical_slot_get_changes('${SLOT}', null, null)`,
+    );
+    for (const { data } of rows) {
+      const n = /INSERT: n\[integer\]:(\d+)/.exec(data)?.[1];
+      if (n !== undefined) seen.add(Number(n));
+    }
+  }
+});

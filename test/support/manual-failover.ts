@@ -1,0 +1,76 @@
+// Performs a failover by hand, without agents, for tests that set the router's topology themselves.
+
+import type { Topology } from '@understudy/core/routing';
+import { eventually, sql, type TestMember } from './postgres-fixture.ts';
+import { type ProxyFixture, topologyWithPrimary } from './proxy-fixture.ts';
+
+/**
+ * Returns a WAL position that replicas can replay to. For an open transaction PostgreSQL writes only complete pages,
+ * which may end in the middle of a record. Replicas cannot replay that far until the rest is written, so in that case
+ * the query flushes the WAL.
+ */
+const WAL_END = `SELECT CASE WHEN (l - '0/0') % 8192 = 0 THEN pg_logical_emit_message(false, '', '', flush => true) ELSE l END AS l
+  FROM pg_current_wal_lsn() l`;
+const HAS_REPLAYED_ALL =
+  "SELECT FROM pg_stat_activity WHERE wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval')";
+
+/**
+ * Returns an SQL call that blocks its statement on the given server (until the test kills that server), and returns
+ * immediately on any other.
+ */
+export const sleepOnlyOn = ({ spec }: TestMember): string =>
+  `pg_sleep(100 * (inet_server_port() = ${spec.settings.port})::int)`;
+
+/** Waits until at least `count` statements are in pg_sleep on these servers. */
+export async function waitForSleepingQueries(members: readonly TestMember[], count = 1): Promise<void> {
+  const sleepers = (member: TestMember) => sql(member, "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'");
+  await eventually(async () => (await Promise.all(members.map(sleepers))).flat().length >= count, 'the statement runs');
+}
+
+/**
+ * Waits until the replicas have replayed all WAL of the primary. This stands in for the guarantee of synchronous
+ * replication.
+ */
+export async function waitForReplicaCatchUp(fixture: Pick<ProxyFixture, 'primary' | 'replicas'>): Promise<void> {
+  const lsn = (await sql(fixture.primary, WAL_END))[0]?.['l'];
+  for (const replica of fixture.replicas) {
+    await eventually(
+      async () => (await sql(replica, `SELECT pg_last_wal_replay_lsn() >= '${String(lsn)}'::pg_lsn AS ok`))[0]?.['ok'],
+      'caught up',
+    );
+  }
+}
+
+/**
+ * Promotes `next` to primary of term 2 and makes `other` follow it. `beforePublish` runs before the routers get the new
+ * topology.
+ */
+export async function failOverTo(
+  fixture: ProxyFixture,
+  next: TestMember,
+  other: TestMember,
+  beforePublish: () => Promise<unknown> = () => Promise.resolve(),
+): Promise<Topology> {
+  await next.server.isolate(5_000);
+  await other.server.isolate(5_000);
+  await next.server.setSynchronousNames({ kind: 'none' }, 60_000);
+  // A promotion waits only briefly for the end of replay. Without it there is no transaction ID boundary, and the
+  // status of an in-doubt commit stays unknown.
+  await eventually(async () => (await sql(next, HAS_REPLAYED_ALL)).length, 'the end of replay');
+  const promoted = next.server.promote(null, 60_000);
+  await next.server.advanceSequences(promoted, 60_000);
+  const { timeline, switchLsn, xidBoundary } = await promoted;
+  const slot = `slot_${other.id}`;
+  await next.server.ensureSlot(slot, 60_000);
+  await other.server.follow(
+    { host: '127.0.0.1', port: next.spec.settings.port, applicationName: `${other.id}_t2`, slotName: slot },
+    60_000,
+  );
+  await beforePublish();
+  const topology = {
+    ...topologyWithPrimary(2, next, [other], timeline, [{ timeline: 1, endLsn: switchLsn }]),
+    ...(xidBoundary === null ? {} : { xidBoundary }),
+  };
+  fixture.topology.set(topology);
+  return topology;
+}

@@ -1,0 +1,171 @@
+// Starts real PostgreSQL servers in a temporary directory, and offers helpers to query them and to wait for a
+// condition.
+
+import { execFile } from 'node:child_process';
+import { existsSync } from 'node:fs';
+import { chmod, mkdtemp, rename, rm } from 'node:fs/promises';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { promisify } from 'node:util';
+import pg from 'pg';
+import {
+  type Account,
+  type Credentials,
+  chooseAccount,
+  DEFAULT_SETTINGS,
+  embeddedProvider,
+  initializeDataDirectory,
+  memberPaths,
+  type PostgresProvider,
+  PostgresServer,
+  type PostmasterExit,
+  type ServerSettings,
+  type ServerSpec,
+  systemProvider,
+} from '../../packages/server/src/postgres/index.ts';
+import { freePort } from './free-port.ts';
+import { DEBIAN_BIN, has } from './requirements.ts';
+
+/**
+ * A temporary directory with the servers of one test file. `close` kills them and removes the directory, whatever state
+ * the tests left them in.
+ */
+export interface Sandbox {
+  readonly directory: string;
+  readonly account: Account | null;
+  readonly provider: PostgresProvider;
+  /** Creates a member with its own directory path and a free port. Its data directory is not initialized yet. */
+  member(id: string, maxConnections?: number, change?: Partial<ServerSettings>): Promise<TestMember>;
+  close(): Promise<void>;
+}
+
+export interface TestMember {
+  readonly id: string;
+  readonly spec: ServerSpec;
+  readonly server: PostgresServer;
+  readonly exits: PostmasterExit[];
+}
+
+export const CREDENTIALS: Credentials = {
+  superuser: "super'secret",
+  superuserRole: 'postgres',
+  replication: 'stream:secret',
+  router: 'router-secret',
+};
+
+async function embedded(account: Account | null): Promise<PostgresProvider> {
+  return await embeddedProvider({ account, copyDirectory: '/var/lib/understudy/bin' });
+}
+
+/** Returns the embedded provider, and the system's if Debian's PostgreSQL is installed. */
+export function availableProviders(): readonly PostgresProvider['kind'][] {
+  return has('postgresql-15') ? ['embedded', 'system'] : ['embedded'];
+}
+
+export async function createSandbox(kind: 'embedded' | 'system'): Promise<Sandbox> {
+  const account = await chooseAccount();
+  const provider = kind === 'embedded' ? await embedded(account) : await systemProvider(DEBIAN_BIN, account);
+  const directory = await mkdtemp(join(tmpdir(), 'understudy-test-'));
+  await chmod(directory, 0o711);
+  const members: TestMember[] = [];
+  return {
+    directory,
+    account,
+    provider,
+    member: async (id, maxConnections = 30, change = {}) => {
+      // Tests connect as superusers, so reserved superuser connections would give them capacity that other users do not
+      // have.
+      const smallSettings = {
+        max_connections: String(maxConnections),
+        shared_buffers: '16MB',
+        superuser_reserved_connections: '0',
+      };
+      const operator = { ...smallSettings, ...change.operator };
+      const settings = { ...DEFAULT_SETTINGS, port: await freePort(), ...change, operator };
+      const spec: ServerSpec = {
+        provider,
+        account,
+        paths: memberPaths(join(directory, id)),
+        settings,
+        credentials: CREDENTIALS,
+      };
+      const exits: PostmasterExit[] = [];
+      const member = { id, spec, exits, server: new PostgresServer(spec, exit => exits.push(exit)) };
+      members.push(member);
+      return member;
+    },
+    close: async () => {
+      for (const { server } of members) await server.fence();
+      await rm(directory, { recursive: true, force: true });
+    },
+  };
+}
+
+/**
+ * Fills the member's directory with a copy of a freshly initialized cluster. The template is created once for all
+ * tests, because initdb takes longer than most of them. All copies share one system identifier and history. Returns
+ * false if no suitable template is available.
+ */
+export async function copyTemplate({ spec }: TestMember): Promise<boolean> {
+  const templates = process.env['TEST_TEMPLATES'];
+  if (templates === undefined || spec.settings.tlsDirectory !== null) return false;
+  const template = join(templates, spec.provider.version.text);
+  if (!existsSync(template)) {
+    const staging = await mkdtemp(`${template}-`);
+    await initializeDataDirectory({ ...spec, paths: memberPaths(staging) });
+    // Another test file may have created the template in the meantime.
+    await rename(staging, template).catch(() => undefined);
+  }
+  await promisify(execFile)('cp', ['-a', `${template}/.`, spec.paths.memberDirectory]);
+  return true;
+}
+
+/** Starts the member as a primary without synchronous standbys, and waits until it accepts queries. */
+export async function startPrimary(member: TestMember): Promise<void> {
+  if (!(await copyTemplate(member))) await initializeDataDirectory(member.spec);
+  await member.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
+  await member.server.waitUntilReady(20_000);
+}
+
+export async function connect(
+  member: TestMember,
+  user = 'postgres',
+  password: string = CREDENTIALS.superuser,
+  database = 'postgres',
+): Promise<pg.Client> {
+  const client = new pg.Client({ host: '127.0.0.1', port: member.spec.settings.port, user, password, database });
+  client.on('error', () => undefined);
+  await client.connect();
+  return client;
+}
+
+/** Runs one statement on a new superuser connection and returns its rows. */
+export async function sql(
+  member: TestMember,
+  text: string,
+  database = 'postgres',
+): Promise<readonly Record<string, unknown>[]> {
+  const client = await connect(member, 'postgres', CREDENTIALS.superuser, database);
+  try {
+    return (await client.query(text)).rows;
+  } finally {
+    await client.end();
+  }
+}
+
+/** Polls until `probe` returns a truthy value, and returns that value. Throws after `timeoutMs`. */
+export async function eventually<T>(
+  probe: () => Promise<T>,
+  description: string,
+  timeoutMs = 60_000,
+): Promise<NonNullable<T>> {
+  const end = performance.now() + timeoutMs;
+  for (;;) {
+    const found = await probe();
+    if (found) return found;
+    if (performance.now() > end) throw new Error(`not within ${timeoutMs} ms: ${description}`);
+    await new Promise(resolve => {
+      setTimeout(resolve, 20);
+    });
+  }
+}

@@ -1,0 +1,30 @@
+// Relaxes the failure detection timeouts of test clusters, so that a busy machine does not cause failovers.
+
+import { afterAll, beforeAll, vi } from 'vitest';
+import type { FailoverConfig } from '../../packages/core/src/cluster/failover-config.ts';
+import { toEnvironmentVariable } from '../../packages/server/src/settings/environment.ts';
+
+const RELAXED_TIMEOUTS: Partial<FailoverConfig> = {
+  leaseMs: 4000,
+  hangTimeoutMs: 10_000,
+  streamVetoMs: 4000,
+  electionTimeoutMs: 6000,
+};
+
+/**
+ * Makes the clusters of the calling test file tolerate a process that stalls for a second or two, as happens on a busy
+ * machine. With the default timeouts such a stall can start a new term, make a primary without replicas stop itself, or
+ * get a killed primary restarted instead of replaced. A server that exits is still detected immediately.
+ *
+ * The timeouts are set in the environment, which overrides understudy.yaml. Call this before the hook that starts a
+ * cluster.
+ */
+export function useRelaxedTimeouts(overrides: Partial<FailoverConfig> = {}): void {
+  beforeAll(() => {
+    for (const [key, value] of Object.entries({ ...RELAXED_TIMEOUTS, ...overrides }))
+      vi.stubEnv(toEnvironmentVariable(`failover.${key}`), String(value));
+  });
+  afterAll(() => {
+    vi.unstubAllEnvs();
+  });
+}
