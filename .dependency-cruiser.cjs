@@ -1,93 +1,70 @@
-// The layering of the house: an arrow may only point down this list:
-//   dashboard -> server (types of the API only) ; server, client -> router -> wire, core
-/** The rooms of the router, the highest first: each may use those below it. */
-const ROOMS = ['session', 'lanes', 'units', 'statements', 'freshness', 'topology', 'servers', 'telling'];
+// The allowed directions of imports, between packages and between the folders of a package. `npm run lint` checks them.
 
-const server = (...parts) => `^packages/server/src/(${parts.join('|')})/`;
+/** For each package, the other packages that it may import. */
+const PACKAGES = {
+  core: [],
+  wire: [],
+  router: ['core', 'wire'],
+  client: ['core', 'wire', 'router'],
+  server: ['core', 'wire', 'router'],
+  dashboard: ['core', 'server'],
+};
 
-/** A part of the server may not reach up to these. */
-const below = (part, ...above) => ({
-  name: `server-${part}-points-down`,
-  severity: 'error',
-  from: { path: server(part) },
-  to: { path: server(...above) },
+/** For each folder, its subfolders from the highest layer to the lowest. A subfolder may import only later ones. */
+const LAYERS = {
+  'core/src': 'adoption archive failover routing schemas sql cluster',
+  'core/src/failover': 'standby primary operations election replication model',
+  'core/src/sql': 'classify catalog transaction fingerprint rewrite statement builtins syntax',
+  'router/src': 'session recovery frontend state lanes catalog freshness topology requests pool backend stats',
+  'server/src':
+    'cli node operations provision machine settings status cluster-dir tour telemetry api agent proxy archive postgres store certificates log',
+  'server/src/agent': 'actions maintenance monitoring state',
+  'server/src/cli': 'program commands up doctor client options output context',
+  'server/src/postgres': 'import adoption rewind datadir instance config formats client install os',
+};
+
+const forbid = (name, from, to) => ({ name, severity: 'error', from: { path: from }, to });
+
+const packageRules = Object.entries(PACKAGES).map(([name, allowed]) =>
+  forbid(`${name}-imports`, `^packages/${name}/src/`, {
+    path: '^packages/',
+    pathNot: `^packages/(${[name, ...allowed].join('|')})/`,
+  }),
+);
+
+const layerRules = Object.entries(LAYERS).flatMap(([parent, list]) => {
+  const layers = list.split(' ');
+  return layers.slice(1).map((layer, index) =>
+    forbid(`${parent}/${layer}-imports-only-lower-layers`, `^packages/${parent}/${layer}/`, {
+      path: `^packages/${parent}/(${layers.slice(0, index + 1).join('|')})/`,
+    }),
+  );
 });
 
 module.exports = {
   forbidden: [
-    { name: 'no-circular', severity: 'error', from: { path: '^packages/[^/]+/src/' }, to: { circular: true } },
-    {
-      name: 'core-is-pure',
-      severity: 'error',
-      comment: 'core has no node:* import and no effects',
-      from: { path: '^packages/core/src/' },
-      to: { dependencyTypes: ['core'] },
-    },
-    {
-      name: 'core-stands-alone',
-      severity: 'error',
-      from: { path: '^packages/core/src/' },
-      to: { path: '^packages/(wire|router|client|server|dashboard)/' },
-    },
-    {
-      name: 'core-depends-on-zod-only',
-      severity: 'error',
-      from: { path: '^packages/core/src/' },
-      to: { path: 'node_modules', pathNot: 'node_modules/zod/' },
-    },
-    {
-      name: 'wire-is-bytes-only',
-      severity: 'error',
-      comment: 'no sockets in wire',
-      from: { path: '^packages/wire/src/' },
-      to: {
-        path: ['^packages/(core|router|client|server|dashboard)/', '^(net|tls|http|https|dgram|fs|child_process)$'],
-      },
-    },
-    {
-      name: 'client-is-a-door',
-      severity: 'error',
-      comment: 'it has the router behind it, and knows nothing of the other door',
-      from: { path: '^packages/client/src/' },
-      to: { path: '^packages/(server|dashboard)/' },
-    },
-    {
-      name: 'dashboard-knows-only-the-api-types',
-      severity: 'error',
-      from: { path: '^packages/dashboard/src/' },
-      to: { path: '^packages/(server|client|wire)/', pathNot: '^packages/server/src/api/types' },
-    },
-    {
-      name: 'router-stands-below-its-doors',
-      severity: 'error',
-      from: { path: '^packages/router/src/' },
-      to: { path: '^packages/(server|client|dashboard)/' },
-    },
-    ...ROOMS.slice(1).map((room, i) => ({
-      name: `router-${room}-points-down`,
-      severity: 'error',
-      from: { path: `^packages/router/src/${room}/` },
-      to: { path: `^packages/router/src/(${ROOMS.slice(0, i + 1).join('|')})/` },
-    })),
-    below('certificates', 'cli', 'api', 'proxy', 'agent', 'postgres', 'store', 'supervisor', 'service'),
-    below('store', 'cli', 'api', 'proxy', 'agent', 'postgres', 'supervisor', 'service'),
-    below('postgres', 'cli', 'api', 'proxy', 'agent', 'store', 'supervisor', 'service'),
-    below('agent', 'cli', 'api', 'proxy', 'supervisor', 'service'),
-    below('proxy', 'cli', 'api', 'agent', 'supervisor', 'service'),
-    {
-      name: 'proxy-rooms-point-down',
-      severity: 'error',
-      comment: 'The workers run the whole proxy; the other rooms know nothing of them but what they share.',
-      from: { path: '^packages/server/src/proxy/(door|telling|topology)/' },
-      to: { path: '^packages/server/src/proxy/(main|proxy-server|clients|workers/(?!place|shared-counts))' },
-    },
-    below('api', 'cli', 'proxy', 'agent', 'supervisor', 'service', 'tour'),
-    below('tour', 'cli', 'proxy', 'agent', 'supervisor', 'service'),
-    below('telemetry', 'cli', 'proxy', 'agent', 'supervisor', 'service', 'store', 'postgres'),
-    below('log', 'cli', 'api', 'proxy', 'agent', 'supervisor', 'service', 'store', 'postgres', 'telemetry'),
-    below('supervisor', 'cli', 'service'),
-    below('service', 'cli', 'machine'),
-    below('machine', 'cli', 'api', 'proxy', 'agent', 'supervisor', 'service'),
+    forbid('no-circular', '^packages/[^/]+/src/', { circular: true }),
+    ...packageRules,
+    ...layerRules,
+    forbid('core-has-no-node-modules', '^packages/core/src/', { dependencyTypes: ['core'] }),
+    forbid('core-depends-on-zod-only', '^packages/core/src/', { path: 'node_modules', pathNot: 'node_modules/zod/' }),
+    forbid('wire-does-no-io', '^packages/wire/src/', { path: '^(net|tls|http|https|dgram|fs|child_process)$' }),
+    forbid('dashboard-imports-only-api-types', '^packages/dashboard/src/', {
+      path: '^packages/server/',
+      pathNot: '^packages/server/src/api/types',
+    }),
+    // The agent and the proxy are separate processes, which share state only through the store.
+    forbid('agent-and-proxy-are-independent', '^packages/server/src/(agent|api|tour|telemetry)/', {
+      path: '^packages/server/src/proxy/',
+    }),
+    forbid('api-does-not-import-agent', '^packages/server/src/(api|tour|telemetry)/', {
+      path: '^packages/server/src/agent/',
+    }),
+    forbid('postgres-does-not-import-store', '^packages/server/src/postgres/', { path: '^packages/server/src/store/' }),
+    // A worker runs the whole proxy. The proxy's parts see only the state that workers share.
+    forbid('proxy-parts-do-not-import-the-server', '^packages/server/src/proxy/(auth|admin|topology)/', {
+      path: '^packages/server/src/proxy/(main|proxy-server|client|workers/(?!worker-context|shared-count))',
+    }),
   ],
   options: {
     doNotFollow: { path: 'node_modules' },

@@ -1,7 +1,8 @@
 // The main benchmark: compares Understudy's proxy with direct connections and other poolers on one cluster, in
 // interleaved rounds.
 //
-//     npm run bench -- [--only points-extended,writes] [--peers understudy,pgbouncer] [--rounds 5] [--seconds 4] [--data DIR] [--out DIR]
+//     npm run bench -- [--only points-extended,writes] [--peers understudy,pgbouncer] [--rounds 5] [--seconds 4]
+//       [--data DIR] [--out DIR]
 //
 // `--data` keeps the cluster for the next run. `--out` receives results.json, results.md and the chart, merged with
 // earlier results there. `--against CHECKOUT` and `--runtime PROGRAM` define the peer `other`.

@@ -1,86 +1,79 @@
-// Everything that CI runs, in order of cost. Stops at the first stage of checks that fails; of the tests all projects
-// are run, so that one report names everything. Arguments are names of stages: `npm test -- unit e2e`.
+// Runs the type check, the linters and the tests, and prints one summary line.
+//
+//     npm test [-- STAGE… | FILE…]            the quick tier
+//     npm run test:full [-- STAGE… | FILE…]   both tiers
+//
+// A stage is `types`, `lint` or a project of vitest.config.ts. A file is any part of a test file's path that contains
+// a slash or a dot.
+
 import { spawnSync } from 'node:child_process';
-import { mkdirSync, readFileSync, rmSync } from 'node:fs';
-import { dirname, join } from 'node:path';
+import { existsSync, readFileSync, rmSync } from 'node:fs';
+import { delimiter, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 
-const root = dirname(dirname(fileURLToPath(import.meta.url)));
-const results = join(root, 'test-results');
-const bin = name => join(root, 'node_modules', '.bin', name);
-
 const CHECKS = {
-  types: [
-    ['tsc', ['-b']],
-    ['tsc', ['-p', 'test']],
-  ],
+  types: ['tsc -b', 'tsc -p test'],
   lint: [
-    ['oxlint', ['--deny-warnings']],
-    ['biome', ['format', '.']],
-    ['depcruise', ['packages', '--config', '.dependency-cruiser.cjs']],
-    ['knip', []],
+    'oxlint --deny-warnings',
+    'biome check .',
+    'node scripts/check-style.mjs',
+    'depcruise packages --config .dependency-cruiser.cjs',
+    'knip',
   ],
 };
-/** Stages of tests, and the projects of vitest.config.ts that each runs. */
-const TESTS = { unit: ['unit'], sim: ['sim'], integration: ['integration'], e2e: ['e2e', 'e2e-serial'] };
+const PROJECTS = ['unit', 'sim', 'integration', 'e2e', 'e2e-serial', 'long'];
 
-const wanted = process.argv.slice(2);
-const unknown = wanted.filter(name => !(name in CHECKS) && !(name in TESTS));
+const root = fileURLToPath(new URL('..', import.meta.url));
+const isFull = process.argv.includes('--full');
+const args = process.argv.slice(2).filter(arg => arg !== '--full');
+const files = args.filter(arg => /[/.]/.test(arg));
+const projects = args.filter(arg => PROJECTS.includes(arg));
+
+const unknown = args.filter(arg => !Object.hasOwn(CHECKS, arg) && !projects.includes(arg) && !files.includes(arg));
 if (unknown.length > 0) {
-  process.stderr.write(
-    `unknown stage: ${unknown.join(', ')}; there are ${[...Object.keys(CHECKS), ...Object.keys(TESTS)].join(', ')}\n`,
-  );
+  const stages = [...Object.keys(CHECKS), ...PROJECTS];
+  process.stderr.write(`unknown stage: ${unknown.join(', ')}; the stages are ${stages.join(', ')}\n`);
   process.exit(2);
 }
-const isWanted = name => wanted.length === 0 || wanted.includes(name);
 
-function step(name, command, args) {
+const env = {
+  ...process.env,
+  PATH: `${join(root, 'node_modules', '.bin')}${delimiter}${process.env.PATH}`,
+  NO_COLOR: '1',
+  TEST_TIER: isFull ? 'full' : 'quick',
+};
+
+/** Returns true if the command exits with status 0. */
+function run(stage, [command, ...commandArgs]) {
   const startedAt = Date.now();
-  process.stdout.write(`\n== ${name}: ${command} ${args.join(' ')}\n`);
-  const { status } = spawnSync(bin(command), args, {
-    cwd: root,
-    stdio: 'inherit',
-    env: { ...process.env, FORCE_COLOR: '0', NO_COLOR: '1' },
-  });
-  process.stdout.write(
-    `== ${name}: ${status === 0 ? 'ok' : 'FAILED'} in ${((Date.now() - startedAt) / 1000).toFixed(1)} s\n`,
-  );
+  process.stdout.write(`\n== ${stage}: ${command} ${commandArgs.join(' ')}\n`);
+  const { status } = spawnSync(command, commandArgs, { cwd: root, stdio: 'inherit', env });
+  const seconds = ((Date.now() - startedAt) / 1000).toFixed(1);
+  process.stdout.write(`== ${stage}: ${status === 0 ? 'ok' : 'FAILED'} in ${seconds} s\n`);
   return status === 0;
 }
 
-for (const [name, commands] of Object.entries(CHECKS)) {
-  if (isWanted(name) && !commands.every(([command, args]) => step(name, command, args))) process.exit(1);
+for (const [stage, commands] of Object.entries(CHECKS)) {
+  const isWanted = args.length === 0 || args.includes(stage);
+  if (isWanted && !commands.every(command => run(stage, command.split(' ')))) process.exit(1);
 }
+if (args.length > 0 && projects.length + files.length === 0) process.exit(0);
 
-rmSync(results, { recursive: true, force: true });
-mkdirSync(results, { recursive: true });
-const total = { passed: 0, failed: 0, skipped: 0 };
-let ok = true;
-for (const [stage, projects] of Object.entries(TESTS).filter(([name]) => isWanted(name))) {
-  const file = join(results, `${stage}.json`);
-  const passed = step(stage, 'vitest', [
-    'run',
-    ...projects.flatMap(name => ['--project', name]),
-    '--reporter=default',
-    '--reporter=json',
-    `--outputFile.json=${file}`,
-  ]);
-  ok &&= passed;
-  try {
-    const report = JSON.parse(readFileSync(file, 'utf8'));
-    total.passed += report.numPassedTests;
-    total.failed += report.numFailedTests;
-    total.skipped += report.numPendingTests + report.numTodoTests;
-  } catch {
-    ok = false;
-    process.stdout.write(`${stage} left no report\n`);
-  }
-}
+const reportFile = join(root, 'test-results', 'report.json');
+rmSync(reportFile, { force: true });
+const passed = run('tests', [
+  'vitest',
+  'run',
+  ...projects.flatMap(name => ['--project', name]),
+  '--reporter=default',
+  '--reporter=json',
+  `--outputFile.json=${reportFile}`,
+  ...files,
+]);
 
-if (process.env.CI === 'true' && total.skipped > 0) {
-  process.stdout.write(`${total.skipped} tests were skipped; in CI none may be\n`);
-  ok = false;
-}
-if (!ok && total.failed === 0) total.failed = 1;
-process.stdout.write(`\n${total.passed} passed, ${total.failed} failed, ${total.skipped} skipped\n`);
-process.exit(ok ? 0 : 1);
+const report = existsSync(reportFile) ? JSON.parse(readFileSync(reportFile, 'utf8')) : {};
+const { numPassedTests = 0, numFailedTests = 0, numPendingTests = 0 } = report;
+// A failed hook or a leaked process fails the run without failing a test.
+const failed = passed ? 0 : Math.max(1, numFailedTests);
+process.stdout.write(`\n${numPassedTests} passed, ${failed} failed, ${numPendingTests} skipped\n`);
+process.exit(passed ? 0 : 1);

@@ -1,7 +1,8 @@
 // Benchmarks the overhead of the in-process client: point reads through its pool, compared with pg's own pool, directly
 // and through PgBouncer. Each pool has one connection per reader.
 //
-//     npm run bench -- client [--readers 16] [--rounds 5] [--seconds 2] [--url postgres://user:password@host:5432/db] [--out DIR]
+//     npm run bench -- client [--readers 16] [--rounds 5] [--seconds 2]
+//       [--url postgres://user:password@host:5432/db] [--out DIR]
 //
 // Without `--url` it starts its own server, and PgBouncer if that is installed.
 

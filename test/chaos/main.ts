@@ -2,7 +2,8 @@
 //
 //     npm run check -- chaos [--minutes 10] [--seed 1] [--replicas 2] [--acts ordinary|starving] [--report DIR]
 //     npm run check -- chaos --workload orms [--driver prisma] [--minutes 10] [--seed 1] [--replicas 2]
-//     npm run check -- chaos --workload pgbench [--mode simple|extended|prepared] [--minutes 10] [--seed 1] [--replicas 2]
+//     npm run check -- chaos --workload pgbench [--mode simple|extended|prepared] [--minutes 10]
+//       [--seed 1] [--replicas 2]
 
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';

@@ -1,7 +1,8 @@
 // The differential test. It runs the same random sessions on a plain PostgreSQL server and through the router of a real
 // cluster, and compares every response.
 //
-//     npm run check -- twin [--statements 10000] [--seed 1] [--only FEATURE,… | --without FEATURE,…] [--shrink 1] [--findings DIR]
+//     npm run check -- twin [--statements 10000] [--seed 1] [--only FEATURE,… | --without FEATURE,…]
+//       [--shrink 1] [--findings DIR]
 //     npm run check -- twin --script FILE
 //     npm run check -- twin --scripts [--named WORD]
 //

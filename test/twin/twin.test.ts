@@ -156,27 +156,26 @@ b Q select * from t§`;
   ])('respond identically to the regression scripts: $what', async ({ what, files, least }) => {
     const scripts = files.flatMap(readScripts).filter(({ isOpen }) => !isOpen);
     expect(scripts.length).toBeGreaterThan(least);
-    const first = await twin.runAll(scripts.map(({ scenario }) => scenario));
+    const differences = await twin.runAll(scripts.map(({ scenario }) => scenario));
     expect(twin.usesReplicas).toBe(!what.startsWith('every-'));
-    // Rerun the scripts that differed. Traces of a connection's earlier clients, such as portal numbers, vary between
-    // runs, whereas a real bug persists.
-    const suspects = scripts.filter((_, i) => first[i] !== null);
-    const again = await twin.runAll(suspects.map(({ scenario }) => scenario));
-    expect(suspects.flatMap(({ name }, i) => (again[i] === null ? [] : [{ name, ...again[i] }]))).toEqual([]);
+    expect(scripts.flatMap(({ name }, i) => (differences[i] === null ? [] : [{ name, ...differences[i] }]))).toEqual(
+      [],
+    );
   });
 
+  // When one of these fails because the router was fixed, remove "(open)" from the script's heading.
+  it.each([...SCRIPT_FILES, ...ISOLATED_SCRIPT_FILES].flatMap(readScripts).filter(({ isOpen }) => isOpen))(
+    'still differ in the open script: $name',
+    async ({ scenario }) => {
+      const [difference] = await twin.runAll([scenario]);
+      expect(difference).toMatchObject({ step: expect.not.stringMatching(/^setup$/) as string });
+    },
+  );
+
   it('respond identically to random sessions', async () => {
-    const features = selectFeatures(DETERMINISTIC_FEATURES);
-    const scenarios = Array.from({ length: 40 }, (_, i) => generateScenario(i + 1, features));
+    const scenarios = Array.from({ length: 40 }, (_, i) => generateScenario(i + 1, ALL));
     const before = twin.statements;
     expect((await twin.runAll(scenarios)).filter(difference => difference !== null)).toEqual([]);
     expect(twin.statements - before).toBeGreaterThan(700);
   });
 });
-
-/**
- * The features of the short run. `npm run check -- twin` uses all features; with some of the others, differences depend
- * on which connection a client gets.
- */
-const DETERMINISTIC_FEATURES =
-  'transactions,isolation,chains,texts,extended,prepared,names,copy,cursors,sql-prepared,unlogged,errors,blocks,hold,overtaken';

@@ -8,6 +8,7 @@ import { clusterPaths } from '../../../packages/server/src/cluster-dir/paths.ts'
 import { primaryOf, TestCluster, UNDERSTUDY_BIN } from '../../support/cluster.ts';
 import { expectSuccess, run, waitForExit } from '../../support/program.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
+import { has } from '../../support/requirements.ts';
 import { until } from '../../support/wait.ts';
 
 useRelaxedTimeouts();
@@ -140,7 +141,7 @@ describe('an archive', () => {
     renameSync(`${paths.preRestore}-aside`, paths.preRestore);
   });
 
-  it('treats Ctrl-C at a confirmation prompt as no', async () => {
+  it.runIf(has('script'))('treats Ctrl-C at a confirmation prompt as no', async () => {
     const child = spawn('script', [
       '-qec',
       `'${process.execPath}' '${UNDERSTUDY_BIN}' destroy --data '${cluster.data}'`,

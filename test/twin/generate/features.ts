@@ -2,7 +2,7 @@
 
 /**
  * The features with their descriptions. A run can exclude some (`npm run check -- twin --without hold,ddl`) or use only
- * a few (`--only transactions,settings`). The short CI run omits those for which the router is known to differ.
+ * a few (`--only transactions,settings`).
  */
 export const FEATURES = {
   // Effects hidden inside functions.

@@ -163,20 +163,20 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     }) as never;
   }
 
-  #run(queryConfig: PgQueryConfig, scope: Session | null, done: QueryCallback): void {
+  #run(queryConfig: PgQueryConfig, scope: Session | null, finish: QueryCallback): void {
     const { text = '' } = queryConfig;
     const translated = translateVirtualPids(text, queryConfig.values);
     if (translated !== null) {
       const { base, source } = this.#router.config;
       const target = pgConfigForServer(base, translated.address ?? firstConfiguredAddress(source));
       queryOnNewConnection(target, { ...queryConfig, text: translated.text, values: translated.values }).then(
-        result => done(null, result),
-        (error: Error) => done(error),
+        result => finish(null, result),
+        (error: Error) => finish(error),
       );
       return;
     }
     const query = FastQuery.tryCreate(queryConfig) ?? (new pg.Query(queryConfig as never) as unknown as Submittable);
-    query.callback = scope === null ? done : this.#deferUntilTokenKnown(text, scope, done);
+    query.callback = scope === null ? finish : this.#deferUntilTokenKnown(text, scope, finish);
     query.query_timeout = queryConfig.query_timeout;
     this.#beforeSubmit(query, text, scope);
     super.query(query as never);
@@ -193,7 +193,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
   }
 
   /** Wraps a callback so that a commit inside a session is reported only after the session's token covers it. */
-  #deferUntilTokenKnown(text: string, scope: Session, done: QueryCallback): QueryCallback {
+  #deferUntilTokenKnown(text: string, scope: Session, finish: QueryCallback): QueryCallback {
     return (error, result) => {
       if (!error && this.getTransactionStatus() === 'I' && this.#router.mayCommit(text)) {
         const pendingToken = (this.#pendingToken ?? Promise.resolve()).then(() => scope.settle());
@@ -202,8 +202,8 @@ export class RoutedClient extends pg.Client implements CancellableClient {
           if (this.#pendingToken === pendingToken) this.#pendingToken = null;
         });
       }
-      if (this.#pendingToken === null) done(error, result);
-      else void this.#pendingToken.then(() => done(error, result));
+      if (this.#pendingToken === null) finish(error, result);
+      else void this.#pendingToken.then(() => finish(error, result));
     };
   }
 }

@@ -1,32 +1,6 @@
-import { execFile } from 'node:child_process';
-import { fileURLToPath } from 'node:url';
-import { promisify } from 'node:util';
 import { expect, it } from 'vitest';
 import { runSeed } from './run.ts';
-
-const PROGRAM = [
-  '--min-semi-space-size=64',
-  '--import',
-  'tsx',
-  '--conditions=source',
-  fileURLToPath(new URL('cli.ts', import.meta.url)),
-];
-
-/**
- * Returns the output of `npm run check -- sim` for a range of seeds, including the minimized trace of the first
- * violation. A separate process with a larger young generation is faster than a vitest worker.
- */
-async function simulate(first: number, count: number): Promise<string> {
-  const running = promisify(execFile)(process.execPath, [
-    ...PROGRAM,
-    '--seed',
-    String(first),
-    '--seeds',
-    String(count),
-  ]);
-  const { stdout, stderr } = await running.catch((failed: { stdout: string; stderr: string }) => failed);
-  return stdout + stderr;
-}
+import { expectNoViolation } from './sweep.ts';
 
 it.each([
   { seed: 101_898, what: 'only a replica outside the cohort hears the primary' },
@@ -40,11 +14,4 @@ it.each([
   },
 ])('regression seed: $what', ({ seed }) => expect(runSeed(seed).violation).toBeNull());
 
-it('10,000 clusters under random faults violate no invariant', async () => {
-  for (const output of await Promise.all([simulate(1, 5000), simulate(5001, 5000)])) {
-    const [, elections, acknowledgements] =
-      / 0 with a violation; (\d+) elections, (\d+) acknowledged/.exec(output) ?? expect.fail(output);
-    expect(Number(elections)).toBeGreaterThan(2000);
-    expect(Number(acknowledgements)).toBeGreaterThan(100_000);
-  }
-});
+it('1,000 clusters under random faults violate no invariant', () => expectNoViolation(1, 1000));

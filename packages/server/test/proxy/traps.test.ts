@@ -7,7 +7,11 @@ const page = readFileSync(fileURLToPath(new URL('../../../../docs/compatibility.
 
 /** Returns the numbers of the traps that appear in the title of a test of the router or the proxy. */
 function tested(): ReadonlySet<number> {
-  const files = ['router/test/integration/', 'server/test/integration/proxy/'].flatMap(folder => readdirSync(packages + folder).filter(name => name.endsWith('.test.ts')).map(name => folder + name));
+  const files = ['router/test/integration/', 'server/test/integration/proxy/'].flatMap(folder =>
+    readdirSync(packages + folder)
+      .filter(name => name.endsWith('.test.ts'))
+      .map(name => folder + name),
+  );
   const titles = files.flatMap(name => [...readFileSync(packages + name, 'utf8').matchAll(/['"`]trap (\d+):/g)]);
   return new Set(titles.map(([, number]) => Number(number)));
 }
