@@ -10,10 +10,7 @@ export interface ClusterDefinition extends RoutingConfig {
    * Each entry is `host`, `host:port` or a connection string. Only the host and port of a connection string are used.
    */
   readonly servers: readonly string[];
-  /**
-   * `host:port` addresses of an Understudy cluster's HTTP API. If set, the API reports which server is the primary, and
-   * lets the client determine the status of a commit whose server was lost.
-   */
+  /** `host:port` addresses of an Understudy cluster's HTTP API. If set, the client gets the topology from the API. That also lets the client find out whether a transaction committed when its server was lost during the COMMIT. */
   readonly api?: readonly string[];
 }
 
@@ -39,7 +36,7 @@ export function defineCluster(config: ClusterDefinition): void {
   registeredClusters.unshift(toRegisteredCluster(config));
 }
 
-/** Returns the definition of the cluster that contains the server `name` (`host:port`), or null if there is none. */
+/** Returns the definition of the cluster that contains the server at `address` (`host:port`), or null if there is none. */
 export function findClusterDefinition(name: string): ClusterDefinition | null {
   const found = registeredClusters.find(({ names }) => names.has(name)) ?? fromEnvironment();
   return found?.names.has(name) ? found.config : null;

@@ -22,7 +22,7 @@ export type TopologySourceConfig =
   | ServerSource
   | { readonly kind: 'understudy'; readonly apis: readonly Address[]; readonly transport: ApiTransport };
 
-/** The complete configuration of an in-process router, with defaults applied. */
+/** The complete configuration of an in-process router, with defaults applied. The routing fields are documented in `RoutingConfig`. */
 export interface ResolvedClientConfig {
   readonly source: TopologySourceConfig;
   /** pg's connection options, without host and port. */
@@ -54,7 +54,7 @@ const ROUTING_KEYS: ReadonlySet<string> = new Set<keyof RoutingConfig>([
   'maxHeld',
   'functions',
 ]);
-/** Options that apply only to a pool. They are left out so that pools that differ only in these share a router. */
+/** Options that apply only to a pool. They are removed from the router's configuration, so that two pools that differ only in such options share a router. */
 const POOL_KEYS: ReadonlySet<string> = new Set([
   'max',
   'min',
@@ -167,7 +167,7 @@ function parseConnectionOptions(config: PoolConfig): ParsedConnection {
   const pgOptions = Object.fromEntries(
     Object.entries(config).filter(([key]) => !ROUTING_KEYS.has(key) && !POOL_KEYS.has(key)),
   ) as pg.ClientConfig;
-  // pg makes the password non-enumerable in a pool's options.
+  // pg makes the password non-enumerable in a pool's options, so `Object.entries` above missed it.
   if (config.password !== undefined) pgOptions.password = config.password;
   const parts = CONNECTION_URL_PATTERN.exec(config.connectionString ?? '');
   if (!parts?.[3]) return { scheme: 'postgres', ...parseSingleServer(pgOptions) };

@@ -27,7 +27,7 @@ export interface RouteCounts {
   /** Statements that may have written. */
   readonly writes: number;
   readonly reasons: Readonly<Record<string, number>>;
-  /** Retried statements, by SQLSTATE or by the outcome of their connection. */
+  /** Retried statements, counted by cause: a SQLSTATE, or the reason why the connection closed. */
   readonly retries: Readonly<Record<string, number>>;
 }
 

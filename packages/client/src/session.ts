@@ -1,5 +1,4 @@
-// Application-level sessions, which provide read-your-writes and monotonic reads across requests and processes by means
-// of a token.
+// Application-level sessions, which provide read-your-writes and monotonic reads across requests and processes. A session tracks its floor (the minimum WAL position that its next read must see) and encodes it as a token, which the application passes from one request to the next.
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 import {
@@ -12,7 +11,7 @@ import {
 import type pg from 'pg';
 import type { SharedRouter } from './driver/shared-router.ts';
 
-/** How long `settle` waits for servers to report their positions. After that, the token covers only what is known. */
+/** How long `waitForPositions` waits for servers to report their WAL positions. After that, the token covers only the positions known so far. */
 const SETTLE_TIMEOUT_MS = 1_000;
 
 const sessionStorage = new AsyncLocalStorage<Session>();
@@ -58,10 +57,7 @@ export class Session {
   readonly connect: pg.Pool['connect'] = ((...args: unknown[]): unknown =>
     this.run(() => Reflect.apply(this.#pool.connect, this.#pool, args))) as pg.Pool['connect'];
 
-  /**
-   * Calls `use` so that every statement issued in it, including from nested asynchronous calls, belongs to this
-   * session. Returns the result of `use`.
-   */
+  /** Calls `callback` so that every statement issued in it, including from nested asynchronous calls, belongs to this session. Returns the result of `callback`. */
   run<T>(use: () => T): T {
     return sessionStorage.run(this, use);
   }
@@ -98,16 +94,13 @@ export class Session {
     return this.#rejected;
   }
 
-  /** @internal Waits until the floor of all the session's reads and writes is known. */
+  /** @internal Waits until the WAL positions of all the session's reads and writes are known, or until a timeout. */
   async settle(): Promise<void> {
     this.#applyInitialToken();
     await this.#router.current?.context.freshness.resolveSessionFloor(this.#causality, SETTLE_TIMEOUT_MS);
   }
 
-  /**
-   * @internal Returns the session's causality state, after applying the initial token if the cluster's system
-   *   identifier is known.
-   */
+  /** @internal Returns the record of what the session has read and written. First applies the initial token, if the cluster's system identifier is known. */
   begin(): SessionCausality {
     this.#applyInitialToken();
     return this.#causality;
@@ -134,7 +127,7 @@ export function currentSession(): Session | null {
 }
 
 /**
- * Calls `use` outside any session and returns its result.
+ * Calls `callback` outside any session and returns its result.
  *
  * @example
  * // This write does not advance the current session's token.

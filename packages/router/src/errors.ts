@@ -64,10 +64,7 @@ export const noPrimaryError = (reason: string): RouterFailure =>
     undefined,
     'Writes wait for a primary up to the hold timeout; try again.',
   );
-/**
- * Uses PostgreSQL's wording. The remaining disk space is reserved for WAL: a primary that cannot write WAL shuts down,
- * and then reads fail too.
- */
+/** Rejects a write while the primary's disk is almost full, in the wording of PostgreSQL's own error. The remaining space is reserved for WAL, because a primary that cannot write WAL shuts down, and then reads fail too. */
 export const diskFullError = (member: string): RouterFailure =>
   error(
     '53100',
@@ -75,7 +72,7 @@ export const diskFullError = (member: string): RouterFailure =>
     'Reads go on. So do DELETE, TRUNCATE, DROP and VACUUM.',
     'Free some space. Writes then continue automatically.',
   );
-/** Rejects a write at once: a standby cluster has no primary to wait for. */
+/** Rejects a write in a standby cluster (a read-only cluster that replicates from another cluster at `source`). The write fails at once, because there is no primary to wait for. */
 export const standbyWriteError = (source: string): RouterFailure =>
   error(
     '25006',

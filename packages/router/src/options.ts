@@ -19,13 +19,10 @@ export interface RouterOptions {
   };
   /** TLS for backend connections. Null means unencrypted. */
   readonly serverTls: ServerTls | null;
-  /**
-   * Opens and authenticates backend connections. Null means SCRAM-SHA-256, with the router's password or the key that a
-   * client proved at login.
-   */
+  /** A custom way to open and authenticate backend connections. If null, the router logs in with SCRAM-SHA-256, using its own password or the SCRAM key that it obtained from the client's login. */
   readonly connect: BackendConnector | null;
   readonly consistency: ConsistencyLevelName;
-  /** Default for sessions that do not set `understudy.continuity`. */
+  /** How far the router goes to carry a transaction over the loss of its server. The default for sessions that do not set `understudy.continuity`. */
   readonly continuity: ContinuityMode;
   /** Maximum replica lag for `bounded` reads. */
   readonly maxLagMs: number;
@@ -33,25 +30,22 @@ export interface RouterOptions {
   readonly freshWaitMs: number;
   /** Behaviour of a read when no replica is fresh enough; see `ReadPolicy`. */
   readonly onStale: ReadPolicy['onStale'];
-  /** Which commits a `strong` read sees. `this-router` is correct only if all writes go through this router. */
+  /** Which commits a `strong` read must see: all of them (`everybody`), or only those made through `this-router`. The latter saves queries to the primary, but is correct only if all writes go through this router. */
   readonly strongSees: 'everybody' | 'this-router';
   readonly readsOnPrimary: ReadPolicy['readsOnPrimary'];
-  /** A replica that lags more serves no reads at any consistency level. Null means no limit. */
+  /** A replica that lags by more than this serves no reads at any consistency level. Null means no limit. */
   readonly replicaMaxLagMs: number | null;
   readonly replicaMaxLagBytes: number | null;
   /** The router's zone. Replicas in it are preferred. Null ignores zones. */
   readonly zone: string | null;
   /** The operator's overrides for the classification of functions; see `FunctionOverrides`. */
   readonly functions: { readonly allow: readonly string[]; readonly deny: readonly string[] };
-  /** How long a request waits for a primary before it fails with 57P03. */
+  /** How long a request is held (kept waiting for a primary) before it fails with 57P03. */
   readonly holdTimeoutMs: number;
   /** Maximum number of statements waiting for a primary. */
   readonly maxHeld: number;
   readonly maxClients: number;
-  /**
-   * When a session returns its backend connection. `auto`: after each transaction, unless the session is pinned.
-   * `transaction`: after each transaction, even if session state is lost. `session`: when the client disconnects.
-   */
+  /** When a session returns its backend connection to the pool. `auto`: after each transaction, unless the session is pinned to the connection by state that cannot be moved, such as a temporary table. `transaction`: after each transaction, even if session state is lost. `session`: when the client disconnects. */
   readonly poolMode: 'auto' | 'transaction' | 'session';
   /** Maximum number of connections to one server per user and database. */
   readonly poolSize: number;
@@ -64,7 +58,7 @@ export interface RouterOptions {
   readonly serverIdleMs: number;
   /** A backend connection older than this is closed as soon as it is free. */
   readonly serverLifetimeMs: number;
-  /** Whether quick reads of several clients are multiplexed on shared connections. */
+  /** Whether to use lanes: backend connections on which quick reads of several clients are multiplexed. */
   readonly lanes: 'on' | 'off';
   /** Maximum number of prepared statements kept on one backend connection. */
   readonly maxServerStatements: number;

@@ -1,5 +1,4 @@
-// The router's top-level object, used by both the proxy and the in-process client. It creates the components that
-// sessions share (pools, lanes, freshness tracking, catalog caches) and forwards topology changes to them.
+// The router's top-level object, used by both the proxy and the in-process client. It creates the components that sessions share, and forwards topology changes to them. These are the connection pools, the lanes (connections on which reads of many clients are multiplexed), the tracking of replica freshness, and the catalog caches.
 
 import { newSessionCausality } from '@understudy/core/routing';
 import type { SqlParser } from '@understudy/core/sql';
@@ -40,14 +39,16 @@ export interface RouterDependencies {
   readonly stats: RouterCounters;
   readonly statements: StatementSampler;
   readonly commits: SharedCommitCounter;
+  /** Sends messages to the other worker threads of the proxy. */
   readonly peers: SessionContext['peers'];
+  /** Produces the results of `SHOW understudy.<table>`. */
   readonly tables: SessionContext['tables'];
 }
 
 /** Serves the sessions of authenticated clients, and routes each statement to the appropriate server. */
 export class Router {
   readonly context: SessionContext;
-  /** The user and database pairs for which sessions can be created. */
+  /** Groups clients with equivalent logins, so that they share connection pools. */
   readonly users: PoolUserRegistry;
   readonly #longReads: LongReadMonitor;
   readonly #timeouts: ClientTimeouts;
@@ -85,7 +86,7 @@ export class Router {
     );
     const pools = new PoolManager(options, (member, barrier) => freshness.waitUntilReplayed(member, barrier));
     this.users = new PoolUserRegistry(() => {
-      // A change to these logins must reach a replica before that replica serves them.
+      // A login that was not seen before may be due to a change of the role on the primary. Treat it as a commit, so that a replica serves this login only after it has replayed that change.
       freshness.noteCommit(newSessionCausality());
       return freshness.createBarrier();
     });

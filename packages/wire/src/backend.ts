@@ -146,7 +146,7 @@ export function dataRow(values: readonly (string | null)[]): Buffer {
  * small results of internal queries.
  */
 export function readDataRow(frame: Buffer, start = 0, end: number = frame.length): (string | null)[] {
-  // Does not use readRawRow, because this runs for every internal query and must be fast.
+  // Does not use readDataRowAsBuffers, because this runs for every internal query and must be fast.
   const values: (string | null)[] = [];
   let at = start + HEADER_BYTES + 2;
   if (at > end) throw new ProtocolError('a DataRow is cut off');

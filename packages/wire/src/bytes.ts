@@ -2,7 +2,7 @@
 
 import { ProtocolError } from './frames.ts';
 
-/** Builds one message. The length is filled in by `frame` or `untyped`. */
+/** Builds one message. The length is filled in by `frame` or `startupPacket`. */
 export class MessageWriter {
   #parts: Buffer[] = [];
   #bytes = 0;

@@ -57,7 +57,7 @@ export function noticeResponse(fields: ErrorFields): Buffer {
   return writeFields(Backend.noticeResponse, fields);
 }
 
-/** A zero byte would end a field early, and messages can contain untrusted text. */
+/** Error messages can contain untrusted text, and a zero byte in it would end the field early. */
 const replaceZeroBytes = (text: string): string => text.replaceAll('\0', '\uFFFD');
 
 function writeFields(type: number, fields: ErrorFields): Buffer {

@@ -28,10 +28,7 @@ export interface FrameHandler {
 export interface ScannerLimits {
   /** Message types that are delivered in parts if they are large: rows and COPY data. */
   readonly streamed: ReadonlySet<number>;
-  /**
-   * Minimum size of a streamed frame. Smaller frames are reassembled, so that only a large one can be cut short when
-   * its sender is lost. A peer that has received part of a frame cannot be sent any other message.
-   */
+  /** Minimum size of a frame that is delivered in parts. Smaller frames are reassembled first. Forwarding parts has a risk: if the sender is lost midway, the receiver has an incomplete frame and cannot be sent any other message, not even an error. */
   readonly streamedFromBytes: number;
   /** Maximum size of a frame that is reassembled from several chunks, from 5 to MAX_FRAME_BYTES. */
   readonly maxAssembledBytes: number;

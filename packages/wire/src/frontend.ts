@@ -94,10 +94,7 @@ export function parse(name: string, text: string, parameterTypes: readonly numbe
   return w.frame(Frontend.parse);
 }
 
-/**
- * Encodes a Parse with a new name. `tail` is the part of another Parse after its name: the text and the parameter
- * types.
- */
+/** Encodes a Parse with a new statement name. `textAndParameterTypes` is the part of another Parse message after its name. */
 export function parseWithTail(name: string, tail: Buffer): Buffer {
   return new MessageWriter().cstring(latin1(name)).raw(tail).frame(Frontend.parse);
 }
@@ -119,16 +116,13 @@ export function bindTailStart(chunk: Buffer, start: number, end: number): number
   return skipName(chunk, skipName(chunk, start + HEADER_BYTES, end), end);
 }
 
-/** Names are short or empty, so a loop is faster than `indexOf`. */
+/** Returns the offset after the zero-terminated name at `from`. Names are short or empty, so a loop is faster than `indexOf`. */
 function skipName(chunk: Buffer, from: number, end: number): number {
   for (let at = from; at < end; at++) if (chunk[at] === 0) return at + 1;
   throw new ProtocolError('a string of the message has no end');
 }
 
-/**
- * Encodes the start of the same Bind with another statement name. The caller appends the original bytes from {@link
- * bindTailStart}, so that parameters are not copied.
- */
+/** Encodes the start of the same Bind with another statement name. The caller appends the original bytes from {@link findBindParametersOffset} onwards, so that the parameters are not copied. */
 export function renamedBindHead(chunk: Buffer, start: number, end: number, statement: string): Buffer {
   const tailStart = bindTailStart(chunk, start, end);
   const portalBytes = skipName(chunk, start + HEADER_BYTES, end) - start - HEADER_BYTES;

@@ -92,7 +92,7 @@ export class ScramServer {
     } else if (bindingType !== undefined) {
       throw new ProtocolError('SCRAM channel binding without the PLUS mechanism');
     } else if (header.startsWith('y') && this.#channelBinding !== null) {
-      // The client supports channel binding but saw no offer, although one was sent. An attacker must have removed it.
+      // The client supports channel binding but reports that the server did not offer it. The server did, so an attacker must have removed the offer.
       throw new ProtocolError('SCRAM channel binding negotiation error');
     }
   }

@@ -1,4 +1,4 @@
-// The untyped packets that start a connection: SSLRequest, GSSENCRequest, CancelRequest and StartupMessage.
+// The packets that start a connection, which have no type byte: SSLRequest, GSSENCRequest, CancelRequest and StartupMessage.
 //
 // Source: https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-START-UP
 

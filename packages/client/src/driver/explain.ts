@@ -1,4 +1,4 @@
-// Implements `Pool.explainRoute`: computes the route of a statement without running it.
+// Implements `Pool.explain`: computes the route of a statement without running it.
 
 import { performance } from 'node:perf_hooks';
 import { describeRoute, getStandbySource, newSessionCausality, type RouteDecision } from '@understudy/core/routing';

@@ -18,10 +18,7 @@ interface PgClientInternals {
 /** Parameters that pg sends in the startup message. All others are set after the login. */
 const PARAMETERS_SET_BY_PG: ReadonlySet<string> = new Set(['user', 'database', 'application_name', 'client_encoding']);
 
-/**
- * Router settings that the login inherits from ALTER ROLE … SET or ALTER DATABASE … SET. A value is undefined until the
- * first login.
- */
+/** Router settings (`understudy.*`) that were configured with ALTER ROLE … SET or ALTER DATABASE … SET. A value is undefined until the first login, and null if the setting is not configured. */
 export interface LoginRouterSettings {
   continuity: string | null | undefined;
 }
@@ -29,11 +26,10 @@ export interface LoginRouterSettings {
 const CONTINUITY_SETTING_SQL = "SELECT pg_catalog.current_setting('understudy.continuity', true) AS continuity";
 
 /**
- * Returns a connector that logs in through pg, and so supports all that pg does: every password method, password
- * callbacks, TLS, Unix sockets and environment variables.
+ * Returns a connector that logs in through pg, and so supports all that pg does: every password method, password callbacks, TLS, Unix sockets and environment variables.
  *
- * @param sockets Kept up to date with the open sockets.
- * @param loginSettings Filled in by the first login.
+ * @param sockets The connector adds each socket that it opens to this set, and removes it when it closes.
+ * @param roleSettings The connector fills this in at the first login.
  */
 export function createPgConnector(
   base: pg.ClientConfig,
@@ -55,7 +51,7 @@ export function createPgConnector(
     connection.on('parameterStatus', ({ parameterName, parameterValue }: Record<string, string>) =>
       reported.set(parameterName as string, Buffer.from(parameterValue as string).toString('latin1')),
     );
-    // The router handles connection errors.
+    // The router handles connection errors itself. This listener only prevents an unhandled `error` event.
     client.on('error', () => undefined);
     const abort = (): void => void connection.stream.destroy(new Error('Connection terminated'));
     signal?.addEventListener('abort', abort);

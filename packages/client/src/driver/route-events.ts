@@ -13,10 +13,7 @@ import type { SharedRouter } from './shared-router.ts';
  */
 const routeChannel: ReturnType<typeof channel> = channel('understudy:route');
 
-/**
- * Counts the route, publishes it on the diagnostics channel and returns it. Returns null if the server has left the
- * topology in the meantime.
- */
+/** Counts the route, publishes it on the diagnostics channel and returns it. If the server has left the topology in the meantime, only counts the route and returns null. */
 export function recordRoute(
   request: ClientRequest,
   { member, reason: because }: LastRoute,

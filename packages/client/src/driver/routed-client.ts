@@ -44,13 +44,11 @@ export class RoutedClient extends pg.Client implements CancellableClient {
   readonly #options: ClientConfig;
   #router: SharedRouter;
   #session: RouterSession | null = null;
-  /** Tracks the client's reads and writes outside any application `Session`. */
+  /** Records what the client has read and written, so that its later reads see at least that much. Used for statements that run outside any application `Session`. */
   #causality: SessionCausality = newSessionCausality();
   /** Text of the statement most recently submitted to the router. */
   #text = '';
-  /**
-   * Set while the token of a commit is not known yet. Callbacks of later queries wait for it, to preserve their order.
-   */
+  /** Set while an application session is waiting to learn the WAL position of a commit, which its token must include. Callbacks of later queries wait for this promise too, so that callbacks run in order. */
   #pendingToken: Promise<void> | null = null;
 
   constructor(config?: string | ClientConfig) {
@@ -92,7 +90,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
       this.#session = router.createSession({
         socket: routerSide,
         user: shared.user,
-        // Backend connections are already opened with the settings from pg's options.
+        // Empty, because the settings from pg's options are already applied when each backend connection is opened.
         settings: SettingsSet.EMPTY,
         routerSettings: { route: 'auto', consistency, continuity, maxLagMs },
         token: null,
@@ -129,7 +127,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
    */
   onRelease(): void {
     const session = this.#session;
-    // Releasing a client with a running statement is the caller's mistake. As with pg, the next user waits for it.
+    // The caller released the client while a statement is still running, which is a mistake. As with pg, the client's next user waits for that statement to finish.
     if (session === null || session.activity === 'active') return;
     this.#causality = newSessionCausality();
     if (session.hasSessionState) (this as unknown as PgClientInternals)._queryable = false;
@@ -182,7 +180,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     super.query(query as never);
   }
 
-  /** Attributes the query's reads and writes to its session at the moment it is submitted to the router. */
+  /** Hooks the query's `submit`, so that its reads and writes are attributed to `appSession`. This cannot be done right away, because pg queues queries and earlier ones may belong to another session. */
   #beforeSubmit(query: Submittable, text: string, scope: Session | null): void {
     const submit = query.submit;
     query.submit = connection => {
@@ -192,7 +190,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     };
   }
 
-  /** Wraps a callback so that a commit inside a session is reported only after the session's token covers it. */
+  /** Wraps a callback so that a commit inside an application session is reported only after the session's token includes the commit's WAL position. */
   #deferUntilTokenKnown(text: string, scope: Session, finish: QueryCallback): QueryCallback {
     return (error, result) => {
       if (!error && this.getTransactionStatus() === 'I' && this.#router.mayCommit(text)) {

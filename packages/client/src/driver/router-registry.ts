@@ -21,10 +21,7 @@ const configs = new WeakMap<object, { readonly config: ResolvedClientConfig; rea
 const functionIds = new WeakMap<object, number>();
 let lastFunctionId = 0;
 
-/**
- * Returns the shared router for these options and increments its reference count. Each call must be matched by {@link
- * releaseRouter} or {@link closeRouter}.
- */
+/** Returns the shared router for these options and increments its reference count. Each call must be matched by {@link releaseSharedRouter} or {@link releaseAndCloseSharedRouter}. */
 export function retainRouter(options: PoolConfig): SharedRouter {
   const entry = getOrCreateEntry(options);
   entry.refCount += 1;

@@ -82,7 +82,7 @@ export class SharedRouter {
     };
   }
 
-  /** The `understudy.continuity` setting of the role or database, or the default until a server has reported it. */
+  /** Whether transactions may be replayed after their server is lost: the `understudy.continuity` setting of the role or database. Returns the default until a server has reported the setting. */
   get continuity(): RouterOptions['continuity'] {
     return parseContinuityMode(this.#loginSettings.continuity ?? '') ?? 'on';
   }

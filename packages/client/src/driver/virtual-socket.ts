@@ -1,5 +1,4 @@
-// An in-memory socket pair that connects a pg client to a router session in the same process. Like a real socket, it
-// supports backpressure and does not call back into a writer from within that writer's own call.
+// An in-memory socket pair that connects a pg client to a router session in the same process. Like a real socket, it supports backpressure, and a side never receives the reply to a write before that write call has returned.
 
 import { EventEmitter } from 'node:events';
 import { Duplex } from 'node:stream';

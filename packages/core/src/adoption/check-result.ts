@@ -1,4 +1,4 @@
-// The result type of the adoption checks, with one constructor for each severity.
+// The result type of the checks that run before a PostgreSQL server is adopted as a cluster member, with one constructor for each severity.
 
 /**
  * The result of one check of a server that is to be adopted. Level `stop` blocks the adoption. Level `warn` allows it,

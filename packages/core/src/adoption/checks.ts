@@ -1,5 +1,6 @@
-// Checks whether a running PostgreSQL server can become a cluster member, and lists what the adoption will change.
-// `understudy adopt` shows the results, and refuses to continue if any has level `blockingCheck`.
+// Checks whether a running PostgreSQL server can become a cluster member, and lists what the adoption will change. `understudy adopt` shows the results, and refuses to continue if any has level `stop`.
+//
+// The membership checks read `state.rule`, which names the primary of the current term (election epoch). The rule is `established` once that primary has completed its takeover.
 
 import { type ClusterState, formatLsn, isAncestor } from '../cluster/index.ts';
 import {
@@ -17,7 +18,7 @@ export interface AdoptionInputs {
   readonly options: AdoptionOptions;
   /** The cluster state in the store, or null if the store is empty. */
   readonly state: ClusterState | null;
-  /** The response of the cluster's primary. Only used when the server is a replica. */
+  /** The system identifier and WAL position that the cluster's primary returned, or null if it was not queried. Only used when the server is a replica. */
   readonly leader: PrimaryIdentification | null;
 }
 
@@ -97,7 +98,7 @@ function checkReplicaMembership({ found, options, state, leader }: AdoptionInput
         'Its directory belongs to another cluster: choose another `data` in its file.',
       ),
     ];
-  // Do not make the member follow a primary whose WAL it has promised to reject.
+  // An election is in progress. A member that has promised the new term must accept no more WAL from the primary of an earlier term, so wait until the new primary is known before making this server follow one.
   if (highestTerm > rule.term || !rule.established)
     return [
       blockingCheck(
@@ -140,7 +141,7 @@ function checkTimelineHistory(
         'Wait until it has, and run the same command again.',
       ),
     ];
-  // The replica may have streamed more WAL since the primary reported its position.
+  // The replica may have streamed more WAL since the primary reported its position. On the same timeline, a replica that appears to be ahead has therefore not diverged.
   const primaryEnd =
     end.timeline === leader.end.timeline && end.lsn > leader.end.lsn ? { ...leader.end, lsn: end.lsn } : leader.end;
   if (!isAncestor(end, primaryEnd))

@@ -1,5 +1,4 @@
-// Adoption turns a running PostgreSQL server into a cluster member. This module has the pure part: the checks that come
-// first, and the initial cluster state.
+// Adoption turns a running PostgreSQL server into a cluster member. This module contains the logic that needs no I/O: the preflight checks and the initial cluster state.
 
 export type { AdoptionCheck } from './check-result.ts';
 export * from './checks.ts';

@@ -8,17 +8,16 @@ export interface AdoptedPrimary {
   readonly durability: Durability;
   readonly systemId: string;
   readonly timeline: number;
-  /** The highest term that this member promised when it was last managed by Understudy. The new term must be higher. */
+  /** The highest term (election epoch) that this member promised, that is, agreed to take part in, when it was last managed by Understudy. The new term must be higher. */
   readonly promisedTerm: number;
   /** Wall-clock time of the adoption. */
   readonly atMs: number;
 }
 
 /**
- * Returns the state of a cluster that starts from a running primary. The primary keeps its current timeline, and
- * commits need no acknowledgement until replicas have joined.
+ * Returns the state of a cluster that starts from a running primary. The primary keeps its current timeline. The cohort (the synchronous standbys) is empty, so commits need no acknowledgement until replicas have joined.
  *
- * @param before The state in the store, if any. Terms never decrease, so the new term is above all of its terms.
+ * @param previousState The state in the store, if any. Terms never decrease, so the new term is higher than every term in that state.
  */
 export function createAdoptedState(before: ClusterState | null, primary: AdoptedPrimary): ClusterState {
   const { name, spec, durability, systemId, timeline, promisedTerm, atMs } = primary;

@@ -25,7 +25,7 @@ export interface InspectedServer {
   }[];
   /** Number of sessions that Patroni has open on the server. */
   readonly patroniSessions: number;
-  /** State of the superuser role that Understudy provides for operators. */
+  /** Whether the superuser role that Understudy provides for operators already exists on the server, and in what condition. `ours` means that the role has the password that Understudy generated. */
   readonly superuser: 'absent' | 'ours' | 'without-password' | 'another-password' | 'not-superuser';
   /** Roles with MD5 passwords, which cannot log in through a router. */
   readonly md5Roles: readonly string[];
@@ -77,10 +77,11 @@ export interface AdoptionOptions {
     /** Why these binaries cannot read the server's data although their version matches, or null if they can. */
     readonly refusal: string | null;
   };
-  /** The member's directory. The account must be able to enter it, because it holds the replication password. */
+  /** The member's directory, which holds the replication password that the server reads. The operating system account must therefore be able to enter it. */
   readonly directory: string;
   readonly canEnterDirectory: boolean;
   readonly hasTls: boolean;
   readonly isDelayed: boolean;
+  /** The highest term (election epoch) that this member has promised, that is, agreed to take part in, while Understudy managed it earlier. */
   readonly promisedTerm: number;
 }

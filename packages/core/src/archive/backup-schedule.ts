@@ -3,17 +3,14 @@
 import type { ArchivedPosition } from './position.ts';
 import type { ArchivedBackup } from './recovery-plan.ts';
 
-/**
- * Returns true if replay can go from the backup to the archive's current position. The backup must end after the last
- * gap, and on the history of the current timeline.
- */
+/** Returns true if WAL can be replayed from the backup up to the archive's current position. The backup must end after the last gap in the archived WAL, and must belong to the current timeline or its history. */
 export function isBackupUsable({ timeline, endLsn }: ArchivedBackup, position: ArchivedPosition): boolean {
   const isOnPath =
     timeline === position.timeline || position.history.some(end => end.timeline === timeline && end.endLsn >= endLsn);
   return isOnPath && endLsn >= position.sinceLsn;
 }
 
-/** Returns true if there is no usable base backup newer than `everyMs`. */
+/** Returns true if no usable base backup has ended within the last `intervalMs`. */
 export function isBackupDue(
   backups: readonly ArchivedBackup[],
   position: ArchivedPosition,
@@ -27,11 +24,9 @@ export function isBackupDue(
 const FULL_BACKUP_INTERVAL_MS = 7 * 86_400_000;
 
 /**
- * Returns the ID of the full backup that the next incremental backup should be based on, or null if the next backup
- * should be full.
+ * Returns the ID of the full backup that the next incremental backup should be based on, or null if the next backup should be full.
  *
- * The base is always a full backup, so that a restore reads at most two backups. It must be newer than `keepMs`,
- * because nothing after it can expire, and no incremental backup based on it may exceed half its size.
+ * The base is always the latest full backup, so that a restore reads at most two backups. A new full backup is due if the latest one is unusable, or if an incremental backup based on it has exceeded half its size. It is also due after a week, or after `retentionMs` if that is shorter: while a full backup is in use as a base, neither it nor any later backup or WAL can be deleted.
  *
  * @param backups All backups, oldest first.
  */

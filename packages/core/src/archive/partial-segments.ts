@@ -1,5 +1,4 @@
-// A WAL segment that is not full yet is archived as several parts. This file decides which part to write next, and
-// which parts to concatenate on restore.
+// A WAL segment that is not full yet is archived as several objects, called parts, each of which holds one LSN range. This file decides which part to upload next, and which parts to concatenate on restore.
 
 import type { Lsn } from '../cluster/index.ts';
 
@@ -9,10 +8,9 @@ interface LsnRange {
 }
 
 /**
- * Plans the next part of an incomplete segment, so that the archive covers it up to `endLsn`.
+ * Plans the next part of an incomplete segment, so that the archive covers the segment up to `endLsn`.
  *
- * The new part contains the new bytes, and absorbs each preceding part that is no larger than the new part has become.
- * A slowly filling segment therefore consists of only a few parts, and each byte is written only a few times.
+ * The new part starts out as just the new bytes. As long as the preceding part is no larger than the new one, the two are merged. A slowly filling segment therefore consists of only a few parts, and each byte is uploaded only a few times.
  *
  * @param parts The segment's existing parts, contiguous and in order.
  * @returns The start of the new part, and the existing parts that it replaces.
@@ -31,10 +29,7 @@ export function planPartialSegment<T extends LsnRange>(
   return { startLsn, replaces: parts.slice(kept) };
 }
 
-/**
- * Returns, in order, the ranges that cover as much WAL as possible from `begin` without a gap. Where ranges overlap,
- * the one that reaches furthest is chosen.
- */
+/** Returns, in order, the ranges that cover as much WAL as possible from `segmentStartLsn` without a gap. Where ranges overlap, the one that reaches furthest is chosen. */
 export function findContiguousParts<T extends LsnRange>(ranges: readonly T[], begin: Lsn): readonly T[] {
   const found: T[] = [];
   for (let at = begin; ; ) {

@@ -17,20 +17,15 @@ export interface ArchivedPosition extends WalPosition {
 }
 
 /**
- * Returns the LSN from which the archive is gapless when archiving continues at `from`. A recorded `sinceLsn` beyond
- * `from` belongs to WAL that the cluster abandoned in a restore to an earlier point, and is discarded.
+ * Returns the LSN from which the archive has no gaps, given that archiving continues at `resumeLsn`. This is normally the recorded `sinceLsn`. If that lies beyond `resumeLsn`, it refers to WAL that the cluster abandoned in a restore to an earlier point, and `resumeLsn` is returned instead.
  *
- * @param known The archive's recorded position, or null if the archive is new.
+ * @param recorded The archive's recorded position, or null if the archive is new.
  */
 export function computeGaplessStartLsn(known: Pick<ArchivedPosition, 'sinceLsn'> | null, from: Lsn): Lsn {
   return known === null || known.sinceLsn > from ? from : known.sinceLsn;
 }
 
-/**
- * Returns where to resume streaming from a primary: the start of the segment that holds the last LSN common to the
- * archive and the primary, on the timeline that the primary's history has there. Archived WAL beyond the fork point is
- * kept, but not continued.
- */
+/** Returns where to resume streaming from a primary: the start of the segment that holds the last LSN common to the archive and the primary. The timeline is the one that contains this LSN in the primary's history. WAL that was archived beyond the fork point stays in the archive, but its timeline is not continued. */
 export function findArchiveResumePoint(
   archived: WalPosition,
   primary: WalPosition,

@@ -63,7 +63,7 @@ export interface RecoveryPlan {
   readonly backup: ArchivedBackup;
   /** The timeline that replay follows. */
   readonly timeline: number;
-  /** The highest timeline in the archive. Restored data that writes to this archive must continue on a higher one. */
+  /** The highest timeline in the archive. A restored cluster that writes to this same archive must start a higher timeline. */
   readonly newestTimeline: number;
   /** The segments in replay order, without gaps. */
   readonly segments: readonly SegmentSource[];
@@ -99,7 +99,7 @@ export function planRecovery(listing: ArchiveListing, target: RecoveryTarget): R
   const candidates = backups
     .filter(backup => isBackupOnTimelineHistory(listing, backup, timeline))
     .map(backup => ({ backup, ...collectSegments(listing, backup, timeline) }))
-    // The backup's own WAL ends in an incomplete segment, so the archive must have that segment.
+    // The WAL inside a base backup stops in the middle of a segment. Replay needs the rest of that segment from the archive, so a backup for which the archive has no segment is unusable.
     .filter(({ segments }) => segments.length > 0)
     .toSorted((a, b) => (a.backup.endLsn < b.backup.endLsn ? -1 : 1));
   const chosen = candidates.findLast(({ backup }) => endsBeforeTarget(backup, target));
@@ -127,11 +127,7 @@ function endsBeforeTarget(backup: ArchivedBackup, target: RecoveryTarget): boole
   }
 }
 
-/**
- * Returns the timeline that leads to the target. After a failover this is the newer timeline: it has every acknowledged
- * commit, while unacknowledged ones may exist only on the old timeline. Commits from before an in-place restore,
- * however, are on the timelines that preceded the restore.
- */
+/** Returns the timeline that leads to the target. After a failover this is the newer timeline: it has every acknowledged commit, and any commit that exists only on the old timeline was never acknowledged. An in-place restore does abandon acknowledged commits, so a target time before such a restore uses the newest timeline that preceded the restore. */
 function chooseTargetTimeline(listing: ArchiveListing, target: RecoveryTarget): number {
   const { inPlaceRestores } = listing;
   const laterRestoreTimelines =

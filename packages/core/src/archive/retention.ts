@@ -9,11 +9,9 @@ export interface ExpiredArchiveObjects {
 }
 
 /**
- * Returns the objects that are not needed to restore any point in the last `keepMs`.
+ * Returns the objects that are not needed to restore any point in the last `retentionMs`.
  *
- * The newest backup from before that window is kept, because recovery to the start of the window begins there. Also
- * kept are the newest backup regardless of age, and any full backup that a kept incremental backup depends on, along
- * with all later backups. Parts of a segment expire once the complete segment is archived.
+ * Recovery to the start of that window begins at the newest backup from before the window, so that backup is retained however old it is. If a retained backup is incremental, its full backup is retained too, as is every backup after the oldest retained one. Objects that hold only part of a segment expire once the complete segment is archived.
  */
 export function findExpiredObjects(
   listing: {

@@ -2,7 +2,7 @@
 
 /** The state of a cluster's archive. Times are wall-clock times. */
 export interface ArchiveStatus {
-  /** A directory or a bucket. */
+  /** Where the archive is stored: a directory or a bucket. */
   readonly to: string;
   readonly state: 'starting' | 'archiving' | 'failing';
   /** Why archiving fails, or null if it works. */

@@ -85,9 +85,11 @@ export interface ClusterEvent {
   readonly atMs: number;
   readonly kind: EventKind;
   readonly member: MemberId | null;
+  /** The term (election epoch) to which the event belongs, or null if it belongs to none. */
   readonly term: number | null;
   /** One sentence that states what happened and why. */
   readonly message: string;
+  /** The values that describe the event, or on which the decision was based. */
   readonly inputs: Readonly<Record<string, string | number | boolean | null>>;
 }
 

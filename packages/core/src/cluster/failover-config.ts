@@ -4,20 +4,18 @@
 export interface FailoverConfig {
   /** Interval between a member's reports. */
   readonly heartbeatMs: number;
-  /**
-   * A member that has not reported for this long may be dead. A replica that still streams from it vetoes a failover.
-   */
+  /** A member that has not reported for this long is suspected to be dead. If that member is the primary, any replica that is still streaming from it vetoes the failover. */
   readonly leaseMs: number;
   /**
    * A server that has not responded to a new connection for this long counts as hung. For a server stopped by a signal,
    * an eighth of this time is enough.
    */
   readonly hangTimeoutMs: number;
-  /** A message received by a replica's walreceiver within this time proves that the primary is alive. */
+  /** A replica vetoes a failover if its walreceiver has received a message from the primary within this time. */
   readonly streamVetoMs: number;
   /** A replica that is absent for longer than this is removed from the cohort (the synchronous standbys). */
   readonly replicaTimeoutMs: number;
-  /** An election that has not finished within this time is retried with a higher term by any member that notices. */
+  /** If an election has not finished within this time, any member may start it again with a higher term (election number). */
   readonly electionTimeoutMs: number;
   /** How long a switchover waits for open transactions to finish. */
   readonly drainTimeoutMs: number;

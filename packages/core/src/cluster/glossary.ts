@@ -18,7 +18,7 @@ export type GlossaryKey = keyof typeof GLOSSARY;
 
 export interface GlossaryTextPart {
   readonly text: string;
-  /** The glossary term that this part consists of, or null for plain text. */
+  /** The glossary term that this span of text consists of, or null for plain text. */
   readonly word: GlossaryKey | null;
 }
 

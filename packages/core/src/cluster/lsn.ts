@@ -32,10 +32,7 @@ export function minLsn(a: Lsn, b: Lsn): Lsn {
   return a < b ? a : b;
 }
 
-/**
- * Returns the bytes from `behind` to `ahead`. The result is never negative, because positions sampled at different
- * times can appear in the wrong order.
- */
+/** Returns the number of bytes from `earlierLsn` to `laterLsn`. Returns 0 if they are in the wrong order, which can happen with positions that were sampled at different times. */
 export function lagBytes(ahead: Lsn, behind: Lsn): number {
   return ahead > behind ? Number(ahead - behind) : 0;
 }
@@ -47,11 +44,7 @@ const PAGE_BYTES = 8192n;
  */
 const PAGE_HEADER_SIZES: ReadonlySet<Lsn> = new Set([24n, 40n]);
 
-/**
- * Converts a primary's insert LSN to the highest LSN that a replica can reach. After a record fills its page, or after
- * a segment switch, the insert LSN points past the header of an empty page, and a header alone is neither flushed nor
- * replayed.
- */
+/** Converts a primary's insert LSN to the highest LSN that a replica can reach. After a record fills its page, or after a segment switch, the insert LSN points just past the header of the next, empty page. That header is not flushed or replayed until a record follows it, so the start of the page is returned in that case. */
 export function endOfLastRecord(insertLsn: Lsn): Lsn {
   const pageOffset = insertLsn % PAGE_BYTES;
   return PAGE_HEADER_SIZES.has(pageOffset) ? insertLsn - pageOffset : insertLsn;

@@ -40,13 +40,10 @@ export interface MemberSpec {
   readonly lifecycle: 'member' | 'leaving';
 }
 
-/** The maximum apply delay, at which a replica keeps a week of WAL on its disk. */
+/** The maximum apply delay, one week. A delayed replica keeps all WAL that it has not replayed yet on its disk. */
 export const APPLY_DELAY_MS_MAX: number = 7 * 86_400_000;
 
-/**
- * Returns true if the member's configuration allows promotion. A delayed replica is excluded, because it would first
- * have to replay everything that it is meant to hold back.
- */
+/** Returns true if the member's configuration allows promotion. A delayed replica is excluded, because promotion would make it replay all the WAL whose replay it is meant to delay. */
 export function isElectable({ nofailover, applyDelayMs }: MemberSpec): boolean {
   return !nofailover && applyDelayMs === 0;
 }
@@ -59,15 +56,15 @@ export function isSyncEligible({ nosync, applyDelayMs, follows }: MemberSpec): b
 const STREAM_NAME_PATTERN = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})$/;
 
 /**
- * Returns the application_name under which a replica streams from the primary. PostgreSQL matches synchronous standbys
- * by name only. Including the term ensures that an old primary's synchronous_standby_names cannot match a replica that
- * has promised a newer term.
+ * Returns the application_name under which a replica streams from the primary, such as `n2_t7`.
+ *
+ * The name includes the term (the election epoch). PostgreSQL matches synchronous standbys by name only, so a replica that has moved on to a newer term no longer matches the old primary's synchronous_standby_names, and cannot acknowledge its commits.
  */
 export function formatStreamName(id: MemberId, term: number): string {
   return `${id}_t${term}`;
 }
 
-/** Parses a name made by `formatStreamName`. Returns null for any other name. */
+/** Parses a name made by `formatReplicaApplicationName`. Returns null for any other name. */
 export function parseStreamName(name: string): { readonly id: MemberId; readonly term: number } | null {
   const match = STREAM_NAME_PATTERN.exec(name);
   return match ? { id: match[1]!, term: Number(match[2]) } : null;
@@ -75,27 +72,19 @@ export function parseStreamName(name: string): { readonly id: MemberId; readonly
 
 const CASCADE_NAME_PATTERN = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})_from_([a-z][a-z0-9]{0,15})$/;
 
-/**
- * Returns the application_name under which a cascading replica streams from another replica. `parseStreamName`
- * deliberately rejects it, so the connection never counts as an acknowledgement or as proof that a primary is alive,
- * even if the upstream is promoted.
- */
+/** Returns the application_name under which a cascading replica streams from another replica. `parseReplicaApplicationName` deliberately rejects this form. Even if the upstream is promoted, the connection therefore never counts as an acknowledgement or as evidence that the primary is alive. */
 export function formatCascadeStreamName(id: MemberId, term: number, upstream: MemberId): string {
   return `${formatStreamName(id, term)}_from_${upstream}`;
 }
 
 const STANDBY_NAME_PATTERN = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})_standby$/;
 
-/**
- * Returns the application_name under which a standby leader streams from the source cluster. `parseStreamName`
- * deliberately rejects it: the source may use the same member names and term numbers, and must never mistake this
- * connection for one of its synchronous standbys.
- */
+/** Returns the application_name under which a standby leader (the member of a standby cluster that replicates from the source cluster) streams. `parseReplicaApplicationName` deliberately rejects this form: the source may use the same member names and term numbers, and must never mistake this connection for one of its synchronous standbys. */
 export function formatStandbyStreamName(id: MemberId, term: number): string {
   return `${id}_t${term}_standby`;
 }
 
-/** Parses a name made by `formatStandbyStreamName`. Returns null for any other name. */
+/** Parses a name made by `formatStandbyLeaderApplicationName`. Returns null for any other name. */
 export function parseStandbyStreamName(name: string): { readonly id: MemberId; readonly term: number } | null {
   const match = STANDBY_NAME_PATTERN.exec(name);
   return match ? { id: match[1]!, term: Number(match[2]) } : null;

@@ -21,7 +21,7 @@ const MANAGED_REASONS = {
 
 type ManagedReason = keyof typeof MANAGED_REASONS;
 
-/** Every setting that understudy.conf sets, plus those that would conflict with it. */
+/** Every setting that understudy.conf sets, plus the settings that would conflict with that file. */
 const MANAGED_SETTINGS: Readonly<Record<string, ManagedReason>> = {
   listen_addresses: 'address',
   port: 'address',
@@ -77,16 +77,13 @@ export function isManagedSetting(name: string): boolean {
   return Object.hasOwn(MANAGED_SETTINGS, name);
 }
 
-/** Names of extension settings contain a dot. */
+/** Matches a setting's name. The optional part after the dot is for the settings of extensions. */
 const SETTING_NAME_PATTERN = /^[a-z_][a-z0-9_$]{0,62}(\.[a-z_][a-z0-9_$]{0,62})?$/;
 /** The maximum number of entries in the `postgres:` section. */
 export const MAX_POSTGRES_SETTINGS = 200;
 const MAX_VALUE_LENGTH = 1000;
 
-/**
- * Checks one setting as far as is possible without a server. Returns the problem as a phrase that follows the setting's
- * name in a sentence, or null if there is none.
- */
+/** Checks one setting as far as is possible without a server. Returns null if it is valid. Otherwise returns a phrase to append to the setting's name, such as "must be one line". */
 export function validatePostgresSetting(name: string, value: string): string | null {
   if (!SETTING_NAME_PATTERN.test(name)) return 'is not the name of a PostgreSQL setting';
   const managedReason = MANAGED_SETTINGS[name] ?? (name.startsWith('recovery_target') ? 'recovery' : null);

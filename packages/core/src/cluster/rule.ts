@@ -1,6 +1,6 @@
-// The replication rule names the primary of a term and the replicas that must acknowledge its commits. This file also
-// defines the election quorum for a rule. Failover is safe because every set of replicas that can acknowledge a commit
-// intersects every set that can elect a new primary.
+// The quorum rule: the record in the cluster state that names the primary of a term (an election epoch), and its cohort (the synchronous standbys that acknowledge its commits). This file also defines which members must vote to replace that primary.
+//
+// Failover is safe because every set of replicas that can acknowledge a commit intersects every set that can elect a new primary.
 
 import type { MemberId } from './member.ts';
 
@@ -19,25 +19,18 @@ export interface AckRule {
 
 /** The authoritative record of which member is the primary. It changes only by compare-and-swap. */
 export interface ReplicationRule extends AckRule {
-  /**
-   * The timeline that this term's primary writes. Timeline numbers are allocated through the store, so they are unique
-   * and increase with the term. Left to PostgreSQL, two promoted servers that never communicated could pick the same
-   * number, and their histories would be indistinguishable.
-   */
+  /** The timeline that this term's primary writes. Timeline numbers are allocated through the store, so they are unique and increase with the term. If PostgreSQL chose them, two promoted servers that never communicated could pick the same number, and their histories would be indistinguishable. */
   readonly timeline: number;
-  /**
-   * True once `acks` members of the cohort have flushed the promotion point. Until then, an election must also satisfy
-   * the rules in `before`.
-   */
+  /** True once `acks` members of the cohort have flushed the WAL up to the primary's promotion. Until then, commits of earlier terms may be missing on the new cohort, so an election also needs the votes that the rules in `before` require. */
   readonly established: boolean;
-  /** The earlier rules, back to and including the last established one. Empty once this rule is established. */
+  /** The rules of earlier terms that still apply to elections, oldest first, starting with the last established one. Empty once this rule is established. */
   readonly before: readonly AckRule[];
 }
 
 /**
- * Returns true if these voters both prevent the rule's primary from acknowledging further commits, and have every
- * commit that it acknowledged. That is the case if they include the primary itself, or so many cohort members that the
- * rest cannot reach `acks`.
+ * Returns true if the voters include the rule's primary, or so many cohort members that the remaining ones cannot supply `acks` acknowledgements.
+ *
+ * A voter accepts no more WAL from that primary. Such a set of voters therefore stops the primary from acknowledging further commits, and at least one of them has every commit that was acknowledged.
  */
 export function isRevocationQuorum(rule: AckRule, voters: ReadonlySet<MemberId>): boolean {
   if (voters.has(rule.primary)) return true;
@@ -46,11 +39,7 @@ export function isRevocationQuorum(rule: AckRule, voters: ReadonlySet<MemberId>)
   return cohortVotes >= rule.cohort.length - rule.acks + 1;
 }
 
-/**
- * Returns true if these voters may elect a new primary. They must form a revocation quorum for the current rule and, if
- * that is not established, for the earlier rules too. The check stops at the first rule whose primary is a voter,
- * because that primary had all earlier acknowledged commits when it was elected.
- */
+/** Returns true if these voters may elect a new primary. They must intersect the commit quorum of the current rule and, if that rule is not established, those of the earlier rules too, newest first. The check stops at the first rule whose primary is a voter, because that primary had all earlier acknowledged commits when it was elected. */
 export function hasElectionQuorum(rule: ReplicationRule, voters: ReadonlySet<MemberId>): boolean {
   const rules: readonly AckRule[] = rule.established ? [rule] : [rule, ...rule.before.toReversed()];
   for (const current of rules) {

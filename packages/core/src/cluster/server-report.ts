@@ -12,10 +12,7 @@ export interface ReplicationSender {
   readonly writeLsn: Lsn | null;
   readonly flushLsn: Lsn | null;
   readonly replayLsn: Lsn | null;
-  /**
-   * pg_stat_replication.sync_priority. It is 0 if, by the configuration that this walsender has loaded, its replica is
-   * not a synchronous standby.
-   */
+  /** pg_stat_replication.sync_priority. It is 0 if the replica is not a synchronous standby according to the configuration that this walsender has loaded. */
   readonly syncPriority: number;
 }
 
@@ -38,9 +35,7 @@ export interface PrimaryServer {
   readonly synchronousNames: string;
   /** True if every walsender has loaded `synchronousNames` (its sync_priority matches). */
   readonly synchronousNamesInForce: boolean;
-  /**
-   * Logical failover slots, which the replicas keep copies of (PostgreSQL 17+). Absent in reports from older releases.
-   */
+  /** Logical failover slots, which the replicas keep copies of (PostgreSQL 17+). Absent in reports from older Understudy versions. */
   readonly failoverSlots?: readonly string[];
 }
 
@@ -58,10 +53,7 @@ export interface ReplicaServer {
   readonly walEnd: WalPosition | null;
   readonly receiver: WalReceiver | null;
   readonly replayPaused: boolean;
-  /**
-   * Descriptions of the settings that are lower than on the primary, if PostgreSQL has paused replay because of them.
-   * Absent otherwise.
-   */
+  /** Set if PostgreSQL has paused replay because settings such as max_connections are lower here than on the primary. Each entry describes one such setting. */
   readonly lacks?: readonly string[];
   /** The application_name in primary_conninfo, or null if the replica has no upstream configured. */
   readonly followsAs: string | null;
@@ -95,9 +87,7 @@ export type ServerReport =
   /**
    * The postmaster is running but has not accepted a query yet.
    *
-   * `closed` is set for a consistent replica that refuses connections until a transaction with many subtransactions
-   * ends on the primary; its `followsAs` is as in `ReplicaServer`. `replaying` is the WAL file that recovery has
-   * reached, if the operating system exposes it.
+   * `closed` is set if a replica has reached consistency but still refuses connections, because it must wait for a transaction with many subtransactions to end on the primary. `closed.followsAs` is the application_name in its primary_conninfo. `replaying` is the WAL file that recovery has reached, if the operating system exposes it.
    */
   | {
       readonly kind: 'starting';
@@ -112,10 +102,7 @@ export type ServerReport =
    * its last known role.
    */
   | { readonly kind: 'unresponsive'; readonly forMs: number; readonly was: 'primary' | 'replica' }
-  /**
-   * The server responds, but fsync fails on its disk. Only older releases also report a full disk this way; see
-   * `MemberReport.diskFullForMs`.
-   */
+  /** The server responds, but fsync has been failing on its disk for `forMs`. `was` is its last known role. The fault `disk-full` comes only from older Understudy versions; current ones use `MemberReport.diskFullForMs`. */
   | {
       readonly kind: 'failing';
       readonly forMs: number;

@@ -14,9 +14,12 @@ export const CONSISTENCY_LEVELS = ['strong', 'session', 'bounded', 'eventual'] a
 export type ConsistencyLevel = (typeof CONSISTENCY_LEVELS)[number];
 
 export interface RoutingSettings {
+  /** How long a read waits for a replica to catch up. */
   readonly freshWaitMs: number;
   readonly onStale: 'wait' | 'primary' | 'error';
+  /** Whether open transactions continue on the new primary after a failover. With `commits`, the router only finds out whether the last commits succeeded. */
   readonly continuity: 'on' | 'commits' | 'off';
+  /** Whether a `strong` read sees all commits, or only those made through the same router. */
   readonly strongSees: 'everybody' | 'this-router';
   readonly maxLagMs: number;
   readonly readsOnPrimary: 'never' | 'fallback' | 'share';
@@ -52,9 +55,11 @@ export interface StandbySettings {
 export interface BackupSettings {
   /** A directory or `s3://bucket/prefix`, or null for no archive. */
   readonly to: string | null;
-  /** A duration in the format of `parseDuration`, as are `keep` and `prove`. */
+  /** How often a base backup is taken. Like `keep` and `prove`, this is a duration in the format of `parseDuration`. */
   readonly every: string;
+  /** How far back the archive allows a restore. */
   readonly keep: string;
+  /** How often a test restore verifies the archive. */
   readonly prove: string;
 }
 
@@ -76,6 +81,7 @@ export interface ProxySettings {
   /** Number of worker threads. Null means one. */
   readonly workers: number | null;
   readonly maxClients: number;
+  /** Maximum number of statements that may wait for a primary, each for at most `holdTimeoutMs`. */
   readonly maxHeld: number;
   readonly holdTimeoutMs: number;
   readonly poolMode: 'auto' | 'transaction' | 'session';
@@ -84,6 +90,7 @@ export interface ProxySettings {
   readonly queueTimeoutMs: number;
   readonly serverIdleMs: number;
   readonly serverLifetimeMs: number;
+  /** Whether short reads of several clients are multiplexed on shared server connections (lanes). */
   readonly lanes: 'on' | 'off';
 }
 
@@ -105,6 +112,7 @@ export interface Settings {
   readonly postgres: PostgresSettings;
   readonly durability: 'quorum' | 'async';
   readonly acks: number;
+  /** Whether writes continue or block when no replica is left to acknowledge them. */
   readonly whenAlone: 'continue' | 'block';
   readonly acksFrom: 'any-zone' | 'other-zones';
   readonly maxLossBytes: number;

@@ -118,10 +118,7 @@ export function formatSourceHosts({ hosts }: Pick<SourceSpec, 'hosts'>): string 
   return hosts.map(formatSourceAddress).join(', ');
 }
 
-/**
- * Returns the name of the physical slot that a standby cluster keeps on each server of its source. The prefix differs
- * from that of member slots, because the source drops member slots that it does not recognize.
- */
+/** Returns the name of the physical slot that a standby cluster has on each server of its source. The prefix differs from that of the slots for the source's members, because the source drops any slot with that other prefix whose member it does not know. */
 export function standbySlotName(cluster: string): string {
   return `standby_${cluster.replaceAll('-', '_')}`;
 }
@@ -135,6 +132,7 @@ export type SourceFaultCode =
   | 'settings'
   | 'in-this-cluster';
 
+/** A server of the source that cannot be followed at the moment. `why` is the explanation for the operator. */
 export interface SourceFault extends SourceAddress {
   readonly code: SourceFaultCode;
   readonly why: string;
@@ -161,9 +159,6 @@ export interface SourceReport {
   readonly newest: { readonly timeline: number; readonly lsn: Lsn; readonly ageMs: number } | null;
   /** Milliseconds since this agent last saw a primary on the source, or null if it never has. */
   readonly primarySeenMs: number | null;
-  /**
-   * True if this member's WAL ends with a shutdown checkpoint, which proves that the source has no further WAL. Null if
-   * the current end of WAL has not been checked, because the source's primary still responds or has only just stopped.
-   */
+  /** True if this member's WAL ends with a shutdown checkpoint, which shows that the source's primary wrote no further WAL. Null if that has not been checked for the current end of WAL, because the source's primary still responds or has only just stopped. */
   readonly endsWithShutdown: boolean | null;
 }

@@ -1,5 +1,6 @@
-// Derives cluster events from a change of the cluster state. Events come from comparing the two states, so no code path
-// can change the state without being logged.
+// Derives cluster events from a change of the cluster state. Events come from comparing the old and the new state, so no code path can change the state without being logged.
+//
+// In the state, `rule` names the primary of the current term (election epoch) and its cohort (the synchronous standbys). The rule is `established` once enough of the cohort have caught up with a new primary. `intent` is a pending operator request.
 
 import type { EventDraft } from './events.ts';
 import type { MemberId } from './member.ts';
@@ -14,7 +15,7 @@ export interface StateChangeCause {
   readonly inputs: EventDraft['inputs'];
 }
 
-/** Returns the events that describe the change from `before` to `after`. */
+/** Returns the events that describe the change from `oldState` to `newState`. */
 export function deriveStateChangeEvents(
   before: ClusterState,
   after: ClusterState,
@@ -85,7 +86,7 @@ function emitRuleEvents(before: ReplicationRule | null, after: ReplicationRule, 
   if (before.acks === 0 && after.acks > 0) emit('protection-regained', after.primary, after.term, inputs);
 }
 
-/** A standby cluster never uses acknowledgements, so only a change of its leader is worth an event. */
+/** A standby cluster has no synchronous standbys, so the only rule change worth an event is a change of its leader (the member that streams from the source cluster). */
 function emitStandbyLeaderEvent(before: ReplicationRule | null, after: ReplicationRule | null, emit: EmitEvent): void {
   if (after && (before?.primary !== after.primary || before.term !== after.term))
     emit('standby-leader-changed', after.primary, after.term, { timeline: after.timeline });
@@ -106,7 +107,7 @@ function emitIntentEvents(before: ClusterState, after: ClusterState, cause: Stat
     });
   }
   if (before.intent && after.intent?.id !== before.intent.id) {
-    // A restart does not start a new term, so only the member that cleared the intent can report the outcome.
+    // A switchover or failover has succeeded if the term has increased. A restart starts no new term, so its outcome is taken from the `restarted` input of the member that cleared the intent.
     const done =
       before.intent.kind === 'restart'
         ? cause.inputs['restarted'] === true

@@ -3,7 +3,7 @@
 import { formatLsn, parseLsn } from './lsn.ts';
 
 const LSN_PREFIX = 'lsn:';
-/** Escapes an ordinary string that happens to start with one of the two prefixes. */
+/** Prepended to an ordinary string that happens to start with `lsn:` or `text:`, so that it is not misread. */
 const ESCAPE_PREFIX = 'text:';
 
 /** Serializes plain data as JSON. Every bigint is treated as an LSN. */
@@ -12,7 +12,7 @@ export function encodeState(value: unknown): string {
 }
 
 /**
- * Parses the output of `encodeState`.
+ * Parses the output of `stringifyWithLsns`.
  *
  * @throws SyntaxError or RangeError if the text is malformed.
  */

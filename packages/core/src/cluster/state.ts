@@ -1,5 +1,6 @@
-// The two kinds of data in the store: the cluster state, which changes only by compare-and-swap, and the report that
-// each member publishes about itself. Different releases read each other's data, so field names must stay stable.
+// The two kinds of data in the store: the cluster state, which changes only by compare-and-swap, and the report that each member publishes about itself. Different Understudy versions read each other's data, so field names must stay stable.
+//
+// As in Raft, time is divided into numbered terms, each of which has at most one primary. A member votes in an election by promising the new term: it durably commits to accept no more WAL from the primaries of lower terms.
 
 import type { Lsn } from './lsn.ts';
 import type { MemberId, MemberSpec } from './member.ts';
@@ -32,14 +33,13 @@ export interface TermProposal {
   readonly term: number;
   readonly by: MemberId;
   readonly trigger: ElectionTrigger;
-  /**
-   * The proposer's wall-clock time. For display only, as is `noticedMs`: how long the proposer had seen the failure.
-   */
+  /** The proposer's wall-clock time. For display only. */
   readonly atMs: number;
+  /** How long the proposer had observed the failure before it proposed the term. For display only. */
   readonly noticedMs: number;
 }
 
-/** A pending operator request. The state holds at most one at a time. */
+/** A pending operator request, called an intent in the state and in events. The state has at most one at a time. `fromTerm` is the term in which the request was made, and `to` is the requested new primary, or null for any suitable member. */
 export type OperatorIntent =
   | {
       readonly kind: 'switchover';
@@ -56,10 +56,7 @@ export type OperatorIntent =
       readonly fromTerm: number;
       readonly atMs: number;
     }
-  /**
-   * Restarts the postmaster that started at `startedAtMs` (pg_postmaster_start_time). The intent is complete when a new
-   * postmaster has taken over its role.
-   */
+  /** Restarts the postmaster that started at `startedAtMs` (pg_postmaster_start_time). The request is complete when a new postmaster has taken over its role. */
   | {
       readonly kind: 'restart';
       readonly id: string;
@@ -104,14 +101,17 @@ export interface ClusterState {
   readonly name: string;
   /** PostgreSQL's system identifier in decimal, or null until the first member is initialized. */
   readonly systemId: string | null;
+  /** The most recently proposed term, or null if there has been none. */
   readonly proposal: TermProposal | null;
   /**
    * Set in a standby cluster, where `rule.primary` is the standby leader and no member accepts writes. Absent or null
    * in an ordinary cluster.
    */
   readonly standby?: StandbyClusterSpec | null | undefined;
+  /** The current primary and its cohort (the synchronous standbys). Null until the cluster has been bootstrapped. */
   readonly rule: ReplicationRule | null;
   readonly members: Readonly<Record<MemberId, MemberSpec>>;
+  /** The pending operator request, if any. */
   readonly intent: OperatorIntent | null;
   /** Present during a rolling restart of all members: the start time of each postmaster that is to be replaced. */
   readonly restarting?: Readonly<Record<MemberId, number>> | undefined;
@@ -123,10 +123,7 @@ export interface ClusterState {
   readonly archive?: ArchiveSpec | undefined;
   /** Distinguishes a multi-machine cluster from another one that was created from the same data. */
   readonly id?: string | undefined;
-  /**
-   * Present if the store was lost and then recovered from a member's copy: the term of that copy. See
-   * `failover/store-recovery.ts`.
-   */
+  /** Present if the store was lost and then recovered from a member's copy of the state. The value is the term of that copy. See `failover/store-recovery.ts`. */
   readonly recoveredFromTerm?: number | undefined;
   /** The generation of the machines' secrets.json that is in use. Absent means 0. */
   readonly secretsGeneration?: number | undefined;
@@ -145,10 +142,7 @@ export interface ArchiveSpec {
   readonly begun?: true | undefined;
 }
 
-/**
- * The progress of a release, in which each member turns its server into an unmanaged PostgreSQL server. `done` lists
- * the members that have finished.
- */
+/** The progress of `understudy release`, in which each member turns its server into an unmanaged PostgreSQL server. `done` lists the members that have finished. */
 export interface ClusterRelease {
   readonly atMs: number;
   readonly done: readonly MemberId[];
@@ -160,10 +154,7 @@ export interface Durability {
   readonly acks: number;
   /** In `quorum` mode with no replica left: continue without synchronous replication, or block writes. */
   readonly whenAlone: 'continue' | 'block';
-  /**
-   * Which replicas may acknowledge commits: all of them, or only those outside the primary's zone as long as there are
-   * any.
-   */
+  /** Which replicas may acknowledge commits. With `other-zones`, only replicas outside the primary's zone may, unless there are none. */
   readonly acksFrom: 'any-zone' | 'other-zones';
   /** In `async` mode, a replica that lags by more than this is not promoted automatically. */
   readonly maxLossBytes: number;
@@ -177,7 +168,7 @@ export interface MemberReport {
   readonly id: MemberId;
   /** Increases with each report of one agent process. */
   readonly sequence: number;
-  /** The member's durable promise: it accepts no WAL from the primary of a lower term. */
+  /** The highest term that the member has durably promised. It accepts no WAL from the primary of a lower term. */
   readonly promisedTerm: number;
   /** System identifier of the member's data directory, in decimal. */
   readonly systemId: string | null;
@@ -185,17 +176,14 @@ export interface MemberReport {
   readonly operation: MemberOperation | null;
   readonly postmasterPid: number | null;
   readonly serverVersion: number | null;
-  /**
-   * Start time of the postmaster by the server's wall clock, which identifies one run of the server. This field and the
-   * following ones are absent in reports from older releases.
-   */
+  /** Start time of the postmaster by the server's wall clock, which identifies one run of the server. This and the other optional fields are absent in reports from older Understudy versions. */
   readonly startedAtMs?: number | null;
   /** server_version_num of the binaries that the next start will use. */
   readonly installedVersion?: number | null;
   /** Settings whose new values take effect only after a restart. */
   readonly pendingRestart?: readonly string[];
   readonly limits?: StandbyLimits | null;
-  /** On a primary that accepts writes: an LSN after the WAL records that it wrote at startup. */
+  /** Set on a primary that accepts writes: an LSN that lies after all WAL records that the primary wrote at startup. */
   readonly openLsn?: Lsn | null;
   /**
    * On a promoted primary: the lowest transaction ID (xid8, in decimal) for which it had received no commit at
@@ -205,10 +193,7 @@ export interface MemberReport {
   readonly xidBoundary?: string | null;
   /** Set on a primary that was restarted as the primary. Null or absent if it was not, or if that is unknown. */
   readonly restart?: PrimaryRestart | null;
-  /**
-   * The term in which this primary has confirmed, since its postmaster started, that `acks` cohort members flushed all
-   * of its earlier WAL. From then on, its earlier commits cannot be lost.
-   */
+  /** The term in which this primary may accept writes, or null if it may not yet. Set once the agent has confirmed, since the postmaster started, that `acks` cohort members have flushed all of the primary's earlier WAL, so that its earlier commits can no longer be lost. */
   readonly openTerm: number | null;
   /** In a standby cluster, the member's observation of the source. */
   readonly source?: SourceReport | null;
@@ -220,17 +205,14 @@ export interface MemberReport {
   readonly findings?: readonly ServerProblem[];
   /** Set if the member's data is known to be corrupt. It receives no reads and is cloned again. */
   readonly isDamaged?: true;
-  /** Set if the agent believes that the cluster is paused, and so would not fence a primary whose lease expires. */
+  /** Set if the cluster is paused in the state that this agent last received. Such an agent does not fence (kill) a primary whose lease expires. */
   readonly isPaused?: true;
   /**
    * How long the member's disk has been full; absent if it has free space. The server keeps running, and only
    * operations that need space fail.
    */
   readonly diskFullForMs?: number;
-  /**
-   * The results of a replica's probes of the other members. Null or absent unless this or another replica has lost
-   * contact with the primary.
-   */
+  /** Which other members this replica can connect to. Null or absent unless this or another replica has lost contact with the primary, since probes are only made then. */
   readonly sight?: PeerReachability | null;
   /** How long the member had received no response from the store when it sent this report. */
   readonly unansweredMs?: number;
@@ -243,15 +225,17 @@ export interface MemberReport {
  * in that WAL are assigned again.
  */
 export interface PrimaryRestart {
-  /** The `startedAtMs` of the postmaster that exited. */
+  /** Identifies the previous run of the server: the `startedAtMs` of the postmaster that exited. */
   readonly before: number;
   /** The lowest transaction ID (xid8, in decimal) that the server had no record of after the restart. */
   readonly xidBoundary: string;
 }
 
-/** A problem that an agent found on its server: an alarm code, and PostgreSQL's message. */
+/** A problem that an agent found on its server. */
 export interface ServerProblem {
+  /** The alarm code for the problem. */
   readonly code: string;
+  /** The text of PostgreSQL's error message. */
   readonly words: string;
 }
 
@@ -264,7 +248,7 @@ export interface PeerReachability {
   readonly silentMs: number;
   /** Members whose server accepted a connection. */
   readonly reached: readonly MemberId[];
-  /** Members whose machine refused the connection. Absent in reports from older releases. */
+  /** Members whose machine refused the connection. Absent in reports from older Understudy versions. */
   readonly refused?: readonly MemberId[];
   /** Members whose machine did not respond several times in a row. */
   readonly lost: readonly MemberId[];
@@ -279,7 +263,7 @@ export interface StandbyLimits {
   readonly configured: Readonly<Record<string, number>>;
 }
 
-/** A long-running operation of a member's agent. While it runs, `decide` requests only promises and fencing. */
+/** A long-running operation of a member's agent. While one is in progress, the failover logic starts no other work on that member, but can still promise a new term or fence (kill) the server. */
 export type MemberOperation =
   | { readonly kind: 'initdb' | 'starting' | 'promoting' | 'rewinding' | 'stopping' | 'reconfiguring' }
   | { readonly kind: 'cloning'; readonly bytesDone: number; readonly bytesTotal: number | null };

@@ -23,11 +23,9 @@ export interface StoreListener {
 }
 
 /**
- * Holds the cluster state and distributes member reports. There are two implementations: a file for one machine, and
- * etcd for several.
+ * Holds the cluster state and distributes member reports. There are two implementations: a file for one machine, and etcd for several.
  *
- * Every method rejects if the store is unreachable. A rejected change may or may not have taken effect; the next state
- * received shows which.
+ * The asynchronous methods reject if the store is unreachable. If `compareAndSwap` rejects, the change may or may not have taken effect, and the caller finds out from the next state that it receives.
  */
 export interface Store {
   /** Returns the newest state (a linearizable read). */

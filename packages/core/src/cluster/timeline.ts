@@ -18,10 +18,7 @@ export interface WalPosition {
   readonly history: TimelineHistory;
 }
 
-/**
- * Orders WAL positions by timeline, then by LSN. Comparing timeline numbers is valid only because the store allocates
- * each number once, in term order (see `ReplicationRule.timeline`).
- */
+/** Orders WAL positions by timeline, then by LSN. Comparing timeline numbers is valid only because the store allocates each number once, and a later primary always gets a higher one (see `QuorumRule.timeline`). */
 export function compareWalPositions(a: WalPosition, b: WalPosition): number {
   if (a.timeline !== b.timeline) return a.timeline - b.timeline;
   return a.lsn < b.lsn ? -1 : a.lsn > b.lsn ? 1 : 0;
@@ -39,10 +36,7 @@ export function findLastCommonLsn(a: WalPosition, b: WalPosition): Lsn {
   return common;
 }
 
-/**
- * Returns true if all WAL up to `behind` is part of the history of `ahead`, so that a server at `behind` can stream
- * from one at `ahead` without a rewind.
- */
+/** Returns true if all WAL up to `ancestor` is part of the history of `descendant`, so that a server at `ancestor` can stream from a server at `descendant` without a rewind. */
 export function isAncestor(behind: WalPosition, ahead: WalPosition): boolean {
   return findLastCommonLsn(behind, ahead) >= behind.lsn;
 }

@@ -1,5 +1,6 @@
-// The entry point of the failover logic, comparable to Patroni's HA loop. `decide` keeps no state between calls, so it
-// finds the next step from any situation, including one left by a crash. See docs/internals/failover.md.
+// The entry point of the failover logic, comparable to Patroni's HA loop. `decideNextActions` keeps no state between calls, so it finds the next step from any situation, including one left by a crash. See docs/internals/failover.md.
+//
+// In the cluster state, `rule` names the primary of the current term (election epoch) and its cohort (the synchronous standbys), and `intent` is a pending operator request.
 
 import type { ReplicationRule } from '../cluster/index.ts';
 import { bootstrapCluster } from './election/bootstrap.ts';
@@ -31,9 +32,7 @@ import { decideStandby } from './standby/decide.ts';
 /**
  * Returns what this member should do next, as a pure function of the view and the monotonic clock.
  *
- * The agent executes the first decision that is not already in progress, observes the result, and calls `decide` again.
- * Alarms are not executed; they stay active for as long as they are returned. Every agent decides independently, and
- * compare-and-swap in the store resolves any races between them.
+ * The agent executes the first decision that is not already in progress, observes the result, and calls this function again. Alarms are not executed; they stay active for as long as they are returned. Every agent decides independently, and compare-and-swap in the store resolves any races between them.
  */
 export function decide(view: AgentView, nowMs: number): readonly Decision[] {
   const report = getOwnReport(view);
@@ -58,11 +57,9 @@ export function decide(view: AgentView, nowMs: number): readonly Decision[] {
 }
 
 /**
- * While the cluster is paused, nothing happens automatically, and even a running election stops. That is safe at any
- * step: members that have promised accept no WAL from the old primary, so no commit can be acknowledged that a later
- * election would miss. Operator intents are refused, so that they do not take effect unexpectedly on resume.
+ * While the cluster is paused, almost nothing happens automatically, and even a running election stops. Stopping it is safe at any step: members that have promised the new term (voted) accept no WAL from the old primary, so no commit can be acknowledged that a later election would miss. Operator requests are refused, so that they do not take effect unexpectedly on resume.
  *
- * The one exception is a primary of an older term without synchronous standbys. It is fenced to prevent split brain.
+ * The only automatic action is to fence (kill) a primary of an older term that has no synchronous standbys. It could otherwise acknowledge commits on its own, which would be split brain.
  */
 function decideWhilePaused(view: AgentView): readonly Decision[] {
   const { rule, intent } = view.state;

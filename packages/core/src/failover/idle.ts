@@ -15,11 +15,9 @@ export function findIdleLsn(view: AgentView, nowMs: number): Lsn | null {
   if (!rule?.established || isElectionInProgress(state) || state.intent !== null || state.standby || local.busy)
     return null;
   const members = Object.keys(state.members);
-  // A primary without synchronous standbys depends on the lease that its reports renew. Even a single member needs the
-  // lease as soon as a replica is added.
+  // A primary without synchronous standbys is fenced (killed) when its lease expires, and only its reports renew the lease, so it must not report less often. This holds even for a single member, which needs a valid lease as soon as a replica is added.
   if (rule.primary === self && rule.acks === 0) return null;
-  // Stay active once the primary's report is overdue. With `acks` 0 no replica probes the primary, so the expiry of its
-  // lease must not be missed.
+  // Do not idle while the primary's report is overdue. If commits need no acknowledgement (`acks` is 0), replicas do not probe the primary, so the expiry of its lease is the only sign of its failure and must be noticed promptly.
   if (nowMs >= primaryReportOverdueAtMs(view)) return null;
   const lsn = getActivePrimary(getMemberReport(view, rule.primary), rule)?.flushLsn;
   if (lsn === undefined) return null;

@@ -1,7 +1,6 @@
 // The failover logic, as pure functions of plain data. Start with `decide.ts`, then `election/election.ts`.
 //
-// Each subfolder imports only those listed before it: `model` (the view and the actions), `replication` (cohort, slots,
-// following), `election`, `operations` (operator requests), `primary`, `standby` (standby clusters).
+// Each subfolder imports only those listed before it: `model` (the inputs and outputs of a decision), `replication` (synchronous standbys, slots, streaming), `election`, `operations` (operator requests), `primary`, `standby` (standby clusters).
 
 export { decide } from './decide.ts';
 export * from './election/reachability.ts';

@@ -1,11 +1,12 @@
-// Rebuilds the cluster state after etcd has lost its data, from the copy that each member keeps on disk. The copy may
-// be of any age, so the recovered rule requires a vote from every member.
+// Rebuilds the cluster state after etcd has lost its data, from the copy that each member keeps on disk.
+//
+// The state's `rule` names the primary of the current term (election epoch) and its cohort (the synchronous standbys), and determines whose votes an election needs. The copy may be of any age, so its rule cannot be trusted. It is replaced by a rule that requires a vote from every member.
 
 import type { ClusterState, MemberId } from '../cluster/index.ts';
 import { getHighestTerm } from './model/view-queries.ts';
 import { withStandbyLeader } from './standby/succession.ts';
 
-/** The placeholder primary of the rule that stands in for all lost rules. It never votes, so the entire cohort must. */
+/** The primary named in the recovered rule. No member has this ID, so it never votes. With all members in the cohort and `acks` 1, an election then needs the vote of every member. */
 const UNKNOWN_PRIMARY: MemberId = 'nobodyisknown';
 
 /**
@@ -14,10 +15,7 @@ const UNKNOWN_PRIMARY: MemberId = 'nobodyisknown';
  */
 const [TERM_GAP, TIMELINE_GAP] = [1000, 20];
 
-/**
- * What a member has stored on its own disk about the cluster. Both values may be older than the last state in the
- * store.
- */
+/** The data about the cluster that a member has stored on its disk: a copy of the state, and the highest term that the member has promised (agreed to vote in). Both may be older than the last state in the store. */
 export interface PersistedMemberState {
   /** The member's copy of the cluster state, or null if it has none. */
   readonly copy: ClusterState | null;
@@ -27,9 +25,7 @@ export interface PersistedMemberState {
 /**
  * Returns the state with which to refill a lost store, given a copy of any age.
  *
- * The last primary and cohort are unknown, so the state starts an election that needs every member. The member with the
- * most advanced WAL then has every acknowledged commit. A standby cluster has no writes to lose, so `by` simply becomes
- * its leader.
+ * The last primary and cohort are unknown, so the state starts an election that needs every member. The member with the most advanced WAL then has every acknowledged commit. A standby cluster has no writes to lose, so `recoveringMember` simply becomes its leader.
  */
 export function createRecoveredState(copy: ClusterState, by: MemberId, wallMs: number): ClusterState {
   const state = { ...copy, intent: null, paused: null, restarting: undefined, recoveredFromTerm: getHighestTerm(copy) };
@@ -52,11 +48,7 @@ export function createRecoveredState(copy: ClusterState, by: MemberId, wallMs: n
   };
 }
 
-/**
- * Adds to a recovered state the members, terms and timelines that this member has stored but the copy lacked. Each
- * member does this before it votes. Returns `state` itself if there is nothing to add, or if it is not a recovered
- * state.
- */
+/** Adds to a recovered state the members, terms and timelines that this member has on disk, but that were missing from the copy used for the recovery. Each member does this before it votes. Returns `state` itself if there is nothing to add, or if it is not a recovered state. */
 export function mergeIntoRecoveredState(state: ClusterState, persisted: PersistedMemberState): ClusterState {
   const { rule, proposal } = state;
   const { copy, promisedTerm } = persisted;
@@ -76,10 +68,7 @@ export function mergeIntoRecoveredState(state: ClusterState, persisted: Persiste
   return JSON.stringify(next) === JSON.stringify(state) ? state : next;
 }
 
-/**
- * Returns an upper bound for the timelines in use. Each term after the copy's rule may have been allocated one, except
- * for the terms skipped by `TERM_GAP`.
- */
+/** Returns an upper bound for the timeline numbers in use. One new timeline may have been allocated for each term after that of the saved rule, not counting the terms that an earlier recovery skipped (`TERM_GAP`). */
 function estimateHighestTimeline({ copy, promisedTerm }: PersistedMemberState): number {
   if (!copy?.rule) return 1;
   return copy.rule.timeline + ((Math.max(promisedTerm, getHighestTerm(copy)) - copy.rule.term) % TERM_GAP);
@@ -94,7 +83,7 @@ export function findStateContradiction(
   { copy, promisedTerm }: PersistedMemberState,
 ): string | null {
   if (getHighestTerm(state) < promisedTerm) return `it has been in term ${promisedTerm}, which etcd does not know`;
-  // A member without a promise no longer has data of that cluster.
+  // A promised term of 0 means that the member no longer has data of the cluster in its saved state, so there is nothing to conflict with.
   if (promisedTerm === 0 || !copy?.rule || copy.released) return null;
   if (copy.systemId !== state.systemId || copy.id !== state.id) return 'etcd holds another cluster of the same name';
   const laterTerms = getHighestTerm(copy) - (state.recoveredFromTerm ?? Number.POSITIVE_INFINITY);

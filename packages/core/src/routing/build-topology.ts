@@ -1,5 +1,6 @@
-// Derives the router's topology from the cluster state and the members' reports: whether the primary accepts work, and
-// which replicas may serve reads.
+// Derives the router's topology from the cluster state and the members' reports: whether the primary accepts work, and which replicas may serve reads.
+//
+// A term is the period between two elections. Its rule names the primary and the cohort (the synchronous standbys). The rule is established once enough of the cohort have flushed the WAL up to the primary's promotion point.
 
 import {
   type ClusterState,
@@ -13,20 +14,13 @@ import {
 } from '../cluster/index.ts';
 import type { PrimaryState, RoutableServer, Topology } from './topology.ts';
 
-/**
- * When the router must finish draining for an operator's intent. `untilMs` is on the router's monotonic clock and is
- * set when the router first sees the intent.
- */
+/** When the router must finish draining the primary for an intent (an operation that the operator requested, such as a switchover). `untilMs` is on the router's monotonic clock and is set when the router first sees the intent. */
 export interface DrainDeadline {
   readonly intentId: string;
   readonly untilMs: number;
 }
 
-/**
- * Builds the topology from the cluster state and the members' reports. The primary is `open` only if its rule is
- * established, no election for a newer term is in progress, and the primary has confirmed that its earlier commits
- * cannot be lost.
- */
+/** Builds the topology from the cluster state and the members' reports. The primary accepts work (`open`) only if its rule is established, no election for a newer term is in progress, and the primary has confirmed that its earlier commits cannot be lost. */
 export function buildTopology(
   state: ClusterState,
   reports: ReadonlyMap<MemberId, MemberReport>,
@@ -56,7 +50,7 @@ export function buildTopology(
   };
 }
 
-/** In a standby cluster no member accepts writes. All members are replicas of data committed at the source. */
+/** Builds the topology of a standby cluster. No member accepts writes, because all of them replicate from another cluster, the source. */
 function buildStandbyTopology(
   state: ClusterState,
   { source }: StandbyClusterSpec,
@@ -72,7 +66,7 @@ function buildStandbyTopology(
   };
 }
 
-/** A member that is cut off from the source keeps serving reads. Its lag is reported, so bounded reads avoid it. */
+/** Returns a member of a standby cluster as a routable replica, or null if it must not serve reads. A member that is cut off from the source keeps serving reads. Its lag is reported, so reads with a lag limit avoid it. */
 function toStandbyReplica(state: ClusterState, id: MemberId, report: MemberReport | undefined): RoutableServer | null {
   const server = report?.server;
   if (server?.kind !== 'replica' || server.replayPaused || report?.isDamaged) return null;
@@ -89,10 +83,7 @@ export function findDrainingIntent({ intent, rule }: ClusterState): OperatorInte
   return intent?.kind === 'restart' && intent.member === rule?.primary ? intent : null;
 }
 
-/**
- * The alarm is not raised while a member with free disk space is about to take over, so writes continue in the
- * remaining space.
- */
+/** Returns true if the primary's disk is full and its agent has raised the alarm for that. The agent does not raise the alarm while a member with free disk space is about to take over. Until that takeover, writes continue in the remaining space. */
 function isFull(primaryReport: MemberReport | undefined): boolean {
   return primaryReport?.diskFullForMs !== undefined && primaryReport.alarms.includes('primary-disk-full');
 }
@@ -135,10 +126,7 @@ function computePrimaryState(
 /**
  * Returns the member as a routable replica, or null if it must not serve reads.
  *
- * Under an established rule a replica must follow the rule's primary, directly or by cascading. During an election,
- * members of the old cohort (the synchronous standbys) that have stopped streaming keep serving reads. The old primary
- * does not, because it may hold unacknowledged writes. Until the new rule is established no replica serves reads,
- * because a write visible there could still be lost.
+ * Under an established rule, a replica must stream from the rule's primary, directly or by cascading. During an election, the synchronous standbys of the old primary keep serving reads although they have stopped streaming. The old primary does not serve reads, because it may hold unacknowledged writes. After the election, no replica serves reads until the new rule is established, because a write visible on a replica could still be lost.
  */
 function toReadableReplica(
   state: ClusterState,
@@ -167,10 +155,7 @@ function toReadableReplica(
   return isInCurrentTerm ? toRoutableServer(state, id, server.timeline) : null;
 }
 
-/**
- * Reports whether the member's machine may sort text differently from the one that built the indexes, in which case
- * index scans can miss rows.
- */
+/** Returns `changed` if the member's machine may sort text differently from the machine that built the indexes. Index scans on that member can then miss rows. */
 function getCollationState(report: MemberReport | undefined): 'as-built' | 'otherwise' {
   return report?.findings?.some(({ code }) => code === 'collation-changed') ? 'otherwise' : 'as-built';
 }

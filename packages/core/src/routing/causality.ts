@@ -28,24 +28,18 @@ export interface RouterCausality {
 /** Tracks what one session has written and read. The functions in this file mutate it in place. */
 export interface SessionCausality {
   floor: Floor;
-  /**
-   * ID of the primary's probe that covers the session's work on the primary, or 0 if `floor` already includes that
-   * work.
-   */
+  /** ID of the probe of the primary whose result will cover the session's work there, or 0 if `floor` already includes that work. */
   primaryProbeId: number;
   /**
    * The replica that served the session's last read, until a probe has returned that replica's position. Null
    * otherwise.
    */
   replicaId: MemberId | null;
-  /** ID of that replica's probe whose result is at or past everything the read saw. */
+  /** ID of the probe of `replicaId` whose result is at or past everything that the last read saw. */
   replicaProbeId: number;
 }
 
-/**
- * Creates the router's state. The first probe is required from the start, because reads must also see commits that the
- * router acknowledged before it restarted.
- */
+/** Creates the router's state. Reads must also see commits that the router acknowledged before it restarted, so the state requires probe 1 although no commit has been recorded yet. */
 export function newRouterCausality(): RouterCausality {
   return { probes: newProbeCounters(), floor: NO_FLOOR, probeId: 1 };
 }

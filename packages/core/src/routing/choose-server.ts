@@ -1,9 +1,6 @@
-// The routing decision for one statement: send it to the primary, send it to a replica, wait, or fail. The decision is
-// a function of plain data; the router carries it out and calls again after each wait.
+// The routing decision for one statement: send it to the primary, send it to a replica, wait, or fail. The decision is a function of plain data; the router carries it out and calls again after each wait.
 //
-// A read first gets its freshness requirement. If that depends on a probe of the primary that has not returned yet, the
-// read waits for the probe. Otherwise the load balancer picks among the replicas that have replayed up to the floor. If
-// none has, the read policy decides whether the read waits for replay, falls back to the primary or fails.
+// A read first gets its floor (the minimum LSN that it must see). If the floor depends on a probe (a query for the primary's WAL position) that has not returned yet, the read waits for the probe. Otherwise the load balancer picks among the replicas that have replayed up to the floor. If none has, the read policy decides whether the read waits for replay, falls back to the primary or fails.
 
 import type { MemberId } from '../cluster/member.ts';
 import type { SessionCausality } from './causality.ts';
@@ -28,10 +25,7 @@ export interface RouteRequest {
   readonly level: ConsistencyLevel;
   /** How long the statement has already waited for a fresh replica; 0 on the first call. */
   readonly waitedMs: number;
-  /**
-   * A replica to use without load balancing, provided it can serve the read. Batching reads to one replica lets a
-   * single wake-up of its backend serve them all.
-   */
+  /** The replica to which a batch of other reads is about to be sent. If it can serve this read too, it is used without load balancing, so that its backend wakes up only once for the whole batch. */
   readonly batchReplicaId?: MemberId | null;
 }
 
@@ -44,10 +38,7 @@ export type RouteDecision =
    * flight.
    */
   | { readonly kind: 'wait-probe'; readonly probeId: number; readonly timeoutMs: number; readonly reason: RouteReason }
-  /**
-   * Wait until a replica's next position report satisfies the floor (earlier reports do not count), then choose again
-   * with `waitedMs` updated.
-   */
+  /** Wait until a new position report from any replica reaches `floor`, then choose again with `waitedMs` updated. Reports that arrived before the wait began do not end it. */
   | { readonly kind: 'wait-replay'; readonly floor: Floor; readonly timeoutMs: number; readonly reason: RouteReason }
   /** No server is available. Queue the statement until the topology or a replica's state changes. */
   | { readonly kind: 'hold'; readonly reason: RouteReason }

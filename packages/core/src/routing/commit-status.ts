@@ -1,10 +1,6 @@
 // Decides how to find the status of an in-doubt commit: one whose server was lost before it responded.
 //
-// The router knows the transaction ID, and pg_xact_status() on the current primary reports the status of that ID. But
-// if the transaction's WAL was lost in a failover or a crash, the ID may have been assigned to another transaction
-// since. Each promotion and restart therefore records an XID boundary, the first ID of which the server had no record.
-// An ID at or above the boundary was rolled back; for an ID below it, pg_xact_status() can be trusted. Without a
-// boundary the outcome is reported as unknown.
+// The router has the transaction ID, and pg_xact_status() on the current primary reports the status of that ID. But if the transaction's WAL was lost in a failover or a crash, the ID may have been assigned to another transaction since. Each promotion and restart therefore records an XID boundary: the first ID of which the server had no record. If the in-doubt ID is at or above the boundary, its transaction was rolled back. If the ID is below the boundary, pg_xact_status() can be trusted. Without a boundary, the outcome is reported as unknown.
 
 import type { PrimaryRestart } from '../cluster/state.ts';
 import type { Topology } from './topology.ts';
@@ -29,14 +25,14 @@ export interface ServerIncarnation {
 export interface InDoubtCommit {
   /** The transaction ID (xid8, in decimal). */
   readonly id: string;
-  /** The term and timeline of the primary to which the commit was sent. */
+  /** The election term and the timeline of the primary to which the commit was sent. */
   readonly term: number;
   readonly timeline: number;
-  /** The incarnation of the server to which the commit was sent, or null if unknown. */
+  /** The run of the server during which the commit was sent, or null if unknown. */
   readonly incarnation: ServerIncarnation | null;
 }
 
-/** The status of an in-doubt commit, or the next step to find it. `why` is a human-readable explanation. */
+/** The status of an in-doubt commit, or the next step to find it. `reason` is a human-readable explanation. */
 export type CommitStatusStep =
   | { readonly kind: 'rolled-back' }
   | { readonly kind: 'unknown'; readonly why: string }
@@ -55,10 +51,7 @@ const QUERY_STATUS: CommitStatusStep = { kind: 'ask' };
 const QUERY_SAME_PRIMARY: CommitStatusStep = { kind: 'ask-again' };
 const WAIT: CommitStatusStep = { kind: 'wait' };
 
-/**
- * Returns the status of an in-doubt commit if the XID boundaries already settle it, and otherwise the next step to find
- * it.
- */
+/** Returns the status of an in-doubt commit if the XID boundaries already determine it, and otherwise the next step to find it. */
 export function planCommitStatusCheck(
   commit: InDoubtCommit,
   topology: Topology,
@@ -84,10 +77,7 @@ export function planCommitStatusCheck(
   }
 }
 
-/**
- * Each timeline has exactly one primary, even if that primary was re-elected in a later term. If timelines are unknown,
- * the terms are compared instead.
- */
+/** Returns true if the commit was sent to the current primary. The timelines are compared, because a primary that is re-elected gets a new term but keeps its timeline. If the timelines are unknown (0), the terms are compared instead. */
 function isSamePrimary(commit: Pick<InDoubtCommit, 'term' | 'timeline'>, { primary, term }: Topology): boolean {
   const timeline = primary.kind === 'open' ? primary.server.timeline : 0;
   return timeline === commit.timeline && (timeline !== 0 || term === commit.term);
@@ -95,7 +85,8 @@ function isSamePrimary(commit: Pick<InDoubtCommit, 'term' | 'timeline'>, { prima
 
 /**
  * Plans the status check when the commit was sent to the server that is still the primary.
- * @param current The server's current incarnation.
+ *
+ * @param currentRun Identifies the server's current run, or null if unknown.
  * @param restart The server's last restart according to the topology.
  */
 export function planCommitStatusCheckOnSamePrimary(
@@ -105,7 +96,7 @@ export function planCommitStatusCheckOnSamePrimary(
 ): CommitStatusStep {
   if (incarnation === null)
     return { kind: 'unknown', why: 'the server had not told in time which of its lives this was' };
-  // A crash or restart loses unflushed WAL, and the lost transactions' IDs are assigned again.
+  // pg_xact_status() can be trusted only if the server has run without interruption. A crash or restart loses unflushed WAL, and the IDs of the lost transactions are assigned again.
   if (current?.startedAtMs === incarnation.startedAtMs)
     return current.statsResetAtMs === incarnation.statsResetAtMs
       ? QUERY_STATUS

@@ -1,5 +1,4 @@
-// Consistency tokens carry a session's floor to another session or process, which gives read-your-writes across
-// connections.
+// Consistency tokens carry a session's floor (the minimum LSN that its reads must see) to another session or process, which gives read-your-writes across connections.
 
 import { formatLsn, parseLsn } from '../cluster/lsn.ts';
 import type { Floor } from './floors.ts';

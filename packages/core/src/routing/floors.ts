@@ -29,7 +29,7 @@ export function currentTimeline(topology: Topology): number {
     : topology.primary.server.timeline || newestTimeline(topology);
 }
 
-/** Returns the newest timeline that any replica follows. Positions refer to it while there is no primary. */
+/** Returns the newest timeline that any replica follows. It stands in for the primary's timeline while there is no primary or the primary's timeline is unknown. */
 function newestTimeline(topology: Topology): number {
   let timeline = 0;
   for (const replica of topology.replicas) timeline = Math.max(timeline, replica.timeline);
@@ -39,10 +39,7 @@ function newestTimeline(topology: Topology): number {
 /**
  * Translates a floor to the primary's current timeline.
  *
- * WAL past the point where the floor's timeline forked is lost, so the floor is capped at the fork point. A timeline
- * missing from the history either never belonged to this cluster or is too old to be listed; to be safe it maps to the
- * newest fork point. A floor on a timeline newer than the topology's is returned unchanged, so only a server on that
- * timeline satisfies it.
+ * If a failover ended the floor's timeline, the WAL past the fork point is lost, so the floor is capped at the fork point. A timeline that is missing from the history either never belonged to this cluster or is too old to be listed. To be safe, such a floor becomes the newest fork point, or keeps its LSN if the history is empty. A floor on a timeline newer than the topology's is returned unchanged, so only a server on that timeline satisfies it.
  */
 export function mapFloorToCurrentTimeline(floor: Floor, topology: Topology): Floor {
   const current = currentTimeline(topology);
@@ -71,11 +68,7 @@ export function mergeFloors(a: Floor, b: Floor, topology: Topology): Floor {
   return { timeline: left.timeline, lsn: maxLsn(left.lsn, right.lsn) };
 }
 
-/**
- * Returns true if a server at `position` has all WAL up to `floor`. A server still on an older timeline has only the
- * WAL that its timeline shares with the floor's. If it has passed the fork point, it has diverged and satisfies no
- * floor.
- */
+/** Returns true if a server at `position` has all WAL up to `floor`. A server that is still on an older timeline qualifies only if the floor lies in the WAL that both timelines share. If that server has replayed past the fork point, it has diverged and satisfies no floor except the empty one (LSN 0). */
 export function satisfiesFloor(position: TimelinePosition, floor: Floor, topology: Topology): boolean {
   if (floor.lsn === 0n) return true;
   const fork = findForkPoint(position.timeline, topology);

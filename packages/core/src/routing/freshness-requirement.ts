@@ -1,5 +1,4 @@
-// Computes how fresh a server must be to serve a read, from the consistency level and from what the session and the
-// router have already seen.
+// Computes how fresh a server must be to serve a read, from the consistency level and from what the session and the router have already seen. The result is a floor: the minimum LSN that the read must see. Floors come from probes, which are queries for a server's current WAL position.
 
 import type { MemberId } from '../cluster/member.ts';
 import type { SessionCausality } from './causality.ts';
@@ -26,8 +25,7 @@ function applyReplicaProbeResult(session: SessionCausality, id: MemberId, view: 
   } else if (replica && nowMs - replica.observedAtMs <= view.policy.balance.maxSilenceMs) {
     return;
   } else {
-    // The replica was removed or is unresponsive, so its position will stay unknown. Use the primary's position, which
-    // is at least as far.
+    // The replica was removed or is unresponsive, so the position that the last read saw will stay unknown. Use the primary's position instead, which cannot be behind the replica's.
     session.primaryProbeId = nextProbeId(view.causality.probes);
   }
   session.replicaId = null;
@@ -40,20 +38,15 @@ function applyReplicaProbeResult(session: SessionCausality, id: MemberId, view: 
 export type FreshnessRequirement =
   | { readonly kind: 'floor'; readonly floor: Floor; readonly onlyReplica: MemberId | null }
   | { readonly kind: 'pending'; readonly probeId: number }
-  /**
-   * The consistency level cannot be provided: this is a standby cluster, which does not know its source's latest
-   * commits.
-   */
+  /** The consistency level cannot be provided. This is a standby cluster, which replicates from another cluster and cannot determine that cluster's latest commit. */
   | { readonly kind: 'impossible' };
 
 const NO_REQUIREMENT: FreshnessRequirement = { kind: 'floor', floor: NO_FLOOR, onlyReplica: null };
 
 /**
- * Returns the freshness that a read at this consistency level currently requires. As a side effect, it applies new
- * probe results to the session's floor.
+ * Returns the freshness that a read at this consistency level currently requires. As a side effect, it applies new probe results to the session's floor.
  *
- * `onlyReplica` is set while the position of the replica that served the session's last read is unknown, because any
- * other replica could be behind it.
+ * `requiredReplicaId` names the replica that served the session's last read, for as long as that replica's position is unknown. The read must not go to another replica, which could be further behind and return older data.
  */
 export function computeFreshnessRequirement(
   level: ConsistencyLevel,
@@ -65,10 +58,9 @@ export function computeFreshnessRequirement(
   if (getStandbySource(view.topology) !== null) return { kind: 'impossible' };
   applyProbeResults(session, view, nowMs);
   const router = view.causality;
-  // Another primary may have accepted writes by now, so the last known position is not a valid floor.
+  // The topology is out of date, so another primary may have accepted writes by now. The last known position of the primary is therefore not a valid floor.
   if (level.kind === 'strong' && view.topology.isStale) return { kind: 'pending', probeId: nextProbeId(router.probes) };
-  // The read need not see what other sessions commit while it waits, but it must always see what its own session has
-  // written and read.
+  // The barrier fixes the commits of other sessions that the read must see, so commits made while it waits do not delay it. The writes and reads of its own session always count, which is why the later of the two probes is used.
   const barrier = view.barrier ?? router;
   const probeId = level.kind === 'strong' ? Math.max(barrier.probeId, session.primaryProbeId) : session.primaryProbeId;
   if (!isProbeAnswered(router.probes, probeId)) return { kind: 'pending', probeId };

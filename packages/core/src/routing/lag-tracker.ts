@@ -50,25 +50,19 @@ export class LagTracker {
     return this.#samples.at(-1)?.lastMs ?? Number.NEGATIVE_INFINITY;
   }
 
-  /**
-   * Returns the lag for display: milliseconds since the primary was first seen past `replayed`, or 0 if it has not
-   * been.
-   */
+  /** Returns the lag for display: the milliseconds since the primary was first seen at a position past `replayedLsn`. Returns 0 if no sample is past it. */
   lagMs(replayed: Lsn, nowMs: number): number {
     const firstUnreplayed = this.#samples[this.#countReached(replayed)];
     return firstUnreplayed ? Math.max(0, Math.round(nowMs - firstUnreplayed.firstMs)) : 0;
   }
 
-  /**
-   * Returns an upper bound on staleness, for consistency guarantees: a read at `replayed` sees everything committed at
-   * least this many milliseconds ago. Infinity if unknown.
-   */
+  /** Returns an upper bound on staleness, for consistency guarantees: a read at `replayedLsn` sees everything committed at least this many milliseconds ago. Infinity if unknown. */
   ageMs(replayed: Lsn, nowMs: number): number {
     const lastReplayed = this.#samples[this.#countReached(replayed) - 1];
     return lastReplayed ? Math.max(0, nowMs - lastReplayed.lastMs) : Number.POSITIVE_INFINITY;
   }
 
-  /** Counts the samples at or before `replayed`, by binary search. */
+  /** Counts the samples at or before `replayedLsn`, by binary search. */
   #countReached(replayed: Lsn): number {
     let [low, high] = [0, this.#samples.length];
     while (low < high) {

@@ -1,5 +1,6 @@
-// Balances reads across replicas using the "power of two choices": draw two eligible replicas at random and use the one
-// with the shorter expected wait. Weights, zones, slow start and ejection adjust the draw.
+// Balances reads across replicas using the "power of two choices": draw two eligible replicas at random and use the one with the shorter expected wait. A replica is eligible if it is healthy and has replayed up to the read's floor (the minimum LSN that the read must see).
+//
+// Weights and zones adjust the draw, as do slow start (a new replica's share of reads ramps up gradually) and ejection (a failing or slow replica is excluded for a while).
 
 import type { MemberId } from '../cluster/member.ts';
 import { type ConsistencyLevel, EVENTUAL_CONSISTENCY } from './consistency-levels.ts';
@@ -16,11 +17,7 @@ const WAIT_TOLERANCE_FACTOR = 1.25;
 const LATENCY_FLOOR_MS = 0.5;
 /** The share of its normal reads that a new or readmitted replica gets at first. */
 const INITIAL_SLOW_START_SHARE = 0.1;
-/**
- * A replica that has been idle for this many times its latency, clamped to `TRIAL_AFTER_MS`, gets one trial read to
- * refresh the estimate. Otherwise one slow response (a cold cache, a long report) would keep it idle for as long as the
- * others can handle the load.
- */
+/** A replica gets one trial read, which refreshes its latency estimate, after it has been idle for this many times that estimate. The idle time is clamped to `TRIAL_IDLE_LIMITS_MS`. Without trial reads, one slow response (a cold cache, a long report) would keep the replica idle for as long as the others can handle the load. */
 const TRIAL_AFTER_LATENCIES = 50;
 const TRIAL_AFTER_MS = { min: 100, max: 1_000 } as const;
 /** Number of random draws before falling back to a linear scan of the candidates. */
@@ -43,12 +40,10 @@ interface PickContext {
 /**
  * Picks the replica for a read, or returns null if none can serve it.
  *
- * Weights determine how often a replica is drawn and how much load it can take. With zones, two replicas are drawn from
- * the router's zone and a third from the other zones. The third one's wait is multiplied by `zonePenalty`, so it gets
- * only the load that the local zone cannot handle.
- * @param onlyReplicaId If set, no other replica is considered.
- * @param batchReplicaId A replica already drawn for other reads in the same batch. It is used without a draw if it can
- *   serve this read.
+ * Weights determine how often a replica is drawn and how much load it can take. With zones, two replicas are drawn from the router's zone and a third from the other zones. The third one's wait is multiplied by `zonePenalty`, so it gets only the load that the local zone cannot handle.
+ *
+ * @param requiredReplicaId If set, no other replica is considered.
+ * @param batchReplicaId A replica already drawn for other reads in the same batch. It is used without a draw if it can serve this read.
  */
 export function pickReplica(
   view: RouterView,
@@ -70,10 +65,7 @@ function pickById(context: PickContext, id: MemberId | null): ReplicaState | nul
   return replica !== undefined && canServe(context, replica) ? replica : null;
 }
 
-/**
- * Returns any replica that is usable apart from its freshness and is able to catch up (not a delayed replica), or null
- * if there is none.
- */
+/** Returns any replica that could serve reads once it has caught up, or null if there is none. Delayed replicas do not count, because they stay behind on purpose. */
 export function findUsableReplica(view: RouterView, nowMs: number): ReplicaState | null {
   const mayBecomeFresh = ({ server }: ReplicaState): boolean => server.applyDelayMs === undefined;
   return (
@@ -84,9 +76,7 @@ export function findUsableReplica(view: RouterView, nowMs: number): ReplicaState
   );
 }
 
-/**
- * Picks a replica when all are ejected: the fresh enough one whose ejection ends first. Returns null if there is none.
- */
+/** Picks a replica when all replicas are ejected. Of those that are fresh enough, it returns the one whose ejection ends first, or null if none is fresh enough. */
 export function findLastResortReplica(
   view: RouterView,
   level: ConsistencyLevel,
@@ -116,7 +106,7 @@ export function isReplicaUsable(
   ejected: 'never-ejected' | 'even-ejected' = 'never-ejected',
 ): boolean {
   if (replica.replayPaused || replica.lagging || replica.server.weight <= 0) return false;
-  // A session that has not written has no floor to exclude a delayed replica, but would still not expect its old data.
+  // A delayed replica serves only `eventual` reads. The floor alone would not exclude it: a session that has not written yet has no floor, but still does not expect data that old.
   if (replica.server.applyDelayMs !== undefined && level.kind !== 'eventual') return false;
   if (nowMs < replica.ejectedUntilMs && ejected === 'never-ejected') return false;
   const sinceReportMs = nowMs - replica.observedAtMs;
@@ -185,7 +175,7 @@ function pickTrialCandidate(
 ): ReplicaState | null {
   if (first === null || second === null) return null;
   const due = isTrialDue(first, nowMs) ? first : isTrialDue(second, nowMs) ? second : null;
-  // Record the trial now: the response may take long, and one trial read at a time is enough.
+  // Record the trial when it is picked rather than when it completes. The response may take long, and the replica should get only one trial read in the meantime.
   if (due) due.triedAtMs = nowMs;
   return due;
 }

@@ -1,6 +1,4 @@
-// Numbers the probes (queries for a server's current WAL position) that the router sends. A probe's result covers
-// everything that happened before the probe was sent, so one probe in flight serves all sessions: anything that happens
-// now is covered by the next probe.
+// Numbers the probes (queries for a server's current WAL position) that the router sends. A probe's result is at or past every commit that completed before the probe was sent. Sessions therefore need no probes of their own: a session that commits notes the ID of the next probe, and all such sessions share that probe's result.
 
 /** Counts the probes sent to one server and answered by it. The functions in this file mutate it in place. */
 export interface ProbeCounters {

@@ -9,9 +9,9 @@ import type { Floor } from './floors.ts';
  * waits do not delay it further.
  */
 export interface ReadBarrier {
-  /** ID of the primary's probe whose result covers all commits before the read. */
+  /** ID of the probe (a query for the primary's WAL position) whose result covers all commits acknowledged before the read began. */
   readonly probeId: number;
-  /** That probe's result, or null until it arrives. */
+  /** The result of that probe, which is the minimum LSN that the read must see. Null until the result arrives. */
   floor: Floor | null;
 }
 
@@ -20,9 +20,6 @@ export interface ReadRequest {
   readonly preference: 'auto' | 'primary' | 'replica';
   readonly level: ConsistencyLevel;
   readonly waitedMs: number;
-  /**
-   * A server to which a batch of multiplexed reads is about to be written, in a packet that has space for this read
-   * too. Null if there is none.
-   */
+  /** The replica to which a batch of other multiplexed reads is about to be sent, if the batch's packet has room for this read too. Null otherwise. */
   readonly batchReplicaId: MemberId | null;
 }

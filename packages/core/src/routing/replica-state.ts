@@ -1,5 +1,4 @@
-// The router's state for each replica: replay position, lag, load, latency and health. The load balancer reads it; the
-// functions here update it and eject replicas that fail or are unusually slow.
+// The router's state for each replica: replay position, lag, load, latency and health. The load balancer reads it. The functions here update it and eject (temporarily exclude) replicas that fail or are unusually slow.
 
 import { lagBytes } from '../cluster/lsn.ts';
 import type { TimelinePosition } from './floors.ts';
@@ -63,7 +62,7 @@ export interface ReplicaState {
   replayPaused: boolean;
   /** True if the lag exceeds `maxLagMs` or `maxLagBytes`. */
   lagging: boolean;
-  /** Counts the probes for this replica's replay position. */
+  /** Counts the probes (queries for the replay position) sent to this replica. */
   readonly probes: ProbeCounters;
   /** Number of statements sent and not yet answered. */
   inFlight: number;
@@ -72,7 +71,7 @@ export interface ReplicaState {
    * and before the first it is 0.
    */
   latencyMs: number;
-  /** Number of responses behind `latencyMs`, capped at {@link WARMUP_RESPONSES}. */
+  /** Number of responses from which `latencyMs` was computed, capped at {@link WARMUP_RESPONSES}. */
   responseCount: number;
   lastFinishAtMs: number;
   /** When the replica last got a trial read to refresh its latency estimate. */
@@ -155,10 +154,7 @@ export function recordRequestStart(replica: ReplicaState): void {
   replica.inFlight++;
 }
 
-/**
- * Weights of the newest response in the moving average when responses arrive close together. Fast responses weigh more:
- * a slow server never responds quickly, but a fast server is sometimes slow (a long statement, a cold cache).
- */
+/** Weights of the newest response in the moving average when responses arrive close together. A response that is faster than the average weighs more than a slower one, because it is better evidence: a slow server never responds quickly, but a fast server is sometimes slow (a long statement, a cold cache). */
 const SLOWER_GAIN = 0.1;
 const FASTER_GAIN = 0.5;
 /**
@@ -167,11 +163,7 @@ const FASTER_GAIN = 0.5;
  */
 const LATENCY_HALF_LIFE_MS = 5_000;
 
-/**
- * The first responses come over new connections and from cold caches, so the latency counts as unknown until this many
- * have arrived. Rated by its first response alone, a replica would be skipped for as long as the others can handle the
- * load.
- */
+/** The latency counts as unknown until this many responses have arrived. The first responses are slow, because they come over new connections and from cold caches. If they counted, the replica would get no further reads for as long as the others can handle the load. */
 const WARMUP_RESPONSES = 4;
 
 /** Returns the replica's expected latency, or 0 if it is not known yet. */

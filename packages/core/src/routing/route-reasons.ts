@@ -50,10 +50,7 @@ const REASON_BY_DESCRIPTION: ReadonlyMap<string, RouteReason> = new Map<string, 
   [ROUTE_PRIMARY_DESCRIPTION, 'asked-for-primary'],
 ]);
 
-/**
- * The inverse of {@link describeRoute}. Any other description, such as `in a transaction` or a statement's
- * classification, explains why a statement needs the primary and maps to `write`.
- */
+/** The inverse of {@link describeRouteReason}. The router also uses other descriptions, such as `in a transaction` or a statement's classification. They all explain why a statement needs the primary, so they map to `write`. */
 export function parseRouteReason(description: string): RouteReason {
   return REASON_BY_DESCRIPTION.get(description) ?? 'write';
 }

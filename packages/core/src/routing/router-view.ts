@@ -56,7 +56,7 @@ export interface RouterView {
   /** The primary's entry among the candidates, or null if it does not share the reads. */
   readonly primary: ReplicaState | null;
   readonly causality: RouterCausality;
-  /** The barrier of the read being routed. If null, the read must see every commit acknowledged so far. */
+  /** The commits that the read being routed must see, fixed when that read began. If null, the read must see every commit acknowledged so far. */
   readonly barrier: ReadBarrier | null;
   readonly policy: ReadPolicy;
 }
@@ -65,7 +65,7 @@ export interface RouterViewInput {
   readonly topology: Topology;
   /** The states of the topology's replicas, which carry over from one view to the next. */
   readonly replicas: readonly ReplicaState[];
-  /** The primary's load state, from {@link primaryAsCandidate}. Needed only for `readsOnPrimary: share`. */
+  /** The primary's load state, from {@link newPrimaryReadCandidate}. Needed only for `readsOnPrimary: share`. */
   readonly primary: ReplicaState | null;
   readonly causality: RouterCausality;
   readonly policy: ReadPolicy;
@@ -88,10 +88,7 @@ export function buildRouterView(input: RouterViewInput): RouterView {
   return { topology, candidates, byId, localCount: local.length, maxWeight, primary, causality, barrier: null, policy };
 }
 
-/**
- * Returns a copy of the view for one read. It runs for every read, so the fields are copied one by one: a spread would
- * give the object a different hidden class.
- */
+/** Returns a copy of the view with the barrier of one read. This runs for every read, so the fields are copied one by one. A spread would give the copy a different V8 hidden class, which slows down the code that reads it. */
 export function withReadBarrier(view: RouterView, barrier: NonNullable<RouterView['barrier']>): RouterView {
   const { topology, candidates, byId, localCount, maxWeight, primary, causality, policy } = view;
   return { topology, candidates, byId, localCount, maxWeight, primary, causality, barrier, policy };
@@ -99,10 +96,7 @@ export function withReadBarrier(view: RouterView, barrier: NonNullable<RouterVie
 
 const MAX_LSN = 0xffff_ffff_ffff_ffffn;
 
-/**
- * Creates a state that lets the primary be picked like a replica that is always available and never stale. Reuse it
- * across views, because it tracks the primary's load.
- */
+/** Creates a state that lets the primary be picked like a replica that is always available and never stale. Keep the state when the view is rebuilt, because it tracks the primary's load. */
 export function primaryAsCandidate(server: RoutableServer, topology: Topology, nowMs: number): ReplicaState {
   const state = newReplicaState(server, nowMs, 'warm');
   state.position = { timeline: currentTimeline(topology), lsn: MAX_LSN };

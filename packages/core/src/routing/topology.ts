@@ -20,18 +20,12 @@ export interface RoutableServer {
   readonly applyDelayMs?: number;
 }
 
-/** Whether statements can be sent to the primary now (`open`), and if not, why. */
+/** Whether the primary accepts new statements now (`open`), and if not, why. */
 export type PrimaryState =
   | { readonly kind: 'open'; readonly server: RoutableServer }
-  /**
-   * Work is held because the primary's rule is not established yet, or because the primary restarted and its earlier
-   * commits are not yet confirmed.
-   */
+  /** The server runs as the primary, but the router queues all work for it. Its synchronous standbys have not yet confirmed the WAL from before its promotion or restart, so that WAL could still be lost. */
   | { readonly kind: 'unconfirmed'; readonly server: RoutableServer }
-  /**
-   * A switchover is draining the primary: open transactions may finish until `drainUntilMs` (on the router's monotonic
-   * clock), and new work is held.
-   */
+  /** The primary is being drained for a switchover or a planned restart. Open transactions may finish until `drainUntilMs` (on the router's monotonic clock), and new work is queued. */
   | { readonly kind: 'draining'; readonly server: RoutableServer; readonly drainUntilMs: number }
   /**
    * There is no primary.
@@ -56,32 +50,24 @@ export function getStandbySource({ primary }: Topology): string | null {
 
 /** The router's view of the cluster. It is immutable; every change produces a new value. */
 export interface Topology {
-  /** The current term. A primary connection opened in an older term must not be used again. */
+  /** The current term, a number that increases with each election. A primary connection opened in an older term must not be used again. */
   readonly term: number;
   readonly primary: PrimaryState;
   /** The replicas that follow this term's primary and may serve reads if they are fresh enough. */
   readonly replicas: readonly RoutableServer[];
-  /**
-   * Set if the topology has gone unconfirmed for too long. Another primary may be accepting writes, so `strong` reads
-   * are not served.
-   */
+  /** Set if the router has not been able to verify the topology for too long. Another primary may be accepting writes, so `strong` reads are not served. */
   readonly isStale?: true;
   /** Set if the primary's disk is full and no member can take over. Statements that need disk space are rejected. */
   readonly isFull?: true;
   /** Set if the previous primary was lost together with its agent, so no process is left to close its connections. */
   readonly isFormerLost?: true;
-  /** The XID boundary recorded at the last promotion; see `MemberReport`. Absent if unknown. */
+  /** The first transaction ID (xid8, in decimal) of which the primary had no record when it was promoted. Absent if unknown. */
   readonly xidBoundary?: string;
-  /** Set if the primary restarted during this term; see `MemberReport`. */
+  /** Set if the primary restarted during this term. `before` is the start time of the postmaster that exited. */
   readonly restart?: PrimaryRestart;
-  /**
-   * When the primary's postmaster started; see `MemberReport`. A change also reveals a restart for which no XID
-   * boundary was recorded.
-   */
+  /** When the primary's postmaster started. A change of this value reveals a restart even if `restart` was not reported. */
   readonly startedAtMs?: number;
-  /**
-   * The timeline whose primary is restarting. That primary may assign transaction IDs before its next report arrives.
-   */
+  /** The primary's timeline, set only while the primary is restarting. The restarted server may reuse transaction IDs before its next report shows the new start time. */
   readonly restartsOn?: number;
   /** The fork points of the primary's timeline: where each older timeline ended, newest last. */
   readonly history: readonly { readonly timeline: number; readonly endLsn: bigint }[];

@@ -1,4 +1,4 @@
-// A bounded, ordered queue of reads that wait for a replay position or a probe result.
+// A bounded, ordered queue of reads that wait for a replica's replay position or for the result of a probe (a query for the primary's WAL position).
 
 /** An entry that waits until `key` is reached. */
 export interface WaitQueueEntry<K, T> {
@@ -44,7 +44,7 @@ export class WaitQueue<K extends bigint | number, T> {
     return true;
   }
 
-  /** Removes and returns all waiters whose key is at most `reached`. */
+  /** Removes and returns all waiters whose key is at most `reachedKey`. */
   advance(reached: K): readonly WaitQueueEntry<K, T>[] {
     let count = 0;
     while (count < this.#waiters.length && (this.#waiters[count] as WaitQueueEntry<K, T>).key <= reached) count++;

@@ -4,25 +4,22 @@
 import type { PrimaryRestart } from '../cluster/state.ts';
 import type { Topology } from './topology.ts';
 
-/**
- * Number of failovers, and of restarts, to remember. The status of an in-doubt commit is checked soon after the loss or
- * never.
- */
+/** Number of failovers, and of restarts, to remember. Old entries are not needed, because the router checks an in-doubt commit soon after it has lost the commit's server. */
 const MAX_TIMELINES = 100;
 
-/** A start time later than that of any server to which a commit was sent. */
+/** Recorded as the start time of a primary that is restarting. It differs from the start time noted with any commit, so those commits are treated as sent before a restart. */
 const UNKNOWN_START_TIME = Number.POSITIVE_INFINITY;
 
 /**
- * What a transaction ID reveals about its commit. `gone`: it was rolled back, and the ID may now belong to another
- * transaction. `ask`: pg_xact_status() on the current primary is accurate. `unknown`: the boundary is not known.
+ * The result of comparing an in-doubt transaction's ID with an XID boundary.
+ *
+ * - `rolled-back`: the transaction was lost, and its ID may now belong to another transaction.
+ * - `query-status`: the ID was not reused, so pg_xact_status() on the current primary is accurate.
+ * - `unknown`: the boundary is not known.
  */
 export type XidClassification = 'gone' | 'ask' | 'unknown';
 
-/**
- * The XID boundary at which each timeline began (see `MemberReport`). If several failovers happen between a commit and
- * its status check, the boundary of the first one applies.
- */
+/** The XID boundary at which each timeline began, and the boundaries of the primaries' restarts. If several failovers happen between a commit and its status check, the boundary of the first one applies. */
 export class XidBoundaries {
   readonly #byTimeline = new Map<number, string>();
   /** The latest postmaster start time seen for each timeline's primary. */
@@ -49,15 +46,15 @@ export class XidBoundaries {
   }
 
   /**
-   * Classifies the ID against the restarts of the transaction's own primary, which may have reused IDs before the next
-   * primary saw them.
+   * Classifies the ID against the restarts of the primary that ran the transaction. That primary may have restarted and reused the ID before a failover, in which case the next primary has the other transaction's status under this ID.
+   *
    * @param serverStartedAtMs The postmaster start time when the commit was sent, or null if unknown.
    */
   classifyAfterRestarts(id: string, timeline: number, serverStartedAtMs: number | null): XidClassification {
     const first = this.#restarts.find(
       each => each.timeline === timeline && (serverStartedAtMs === null || each.before >= serverStartedAtMs),
     );
-    // An agent that was lost together with its server reports no restart, so compare start times instead.
+    // No restart was reported, but the agent may have been lost together with its server and so could not report one. A changed postmaster start time still reveals such a restart.
     if (first === undefined)
       return serverStartedAtMs === null ||
         (this.#lastStartedAtMs.get(timeline) ?? serverStartedAtMs) === serverStartedAtMs
@@ -67,7 +64,7 @@ export class XidBoundaries {
     return BigInt(id) >= BigInt(first.xidBoundary) ? 'gone' : 'ask';
   }
 
-  /** Returns the boundary at which the current history forked from this timeline, or null if it is unknown. */
+  /** Returns the XID boundary of the timeline that succeeded `timeline` in the current history, or null if it is unknown. */
   #findBoundaryAfter(timeline: number, { primary, history }: Topology): string | null {
     if (primary.kind === 'absent') return null;
     const timelines = [...history.map(fork => fork.timeline), primary.server.timeline];

@@ -461,10 +461,7 @@ interface JsonLeafSchema extends Partial<JsonObjectSchema> {
   readonly maximum?: number;
 }
 
-/**
- * Lists and maps default to empty. They are shown as an empty string, which means the same in a file and in the
- * environment.
- */
+/** Converts a default to a scalar for display. Lists and maps default to empty and are shown as an empty string, which is parsed as an empty list or map both in a file and in the environment. */
 function plainDefault(value: JsonLeafSchema['default']): SettingDescription['default'] {
   if (value === undefined || value === null) return null;
   return typeof value === 'object' ? '' : value;

@@ -1,5 +1,4 @@
-// The zod schema of the cluster state. It validates what is read from the store, and tolerates additions by newer
-// releases.
+// The zod schema of the cluster state. It validates the data read from the store, and tolerates additions by newer Understudy versions. The fields are documented in `cluster/state.ts`.
 
 import * as z from 'zod';
 import { APPLY_DELAY_MS_MAX } from '../cluster/member.ts';
@@ -18,21 +17,18 @@ const KNOWN_INTENTS: ReadonlySet<string> = new Set([
 
 const ackRule = { term, primary: memberId, cohort: z.array(memberId), acks: z.number().int().nonnegative() };
 
-/**
- * If `acks` exceeded the size of the cohort, no commit could be acknowledged and any set of voters could elect a
- * primary.
- */
+/** `acks` is the number of cohort members (synchronous standbys) that must acknowledge a commit. If it exceeded the size of the cohort, no commit could be acknowledged and any set of voters could elect a primary. */
 const isValidAckRule = ({ primary, cohort, acks }: AckRule): boolean =>
   !cohort.includes(primary) && acks <= cohort.length;
 const INVALID_RULE_MESSAGE = 'the cohort holds the primary, or fewer members than must acknowledge';
 
-/** Accepts any trigger. It is only displayed, and a newer release may have added values. */
+/** Accepts any election trigger, because a newer version may have added values, and an unknown one is only displayed. */
 const trigger = z
   .string()
   .min(1)
   .transform(text => text as ElectionTrigger);
 
-/** An intent of an unknown kind is kept for a member whose release supports it. */
+/** An intent (operator request) of an unknown kind is preserved for a member whose version supports it. */
 const unknownIntent = z
   .looseObject({ kind: z.string(), id: z.string(), fromTerm: term, atMs: z.number() })
   .refine(({ kind }) => !KNOWN_INTENTS.has(kind), 'an order of a known kind with wrong contents')
@@ -58,11 +54,7 @@ const standby = z.looseObject({
   sinceMs: z.number(),
 });
 
-/**
- * During a rolling upgrade, the state may have been written by a newer release. Unknown keys are therefore preserved
- * and written back with every change. A change that older releases must not ignore increments `schema` instead, and is
- * written only when all members support it.
- */
+/** During a rolling upgrade, the state may have been written by a newer version. Unknown keys are therefore preserved and written back with every change. A change that older versions must not ignore increments the state's `schema` field instead, and is written only when all members support it. */
 const schema = z.looseObject({
   schema: z.literal(1),
   name: z.string().min(1).max(63),

@@ -1,9 +1,9 @@
-// Formats the archive's status for the health banner.
+// Formats the status of the WAL archive for the health banner.
 
 import type { ArchiveStatus } from '../../../server/src/api/types.ts';
 import { formatClock, formatDuration } from './format.ts';
 
-/** Returns a short description of the recovery window, and a note on its end and the last test restore. */
+/** Returns a short description of the point-in-time recovery window, and a note on where the window ends and when a test restore last succeeded (`provenAtMs`). */
 export function summarizeArchive(
   { oldestAtMs, newestAtMs, provenAtMs, state }: ArchiveStatus,
   nowMs: number,

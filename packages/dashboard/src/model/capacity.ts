@@ -15,7 +15,7 @@ export interface ResourceUsage {
 const XID_WRAPAROUND_LIMIT = 2 ** 31;
 const DAY_MS = 86_400_000;
 
-/** Returns one entry per resource. Each shows the worst member, since one is enough to stop the cluster. */
+/** Returns one entry per resource. Per-member resources show the member with the highest usage, because that member reaches the limit first. Sessions that wait for a lock are summed over all members. */
 export function summarizeResources(
   { disk, members, certificates, etcd }: LoadResponse,
   nowMs: number,

@@ -1,8 +1,8 @@
-// Reconstructs each change of primary, with the duration of its phases, from the event log and the term history.
+// Reconstructs each change of primary, with the duration of its phases, from the event log and the history of terms (a term is the numbered period of one primary, as in Raft).
 
 import type { ClusterEvent, EventKind, TermRecord } from '@understudy/core/cluster';
 
-/** The phases of a change of primary, in order. */
+/** The phases of a change of primary, in order. The failure is detected, the members promise to take no more WAL from the old primary (`recruit`), a new primary is chosen and promoted, enough standbys flush WAL up to the promotion point (`establish`), and the router switches to the new primary. */
 const PHASES = ['detect', 'recruit', 'choose', 'promote', 'establish', 'switch'] as const;
 export type ElectionPhaseName = (typeof PHASES)[number];
 
@@ -33,7 +33,7 @@ export interface Election {
 /** The end time of each completed phase. */
 type Milestones = Readonly<Partial<Record<ElectionPhaseName, number>>>;
 
-/** A failure longer than this before an election is not considered its cause. */
+/** A failure that occurred more than this long before an election is not considered its cause. */
 const MAX_DETECTION_MS = 120_000;
 /** Maximum number of elections to show. */
 const ELECTIONS_MAX = 50;
@@ -47,10 +47,7 @@ const FAILURE_EVENTS: ReadonlySet<EventKind> = new Set([
 ]);
 const REQUEST_EVENTS: ReadonlySet<EventKind> = new Set(['switchover-requested', 'failover-requested']);
 
-/**
- * Returns all known changes of primary, newest first. The events provide more phases, and the history reaches further
- * back.
- */
+/** Returns the known changes of primary, newest first, up to `ELECTIONS_MAX`. Both sources are used, because the events have more detail and the history reaches further back. */
 export function buildElections(
   events: readonly ClusterEvent[],
   history: readonly TermRecord[] = [],
@@ -107,7 +104,7 @@ function electionFromEvents(
   const promised = events.findLast(
     e => e.kind === 'promised' && eventTerm(e) === term && elected !== undefined && e.id < elected.id,
   );
-  // A router that held statements reports releasing them. One that held none only reports the switch.
+  // A router that queued statements during the change logs `router-released`. A router that queued none logs only `router-switched`.
   const switched =
     first('router-switched') ??
     events.find(e => e.kind === 'router-released' && established !== undefined && e.id > established.id);
@@ -137,7 +134,7 @@ function electionFromEvents(
   };
 }
 
-/** Returns the term that an event belongs to. A member that promises a term is still in the previous one. */
+/** Returns the term that an event belongs to. A `promised` event is logged under the member's previous term, so the new term is taken from its `askedTerm` input. */
 function eventTerm(event: ClusterEvent): number | null {
   const { askedTerm } = event.inputs;
   return event.kind === 'promised' && typeof askedTerm === 'number' ? askedTerm : event.term;

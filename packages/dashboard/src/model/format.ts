@@ -37,7 +37,7 @@ export function formatCount(count: number): string {
   return Math.round(count).toLocaleString('en-US');
 }
 
-/** Formats a fraction between 0 and 1 as a percentage, and never rounds up to 100 %. */
+/** Formats a fraction between 0 and 1 as a percentage. A fraction below 1 is never rounded up to 100 %. */
 export function formatPercent(share: number): string {
   if (share > 0.99 && share < 1) return `${(Math.floor(share * 1000) / 10).toFixed(1)} %`;
   return `${Math.round(share * 100)} %`;
@@ -50,13 +50,13 @@ export function formatClock(atMs: number, precision: 'seconds' | 'milliseconds' 
   return precision === 'seconds' ? time : `${time}.${String(at.getMilliseconds()).padStart(3, '0')}`;
 }
 
-/** `n2`, `n2 and n3`, `n2, n3 and n4`. */
+/** Joins names as in a sentence: `n2`, `n2 and n3`, `n2, n3 and n4`. */
 export function formatList(names: readonly string[]): string {
   if (names.length < 2) return names[0] ?? '';
   return `${names.slice(0, -1).join(', ')} and ${names.at(-1)}`;
 }
 
-/** `1 replica`, `2 replicas`. */
+/** Formats a count with its noun: `1 replica`, `2 replicas`. */
 export function pluralize(count: number, noun: string): string {
   return `${formatCount(count)} ${noun}${count === 1 ? '' : 's'}`;
 }

@@ -5,7 +5,7 @@ import { formatClock, pluralize } from './format.ts';
 
 export type NoticeTone = 'good' | 'note' | 'warning' | 'danger';
 
-/** A message that the operator must not overlook. */
+/** A message in the health banner. */
 export interface HealthNotice {
   readonly tone: NoticeTone;
   readonly title: string;

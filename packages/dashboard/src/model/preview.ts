@@ -13,7 +13,7 @@ export interface OperationPreview {
   readonly tone: 'plain' | 'danger';
 }
 
-/** Combines the operation's labels with the API's dry run. `plan` is null until that has arrived. */
+/** Combines the operation's labels with the result of the API's dry run. `plan` is null until that result has arrived. */
 export function buildPreview(operation: DashboardOperation, plan: PlanResponse | null): OperationPreview {
   return { ...dialogLabels(operation), steps: plan?.steps ?? [], refusal: plan?.refusal ?? null };
 }

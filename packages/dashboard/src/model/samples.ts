@@ -24,7 +24,7 @@ export const SAMPLE_WINDOW_MS = 300_000;
 export const SAMPLES_MAX = 900;
 /** Minimum interval for computing a rate. Over a shorter one, polling jitter would dominate. */
 const RATE_SPAN_MS = 1900;
-/** No rate is computed over a longer gap, as after a suspended tab or an unreachable supervisor. */
+/** Maximum interval for computing a rate. Longer gaps between samples occur when the tab was suspended or the supervisor was unreachable. */
 const RATE_GAP_MAX_MS = 10_000;
 
 /** Appends a sample, and drops those that are too old or exceed the limit. */

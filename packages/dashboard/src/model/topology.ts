@@ -38,7 +38,7 @@ const ROUTER = { maxWidth: 620, height: 94, stackHeight: 152 } as const;
 const FAN_HEIGHT = 72;
 const WAL_HEIGHT = 56;
 const WAL_DEPTH = 32;
-/** Offset of an unusual WAL arrow from the shared path, so that both stay visible. */
+/** Offset of a WAL arrow that is drawn beside the path that the other WAL arrows share, so that both stay visible. */
 const SEPARATE_PATH_OFFSET = 9;
 const STACK = { left: 26, right: 22, fan: 40, gap: 34, maxWidth: 560 } as const;
 
@@ -104,10 +104,7 @@ export function statementArrow(layout: DiagramLayout, index: number, carries: 'w
   return { path, label: { x: round(to.x), y: to.y - 28 } };
 }
 
-/**
- * Returns the arrow from a replica's upstream to the replica. Healthy streams from the primary share one path
- * (`common`). Cascading, cloning and unhealthy ones are drawn beside it (`apart`).
- */
+/** Returns the arrow from a replica's upstream to the replica. `source` and `replica` are card indexes. Healthy streams from the primary use the `shared` route. Cascading, cloning and unhealthy streams use the `separate` route beside it. */
 export function walArrow(layout: DiagramLayout, source: number, replica: number, route: 'common' | 'apart'): Arrow {
   const from = layout.cards[source]!;
   const to = layout.cards[replica]!;

@@ -10,7 +10,7 @@ import * as store from './store.ts';
 const POLL_MS = 1000;
 /** A hidden page polls less often. */
 const POLL_HIDDEN_MS = 5000;
-/** An event implies a status change. This delay merges a burst of events into one request. */
+/** An event usually means that the status has changed, so a poll follows it. The poll waits this long, so that a burst of events causes only one request. */
 const POLL_AFTER_EVENT_MS = 40;
 const RECONNECT_MS = { min: 250, max: 4000 } as const;
 
@@ -18,7 +18,7 @@ const RECONNECT_MS = { min: 250, max: 4000 } as const;
 const LOAD_INTERVAL_MS = 15_000;
 const LOAD_RETRY_MS = 2000;
 
-/** Events after which the term history has changed. */
+/** Events after which the history of terms (one record per elected primary) must be fetched again. */
 const HISTORY_EVENTS: ReadonlySet<EventKind> = new Set([
   'primary-elected',
   'primary-promoted',

@@ -13,9 +13,7 @@ export const statementStats: Signal<ReadonlyMap<string, StatementStats>> = signa
   new Map(),
 );
 export const statementView: Signal<'each' | StatementStatsOrder> = signal<'each' | StatementStatsOrder>('each');
-/**
- * Null while not watching. `seen` counts all statements since the start, and `why` is the error that ended the stream.
- */
+/** Null while the user is not watching. `totalCount` counts all statements since watching began, sampled or not. `errorMessage` describes the error that ended the stream, if any. */
 export const statementWatch: Signal<{ readonly seen: number; readonly why: string | null } | null> = signal(null);
 
 let activeStream: AbortController | null = null;

@@ -10,9 +10,7 @@ import type { EventFilter } from '../model/events.ts';
 import type { ConnectionState } from '../model/notices.ts';
 import type { ChartSample } from '../model/samples.ts';
 
-/**
- * The open dialog; there is at most one. `next` is the operation to continue with once the user has entered the token.
- */
+/** The open dialog; there is at most one. The `unlock` dialog asks for the API token: `pendingOperation` continues once the user has entered it, and `reason` explains why the previous token was rejected. */
 export type OpenDialog =
   | { readonly kind: 'none' }
   | { readonly kind: 'unlock'; readonly next: DashboardOperation | null; readonly why: string | null }
@@ -21,11 +19,12 @@ export type OpenDialog =
 
 /** The latest status document, or null before the first one. */
 export const status: Signal<StatusDocument | null> = signal(null);
-/** Null until it has loaded, and if the supervisor's version does not provide it. */
+/** The cluster's resource usage. Null until it has been fetched, or if the supervisor is too old to provide it. */
 export const resourceLoad: Signal<LoadResponse | null> = signal(null);
 export const connectionState: Signal<ConnectionState> = signal<ConnectionState>({ kind: 'connecting' });
 export const samples: Signal<readonly ChartSample[]> = signal<readonly ChartSample[]>([]);
 export const events: Signal<readonly ClusterEvent[]> = signal<readonly ClusterEvent[]>([]);
+/** One record per term (the numbered period of one primary), oldest first. */
 export const history: Signal<readonly TermRecord[]> = signal<readonly TermRecord[]>([]);
 export const token: Signal<string | null> = signal(null);
 export const dialog: Signal<OpenDialog> = signal<OpenDialog>({ kind: 'none' });

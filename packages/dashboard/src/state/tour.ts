@@ -26,7 +26,7 @@ export const currentChapter: ReadonlySignal<TourChapter | null> = computed(() =>
 });
 
 const POLL_MS = 400;
-/** Counts how often the tour was opened, so that the polling loop of an earlier opening stops. */
+/** Counts how often the tour was opened. A polling loop stops when the count changes, so reopening the tour does not leave two loops running. */
 const openCount: Signal<number> = signal(0);
 
 /** Opens the tour and polls its state until it is closed. A late response does not reopen it. */
@@ -50,10 +50,7 @@ export async function playChapter(id: string, token: string): Promise<void> {
   await runTourRequest('POST', `tour/chapters/${id}`, token);
 }
 
-/**
- * Stops the blog's workload if it is running, and closes the tour. If stopping fails, the tour stays open once to show
- * the error.
- */
+/** Stops the tour's sample workload if it is running, and closes the tour. If the stop request fails, the tour stays open to show the error. */
 export async function closeTour(token: string | null): Promise<void> {
   tourFailure.value = null;
   if (tour.value?.state === 'on' && token !== null) await runTourRequest('DELETE', 'tour', token);

@@ -7,10 +7,10 @@ import { type ChartSample, toChartColumns } from '../model/samples.ts';
 import { samples, status } from '../state/store.ts';
 import { type ChartSeries, LineChart } from './line-chart.tsx';
 
-/** In CSS pixels. Reads and writes have separate plots, because reads can outnumber writes a hundredfold. */
+/** Chart heights in CSS pixels. Reads and writes have separate plots, because reads can outnumber writes a hundredfold. */
 const HEIGHTS = { lag: 176, reads: 88, writes: 66 } as const;
 
-/** Number of member colours. They repeat for further members. */
+/** Number of distinct member colours. The colours repeat if there are more members. */
 const MEMBER_COLORS = 8;
 
 const LAG_UNITS = {

@@ -67,9 +67,7 @@ export function ConfirmDialog({
   );
 }
 
-/**
- * Fetches the dry run, and again whenever the cluster changes. Returns `unknown` while it is loading or unavailable.
- */
+/** Fetches the operation's dry run, and fetches it again whenever the cluster changes. Returns `unknown` until the first response, and after a failed request. */
 function usePlan(operation: DashboardOperation, status: StatusDocument): PlanResponse | 'unknown' {
   const [plan, setPlan] = useState<PlanResponse | 'unknown'>('unknown');
   const { primary, term, verdict, paused, members } = status;

@@ -115,7 +115,7 @@ function Phases({ election, longestMs, isNewest }: ElectionEntryProps): JSX.Elem
   );
 }
 
-/** A switchover has no detection phase. In that time, sessions are drained and the primary shuts down. */
+/** Returns the label of a phase. A switchover has no failure to detect, so its first phase is labelled "Drain": sessions are drained and the primary shuts down. */
 function phaseLabel(name: ElectionPhaseName, { cause }: Election): string {
   return name === 'detect' && cause === 'switchover' ? 'Drain' : PHASE_LABELS[name][0];
 }

@@ -22,9 +22,9 @@ interface LineChartProps {
   /** The y axis extends at least this far, so that noise near zero looks flat. */
   readonly atLeast: number;
   readonly format: (value: number) => string;
-  /** Puts ticks at powers of two, because byte sizes look odd at multiples of 1000. */
+  /** Spaces the y axis ticks by a power of two, so that byte sizes are round numbers in kB and MB. */
   readonly binary?: boolean;
-  /** In CSS pixels, including the axis. */
+  /** The chart's height in CSS pixels, including the time axis. */
   readonly height: number;
 }
 

@@ -165,6 +165,7 @@ function Position({
   );
 }
 
+/** Shows whether the member is in the cohort (the synchronous standbys). On the primary's card, shows which standbys a commit waits for. */
 function CohortBadge({
   member,
   status,

@@ -17,7 +17,7 @@ export function Modal({ title, onClose, children }: ModalProps): JSX.Element {
     dialogElement.showModal();
     return () => dialogElement.close();
   }, []);
-  // The close event fires asynchronously. If another dialog has replaced this one by then, that one must stay open.
+  // The close event fires asynchronously, possibly after this dialog was unmounted and replaced. Calling `onClose` then would close the new dialog.
   const handleClose = (): void => {
     if (element.current) onClose();
   };

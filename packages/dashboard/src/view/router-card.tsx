@@ -9,7 +9,7 @@ import type { Rect } from '../model/topology.ts';
 import { Icon } from './icons.tsx';
 import { positionStyle } from './position.ts';
 
-/** Shows the router's address, its clients, its statement rates and the number of held statements. */
+/** Shows the router's address, its clients, its statement rates, and the number of statements that are "held" (queued until a primary or a fresh replica is available). */
 export function RouterCard({
   rect,
   status,

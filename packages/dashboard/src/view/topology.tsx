@@ -18,7 +18,7 @@ interface Flow {
   readonly key: string;
   readonly kind: 'writes' | 'reads' | 'wal' | 'copy';
   readonly arrow: Arrow;
-  /** A `still` arrow has no traffic and is drawn faint. A `broken` one cannot carry any. */
+  /** A `still` arrow has no traffic at the moment and is drawn faint. A `broken` arrow is a connection that is down. */
   readonly state: 'flowing' | 'still' | 'lagging' | 'broken';
   readonly label: string | null;
 }

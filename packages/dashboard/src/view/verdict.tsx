@@ -94,6 +94,7 @@ function ArchiveSummary({ archive }: { readonly archive: ArchiveStatus }): JSX.E
   );
 }
 
+/** Describes which standbys a commit waits for: `acks` of the members in `cohort` (the synchronous standbys). */
 function describeDurability({
   mode,
   acks,

@@ -4,24 +4,18 @@ import type { BackendConnection } from './connection.ts';
 import { StatementRefused } from './errors.ts';
 import { buildSettingsSql, SettingsSet } from './settings-set.ts';
 
-/**
- * Functions cache the plans of their statements, including the values of constants at planning time. '01/02/2020' is a
- * different day under another DateStyle.
- */
+/** PL/pgSQL and SQL functions cache the plans of their statements, and a plan contains constants as they were parsed under the settings of that time. For example, '01/02/2020' is a different day under another DateStyle. The plans must therefore be discarded when such settings change. */
 const DISCARD_PLANS = 'DISCARD PLANS';
 
 const INSUFFICIENT_PRIVILEGE = '42501';
 
-/** Discards the cached plans that functions made for a previous client. */
+/** Discards the plans that functions cached while a previous client used the connection. */
 export async function discardPlans(connection: BackendConnection): Promise<void> {
   await connection.query(DISCARD_PLANS);
   connection.hasStalePlans = false;
 }
 
-/**
- * Reapplies settings that the connection's own session has reset to the server's defaults. Cached plans are kept, as on
- * a plain server.
- */
+/** Reapplies `wanted` after the client that holds the connection has reset its settings to the server's defaults. Cached plans are not discarded, just as they would not be on a direct connection. */
 export async function restoreSettings(connection: BackendConnection, wanted: SettingsSet): Promise<void> {
   await connection.query(buildSettingsSql(connection.appliedSettings, wanted) ?? '');
   connection.appliedSettings = wanted;

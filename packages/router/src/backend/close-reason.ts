@@ -1,5 +1,4 @@
-// Records how a backend connection ended. Recovery uses this to decide whether a commit can have happened, and whether
-// one session or the whole server was lost.
+// Records how a backend connection ended. After a connection is lost, the router uses this to decide whether a transaction may have committed, and whether only one session or the whole server went down.
 
 import type { Socket } from 'node:net';
 import { readErrorFields } from '@understudy/wire';
@@ -10,10 +9,7 @@ import { readErrorFields } from '@understudy/wire';
  */
 export type NetworkPath = 'same-machine' | 'direct' | 'relayed';
 
-/**
- * Records which side closed a connection, whether the server gave a reason, and whether all of its output was read.
- * Together these show what the backend cannot have done.
- */
+/** Records which side closed a connection, whether the server gave a reason, and whether all of its output was read. Together these can show that the backend did not commit; see {@link receivedAllOutput}. */
 export class CloseReason {
   /** The network path to the backend, or null if it has not been determined yet. */
   networkPath: NetworkPath | null;
@@ -25,10 +21,7 @@ export class CloseReason {
   receivedCrashNotice = false;
   /** True if the router destroyed the connection. */
   closedByRouter = false;
-  /**
-   * `ended`: everything that the peer sent was read. `reset`: everything that had arrived before the peer reset the
-   * connection was read.
-   */
+  /** How the input ended, or null while unknown. `ended`: the peer closed the connection in an orderly way, and everything that it sent was read. `reset`: the peer reset the connection, and everything that had arrived before that was read. */
   #readState: 'ended' | 'reset' | null = null;
 
   constructor(networkPath: NetworkPath | null) {
@@ -40,10 +33,7 @@ export class CloseReason {
     return this.error !== null && this.fatalError === null && !this.receivedCrashNotice && !this.closedByRouter;
   }
 
-  /**
-   * True if the backend has exited and all its output was read. A backend sends the transaction ID before it commits,
-   * so a missing ID then means that there was no commit.
-   */
+  /** True if the backend has exited and all its output was read. The router queries a transaction's ID just before its COMMIT, and the backend sends the ID before it commits. So if this is true and no ID arrived, the transaction did not commit. */
   get receivedAllOutput(): boolean {
     if (this.error === null || this.closedByRouter) return false;
     // On the same machine no data is in transit, so everything that was sent has arrived.
@@ -61,7 +51,7 @@ export class CloseReason {
     if (error.syscall === 'read' && isReadBufferDrained(socket)) this.#readState ??= 'reset';
   }
 
-  /** Marks the output as complete, because nothing that the server does from now on can take effect. */
+  /** Treats the output received so far as complete, as after a connection reset. Call this only if nothing that the server does from now on can take effect. */
   ignoreFurtherOutput(): void {
     this.#readState = 'reset';
   }
@@ -74,19 +64,13 @@ export const isReadBufferDrained = (socket: Socket): boolean => !socket.isPaused
 const SESSION_TIMEOUT_CODES: ReadonlySet<string> = new Set(['57P05', '25P03', '25P04']);
 /** Sent both for pg_terminate_backend and for a shutdown of the whole server. */
 const ADMIN_SHUTDOWN = '57P01';
-/**
- * Matches the routine in which a backend detects that the postmaster has died (be-secure.c). Unlike the message text,
- * it is not localized.
- */
+/** Matches the routine field of the error that a backend raises when it finds that the postmaster has died (be-secure.c). Unlike the message text, the routine name is not localized. */
 const POSTMASTER_DEATH_ROUTINE = /Rsecure_(?:read|write)\0/;
 
-/**
- * Classifies a FATAL ErrorResponse by what it terminates: only this `session`, the whole `server`, or `either` if the
- * error does not show which.
- */
+/** Classifies a FATAL ErrorResponse by what it terminates: only this `session`, the whole `server`, or `session-or-server` if the error does not show which. */
 export function classifyFatalError(fatalError: Buffer): 'session' | 'server' | 'either' {
   const { code } = readErrorFields(fatalError);
   if (SESSION_TIMEOUT_CODES.has(code)) return 'session';
-  // Postmaster death must be recognized here, because a new server at the same address may already accept connections.
+  // For `session-or-server`, the caller pings the server to find out which. A ping would be misleading after the postmaster has died, because a restarted server may already accept connections at the same address. That case is therefore recognized from the error itself.
   return code === ADMIN_SHUTDOWN && !POSTMASTER_DEATH_ROUTINE.test(fatalError.toString('latin1')) ? 'either' : 'server';
 }

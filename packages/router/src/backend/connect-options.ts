@@ -22,10 +22,12 @@ export type BackendConnector = (
 
 export interface BackendConnectOptions {
   readonly address: ServerAddress;
+  /** The ID of the server in the topology. */
   readonly member: string;
   readonly role: 'primary' | 'replica';
-  /** The topology term in which the connection is opened. */
+  /** The term in which the connection is opened. The term is a number that increases with each change of primary. */
   readonly term: number;
+  /** The parameters of the startup message. */
   readonly parameters: ReadonlyMap<string, string>;
   readonly credential: ScramCredential;
   /** Null for an unencrypted connection. */

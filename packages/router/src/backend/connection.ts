@@ -1,5 +1,4 @@
-// One connection to a PostgreSQL backend. It logs in, splits the input into messages, matches them to pending responses
-// and passes the client's on to its current owner: a session, a lane or the pool.
+// One connection to a PostgreSQL backend. It logs in, splits the input into messages and matches each message to the request that it answers. Responses to internal queries are handled here. All others go to the connection's current owner: a session, the pool, or a lane (which multiplexes the reads of many clients on the connection).
 
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
@@ -37,10 +36,7 @@ import { WriteBuffer } from './write-buffer.ts';
 
 /** The current user of a connection. Its methods are called synchronously, in the order of the backend's messages. */
 export interface BackendConnectionOwner {
-  /**
-   * True if the owner represents one client, whose session must end when the server terminates its backend. Other
-   * owners just take another connection.
-   */
+  /** True if the owner is a single client's session. If the server terminates the backend (for example by pg_terminate_backend), that session must end too. Other owners just take another connection. */
   readonly isSession?: true;
   /** Called for each response message to a client message, or for a part of a row that spans chunks. */
   onResponse(
@@ -66,14 +62,14 @@ export interface OwningPool extends BackendConnectionOwner {
   readonly waitingCount: number;
   /** Number of checked-out connections. */
   readonly busyCount: number;
-  /** True if lanes should return a connection because clients are waiting. */
+  /** True if lanes should give a connection back to the pool, because sessions are waiting for one. */
   readonly lanesMustYield: boolean;
   /** Records that a lane has started (1) or ended (-1) on a connection of this pool. */
   adjustLaneCount(change: 1 | -1): void;
   /** True if clients are waiting for a connection to this server. */
   readonly isExhausted: boolean;
   release(connection: BackendConnection): void;
-  /** Called when a client uses currval() or lastval(), since other clients of the pool will probably do so too. */
+  /** Called when a client uses currval() or lastval(), since other clients of the pool will probably do so too. The pool then tries harder to give each session the connection that it used last. */
   enableSequenceAffinity(): void;
   readonly hasSequenceAffinity: boolean;
 }
@@ -108,8 +104,10 @@ const PREPENDED_RESPONSES: readonly PendingResponse[] = (['parse', 'bind', 'exec
  * A connection to a PostgreSQL backend, on which the router can interleave internal queries with a client's messages.
  */
 export class BackendConnection implements FrameHandler {
+  /** The ID of the server in the topology. */
   readonly member: string;
   readonly role: 'primary' | 'replica';
+  /** The term in which the connection was opened. The term is a number that increases with each change of primary. */
   readonly term: number;
   readonly address: ServerAddress;
   readonly pendingResponses: PendingResponses = new PendingResponses();
@@ -130,10 +128,7 @@ export class BackendConnection implements FrameHandler {
   /** True until the connection is first returned to its pool. */
   isNew = true;
   readonly openedAtMs: number = performance.now();
-  /**
-   * True until the current session gets its first response here. A termination before that was aimed at a previous user
-   * of the connection.
-   */
+  /** True from checkout until the session receives its first response on this connection. If the backend is terminated before that, the termination was aimed at a previous user of the connection. */
   awaitsFirstResponse = true;
   /** True if the connection has responded to a query since the current session checked it out. */
   isConfirmedAlive = false;
@@ -141,17 +136,11 @@ export class BackendConnection implements FrameHandler {
   lastSession: object | null = null;
   /** The session that may have used sequences here last. currval() and lastval() return its values. */
   sequenceOwner: SequenceOwner | null = null;
-  /**
-   * True if user code has run here. It may have changed settings that an audit cannot see (custom settings of
-   * extensions), which only RESET ALL reverts.
-   */
+  /** True if user-defined code has run here. Such code may have changed settings that the router cannot discover by querying the backend (custom settings of extensions). Only RESET ALL reverts those. */
   dirty = false;
   /** True if functions may have cached plans here under other settings than the current ones. */
   hasStalePlans = false;
-  /**
-   * The search path under which database code first ran here, where that matters. Null if none has run. `several` if it
-   * ran under more than one, which matches no session.
-   */
+  /** The search path under which server-side functions may first have run here, or null if the connection is unused. A function keeps the table types that it resolved on its first run, so the connection may not suit a session with another search path. The value becomes `several`, which matches no session, if the connection has been used with different paths in a database where that matters. */
   functionSearchPath: string | null = null;
   /** The only session that has used this connection, or null if there were none or several. */
   onlySession: object | null = null;
@@ -164,7 +153,7 @@ export class BackendConnection implements FrameHandler {
   /** True if the server or the network closed the connection for a reason that is not specific to this session. */
   closedUnexpectedly = false;
   readonly closeReason: CloseReason;
-  /** Identifies the server's run since its last start or crash. Null if it has not been queried yet. */
+  /** Identifies the current run of the server, which changes with every restart or crash recovery. Null if it has not been queried yet. */
   incarnation: ServerIncarnation | null = null;
   /** Called once when either side closes the connection. */
   onClosed: (() => void) | null = null;
@@ -178,16 +167,14 @@ export class BackendConnection implements FrameHandler {
   #login: { exchange: BackendLogin; done: (error: Error | null) => void } | null = null;
   readonly #tls: ServerTls | null;
   readonly #timeoutMs: number;
-  /**
-   * The serialized startup parameters. Default settings depend on them, and the search path can refer to the user name.
-   */
+  /** The serialized startup parameters. They are part of {@link nameResolutionKey}, because they determine the default settings and the user name, which the search path can refer to as `$user`. */
   readonly #identity: string;
   #resolutionScope: { readonly applied: SettingsSet; readonly name: string } | null = null;
   /** True while the socket is closed and a ping is determining whether the whole server is down. */
   #isClassifyingClose = false;
   #isMidRow = false;
   #lastResponse: PendingResponse | undefined;
-  /** Set by {@link expire}. Any further data from the server is discarded and closes the connection. */
+  /** Set by {@link abandonWithin}. While it is set, any further data from the server is discarded and this function is called to close the connection. */
   #onExpired: (() => void) | null = null;
 
   private constructor(request: BackendConnectOptions, socket: Socket) {
@@ -273,7 +260,7 @@ export class BackendConnection implements FrameHandler {
     }
   }
 
-  /** A key that is equal for connections that interpret the constants and names in a text in the same way. */
+  /** A key that is equal for two connections if they interpret the names and constants in an SQL text in the same way. */
   get resolutionScope(): string {
     const { appliedSettings } = this;
     if (this.#resolutionScope?.applied !== appliedSettings)
@@ -334,11 +321,7 @@ export class BackendConnection implements FrameHandler {
     return this.parameters.get('default_transaction_read_only') === 'on';
   }
 
-  /**
-   * Queues an internal statement in the same message group as the next messages. If it fails, the server skips the rest
-   * of the group, and the owner receives its error as their response. `sql` must be one of a few fixed texts, because
-   * its messages are cached.
-   */
+  /** Queues an internal statement ahead of the next messages, with no Sync in between. If the statement fails, the server skips those messages, and the owner receives the statement's error as their response. `sql` must be one of a few fixed texts, because its encoded messages are cached forever. */
   prependStatement(sql: string): void {
     let messages = prependedMessages.get(sql);
     if (messages === undefined) {
@@ -356,10 +339,7 @@ export class BackendConnection implements FrameHandler {
     if (item.kind === 'synthetic') this.#sendSyntheticResponses();
   }
 
-  /**
-   * Delivers synthetic responses once all earlier responses have arrived. In a failed transaction they are dropped,
-   * because the server will report an error instead.
-   */
+  /** Delivers synthetic responses (a ParseComplete that the router generates itself) once all earlier responses have arrived. In a failed transaction they are dropped, because the server will report an error instead. */
   #sendSyntheticResponses(): void {
     while (this.pendingResponses.takeSynthetic()) {
       if (this.status !== 'E')
@@ -375,11 +355,9 @@ export class BackendConnection implements FrameHandler {
   }
 
   /**
-   * Abandons the connection as soon as the server closes it or sends more data, or after `withinMs`. If the server
-   * closes it silently, {@link CloseReason.receivedAllOutput} shows what was not executed.
+   * Abandons the connection as soon as the server closes it or sends more data, or after `withinMs`. Waiting gives the server a chance to close the connection first, in which case {@link CloseReason.receivedAllOutput} can show that unanswered statements did not commit.
    *
-   * @param isObsolete Returns true if nothing that the server does from now on can take effect. Its output then counts
-   *   as complete.
+   * @param isObsolete Returns true if nothing that the server does from now on can take effect. The output received so far then counts as complete.
    */
   expire(reason: Error, withinMs: number, isObsolete: () => boolean): void {
     if (this.closeReason.error !== null || this.#onExpired !== null) return;
@@ -428,8 +406,7 @@ export class BackendConnection implements FrameHandler {
       case Backend.parameterStatus: {
         const { name, value } = backend.readParameterStatus(chunk, start, end);
         this.parameters = updateReportedParameters(this.parameters, [[name, value]]);
-        // Internal RESET and SET statements switch from one client's settings to another's. No client must see the
-        // intermediate values.
+        // Do not forward a change caused by an internal RESET or SET. Those statements switch the connection from one client's settings to another's, and no client must see the intermediate values.
         if (this.pendingResponses.head?.hidden !== true) this.owner?.onAsyncMessage(this, type, chunk, start, end);
         return;
       }
@@ -470,7 +447,7 @@ export class BackendConnection implements FrameHandler {
   }
 
   onPart(type: number, chunk: Buffer, start: number, end: number, last: boolean): void {
-    // The parts all belong to one message, which is counted only once against the pending responses.
+    // A large row arrives in several parts. It is one message, so the pending responses advance only on the last part.
     const head = this.pendingResponses.head;
     if (head === undefined) throw new ProtocolError('a row that nothing was sent for');
     this.#isMidRow = !last && !head.hidden;
@@ -478,10 +455,7 @@ export class BackendConnection implements FrameHandler {
     if (!head.hidden) this.owner?.onResponse(this, 'within', type, chunk, start, end);
   }
 
-  /**
-   * Handles the response to an internal message. Unless the message has its own error handler, an error goes to the
-   * client, whose statement is skipped because of it.
-   */
+  /** Handles the response to an internal message. An error goes to the message's own handler if it has one. Otherwise it goes to the client, because the error makes the server skip the client's statement. */
   #onInternalResponse(
     head: PendingResponse,
     progress: ResponseProgress,

@@ -9,10 +9,7 @@ import type { Address } from '@understudy/core/routing';
 
 /** Time of the last crash notice, by server address. */
 const crashNoticeTimes = new Map<string, number>();
-/**
- * Times at which connections closed without an error message, by server address. Several at once mean that the whole
- * server is down.
- */
+/** Times at which connections closed without an error message, by server address. If several close at once, the whole server went down, not a single backend. */
 const silentCloseTimes = new Map<string, number[]>();
 
 const MAX_ADDRESSES = 1_000;
@@ -40,11 +37,9 @@ export function recordSilentClose(server: Address): void {
 }
 
 /**
- * Resolves to true if the connection that closed silently at `atMs` (monotonic clock) belonged to a backend that
- * crashed.
+ * Resolves to true if the connection that closed without an error message at `closedAtMs` (monotonic clock) belonged to a backend that crashed.
  *
- * @param isReplaced Returns true if another primary is open. A failover takes longer than the delivery of crash
- *   notices, so none can still arrive.
+ * @param hasNewPrimary Returns true if another server now accepts writes as the primary. A failover takes longer than the delivery of crash notices, so there is then no point in waiting for one.
  */
 export async function didBackendCrash(server: Address, atMs: number, isReplaced: () => boolean): Promise<boolean> {
   const key = addressKey(server);
@@ -53,8 +48,7 @@ export async function didBackendCrash(server: Address, atMs: number, isReplaced:
     const silentCloses = (silentCloseTimes.get(key) ?? []).filter(
       other => Math.abs(other - atMs) < CRASH_WINDOW_MS,
     ).length;
-    // Ignore `isReplaced` on the first polls: a stalled router may not have read the notices on its other connections
-    // yet.
+    // Ignore `hasNewPrimary` on the first two polls. If this process was stalled, crash notices may still be waiting unread on its other connections.
     if (silentCloses > 1 || (polls > 1 && isReplaced()) || performance.now() - atMs > CRASH_WINDOW_MS) return false;
     await new Promise(resolve => setTimeout(resolve, POLL_INTERVAL_MS));
   }

@@ -2,10 +2,7 @@
 
 import type { PendingResponse } from './pending-responses.ts';
 
-/**
- * True if a notice belongs to a client message rather than an internal one. Most notices precede the response that they
- * belong to, but a duration is logged after it (check_log_duration in postgres.c).
- */
+/** True if a notice was caused by a client's message rather than an internal one. A notice normally belongs to the next response. The exception is a `duration:` log message, which the server sends after the response that it belongs to (check_log_duration in postgres.c). */
 export function isNoticeForClient(
   notice: Buffer,
   nextResponse: PendingResponse | undefined,

@@ -7,9 +7,8 @@ import { Deque } from './deque.ts';
 /**
  * The kind of message that a response belongs to.
  *
- * - `synthetic`: a response that the router sends in its turn, without contacting the server.
- * - `copy-end`: CopyDone or CopyFail. It has no response, and only separates the messages sent before it from those
- *   sent after it.
+ * - `synthetic`: a response that the router generates itself and delivers in the right order, without contacting the server.
+ * - `copy-end`: CopyDone or CopyFail. It has no response, and only separates the messages sent before it from those sent after it.
  */
 export type ResponseKind =
   | 'synthetic'
@@ -33,25 +32,22 @@ export interface PendingResponse {
    * the client's message.
    */
   readonly followsClientMessage?: true;
-  /**
-   * Called with true when the response is complete, or with false if the message failed, was skipped after an error, or
-   * the connection was lost. `done` is the number of completed statements of a simple Query.
-   */
+  /** Called with true when the response is complete, or with false if the message failed, was skipped after an error, or the connection was lost. `completedStatements` counts the statements of a simple Query that succeeded. */
   readonly settle: ((ok: boolean, done?: number) => void) | null;
-  /** Called before `settle` if the server never processed the message because an earlier one failed. */
+  /** Called before `onDone` if the server never processed the message because an earlier one failed, or if the connection was lost. */
   readonly onSkipped?: () => void;
   /** Collects the rows of an internal query. */
   readonly rows: (string | null)[][] | null;
-  /** Receives the response messages of a hidden message. */
+  /** Receives the response messages of an internal message. */
   readonly read?: (type: number, chunk: Buffer, start: number, end: number) => void;
   /**
    * For a client message that the router modified: maps each response message to the one that the client receives, or
    * to null to drop it.
    */
   readonly rewrite?: (frame: Buffer) => Buffer | null;
-  /** For a hidden message that is meant to fail: the error that the client receives instead. */
+  /** For an internal message that is meant to fail: the error that the client receives in place of the server's. */
   readonly failsWith?: Buffer;
-  /** Receives the error of a hidden message. If this is absent, the error goes to the client. */
+  /** Receives the error of an internal message. If this is absent, the error goes to the client. */
   readonly onError?: (why: ErrorFields) => void;
 }
 
@@ -95,16 +91,13 @@ export class PendingResponses {
   readonly #queue = new Deque<PendingResponse>();
   /** True while the server is in copy-in mode and no message that ends it has been sent. */
   #copyingIn = false;
-  /** Number of Syncs that the server ignored during a COPY. Their senders wait for the next ReadyForQuery. */
+  /** Number of Syncs that the server ignored because they arrived during a COPY. The requests that they ended are completed by the next ReadyForQuery instead. */
   #ignoredSyncs = 0;
   /** True if the running simple Query or function call has failed and its ReadyForQuery is outstanding. */
   #failed = false;
   /** Number of completed statements of the running simple Query. */
   #completedStatements = 0;
-  /**
-   * True if the current message group has failed and its Sync has not been sent yet. The server discards all messages
-   * until that Sync.
-   */
+  /** True if an extended-protocol message has failed and the next Sync has not been sent yet. The server discards all messages until that Sync. */
   #skipping = false;
   #total = 0;
 
@@ -136,10 +129,7 @@ export class PendingResponses {
     return last !== undefined && (last.kind === 'sync' || last.kind === 'query' || last.kind === 'function');
   }
 
-  /**
-   * True if the next message sent belongs to a COPY, or to the group of a COPY whose Sync was ignored. The server sends
-   * ReadyForQuery only after more messages.
-   */
+  /** True while a COPY FROM STDIN is unfinished: either its data has not ended, or the server ignored its Sync and no new one has been sent. The server sends no ReadyForQuery until it receives more messages. */
   get isMidCopy(): boolean {
     return this.#copyingIn || (this.#ignoredSyncs > 0 && !this.endsInReady);
   }
@@ -157,7 +147,7 @@ export class PendingResponses {
     else this.#queue.push(item);
   }
 
-  /** Expects a Sync that replaces one that the server ignored. */
+  /** Records that a new Sync was sent to make up for a Sync that the server ignored during a COPY. */
   expectIgnoredSync(): void {
     if (!this.#copyingIn && this.#ignoredSyncs > 0) this.#ignoredSyncs -= 1;
     this.expect(CLIENT_RESPONSES.sync);
@@ -179,7 +169,7 @@ export class PendingResponses {
 
   /** Records that CopyDone or CopyFail was sent. */
   copyEnded(): void {
-    // Outside a COPY the message has no effect, but a pending statement may still turn out to start one.
+    // Outside a COPY the server ignores this message. But a pending statement may still turn out to be a COPY, so mark the place in the queue where its data ends.
     if (!this.#copyingIn && this.#queue.size > 0) this.#queue.push(CLIENT_RESPONSES['copy-end']);
     this.#copyingIn = false;
   }
@@ -241,10 +231,7 @@ export class PendingResponses {
     this.#copyingIn = false;
   }
 
-  /**
-   * Handles CopyInResponse. The server reads the messages that were already sent in copy-in mode, up to the end of the
-   * data or the first message that is invalid in that mode.
-   */
+  /** Handles CopyInResponse. Messages that were already sent after the COPY statement reach the server in copy-in mode. It ignores Syncs among them, until the data ends or a message arrives that is invalid in that mode. */
   #beginCopy(): void {
     const [head, ...rest] = this.#queue.clear() as [PendingResponse, ...PendingResponse[]];
     const end = rest.findIndex(({ kind }) => kind !== 'sync' && kind !== 'synthetic');

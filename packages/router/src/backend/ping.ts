@@ -11,9 +11,9 @@ const NOT_ACCEPTING_CODES: ReadonlySet<string> = new Set(['57P01', '57P02', '57P
 const pendingPings = new Map<string, Promise<boolean>>();
 
 /**
- * Resolves to true if the server accepts new sessions. Sends a startup message and disconnects at the first response. A
- * server that is shutting down rejects new sessions before it terminates existing ones. Concurrent calls for one
- * address share a single attempt.
+ * Resolves to true if the server accepts new sessions. Sends a startup message and disconnects at the first response. Concurrent calls for one address share a single attempt.
+ *
+ * A server that is shutting down rejects new sessions before it terminates existing ones. A true result after a session was terminated therefore means that the server is not shutting down.
  */
 export function acceptsConnections(address: ServerAddress, tls: ServerTls | null, timeoutMs: number): Promise<boolean> {
   const name = `${address.host} ${address.port}`;

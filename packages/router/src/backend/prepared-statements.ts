@@ -1,5 +1,6 @@
-// Tracks which statements are prepared on each backend connection, and translates the router's statement names back to
-// the client's in errors and notices.
+// Tracks which statements are prepared on each backend connection, and translates the router's statement names back to the client's in errors and notices.
+//
+// A sync group is the run of extended-protocol messages up to a Sync. After an error, the server skips the rest of the group.
 
 import type { CachedStatement } from '@understudy/core/sql';
 import { type ErrorFields, errorResponse, Frontend, frontend, HEADER_BYTES } from '@understudy/wire';
@@ -13,10 +14,7 @@ export interface PreparedStatement {
   /** '' for the unnamed statement. */
   readonly clientName: string;
   readonly text: CachedQueryText;
-  /**
-   * The statement as a backend parsed it, which matches the description that the client received. Null if not known
-   * yet.
-   */
+  /** The backend-side statement whose parameter types and result columns match those that the client was given. Null until a backend has parsed the text. */
   backendStatement: BackendStatement | null;
   readonly sql: CachedStatement;
   /** The statement that already had this name when this one was parsed. PostgreSQL rejects that with 42P05. */
@@ -42,7 +40,7 @@ export function escapeUnknownStatementName(clientName: string): string {
 
 interface Entry {
   readonly statement: BackendStatement;
-  /** The message group (up to a Sync) in which the Parse was sent, or READY once the backend has confirmed it. */
+  /** The sync group in which the Parse was sent, or CONFIRMED once the backend has accepted it. */
   group: number;
   lastUse: number;
 }
@@ -50,8 +48,11 @@ interface Entry {
 const READY = -1;
 
 /**
- * The result of preparing a statement on a backend: it is `there`, it is `absent`, or `another` statement with a
- * different description now has its name.
+ * The result of preparing a statement on a backend.
+ *
+ * - `prepared`: the statement now exists there.
+ * - `absent`: the Parse failed or was skipped.
+ * - `mismatched`: a statement now exists under that name, but its description is not the expected one, so it must be closed.
  */
 export type PrepareOutcome = 'there' | 'absent' | 'another';
 
@@ -60,12 +61,9 @@ export class BackendStatementCache {
   /** State of the internal transaction ID query, or null if its Parse has not been sent. */
   #xidQuery: { isReady: boolean } | null = null;
   readonly #entries = new Map<number, Entry>();
-  /** The backend's unnamed statement and the group in which it was sent, or READY once the backend has confirmed it. */
+  /** The backend's unnamed statement, and the sync group in which its Parse was sent (CONFIRMED once the backend has accepted it). */
   #unnamed: { readonly statement: PreparedStatement; group: number } | null = null;
-  /**
-   * True if settings that affect parsing may differ from the known ones. No statements are shared until the transaction
-   * ends.
-   */
+  /** True if the transaction may have changed settings that affect parsing to values that the router does not know. No statements are shared until the transaction ends. */
   hasUnknownSettings = false;
   /**
    * True if names may resolve differently than in other sessions, because the transaction has changed the schema, the
@@ -80,7 +78,7 @@ export class BackendStatementCache {
   #group = 0;
   #useCounter = 0;
 
-  /** True if a text parsed here gives the same statement as on any connection with the same name resolution. */
+  /** True if parsing a text on this connection gives the same statement as on any other connection with the same settings, so that the result can be shared. */
   get canShareStatements(): boolean {
     return !this.hasUnknownSettings && !this.hasPrivateNameResolution && !this.hasTempObjects;
   }
@@ -111,10 +109,7 @@ export class BackendStatementCache {
     this.hasPrivateNameResolution = false;
   }
 
-  /**
-   * True if the next message can use the statement. An unconfirmed Parse counts only within its own group, because an
-   * earlier error in that group would skip it.
-   */
+  /** True if the next message can use the statement. A Parse that the backend has not confirmed yet counts only within its own sync group. If that Parse fails or is skipped, the rest of its group is skipped too, but a later group would run without the statement. */
   has(statement: BackendStatement): boolean {
     const entry = this.#entries.get(statement.id);
     if (entry === undefined || (entry.group !== READY && entry.group !== this.#group)) return false;
@@ -128,10 +123,7 @@ export class BackendStatementCache {
     return unnamed?.statement === statement && (unnamed.group === READY || unnamed.group === this.#group);
   }
 
-  /**
-   * Records that the statement is being parsed as the unnamed statement. Call the returned function with the outcome: a
-   * skipped Parse leaves another client's statement in place.
-   */
+  /** Records that the statement is being parsed as the unnamed statement. Call the returned function with the outcome. If the Parse was skipped, the backend may still hold another client's unnamed statement, which must not be used. */
   setUnnamed(statement: PreparedStatement): (ok: boolean) => void {
     const unnamed = { statement, group: this.#group };
     this.#unnamed = unnamed;
@@ -169,7 +161,7 @@ export class BackendStatementCache {
     this.#unnamed = null;
   }
 
-  /** Starts a new message group. Call this after sending a Sync, or a message that needs none. */
+  /** Starts a new sync group. Call this after sending a Sync, or a message that needs none, such as a simple Query. */
   endGroup(): void {
     this.#group += 1;
   }
@@ -213,14 +205,11 @@ const BACKEND_NAME_PATTERN = new RegExp(`"(?:${STATEMENT_NAME_PREFIX}\\d+)?"`);
 /** The messages of a request, with the statements that they refer to. */
 type StatementMessages = readonly { readonly type: number; readonly statement: PreparedStatement | null }[];
 
-/**
- * Returns the ErrorResponse with the client's statement name in place of the backend's, or null if nothing needs to
- * change. `bound` is the number of Binds that succeeded before the error.
- */
+/** Returns the ErrorResponse with the client's statement name in place of the backend's, or null if nothing needs to change. `successfulBinds` is the number of Binds that succeeded before the error. */
 export function restoreNamesInError(fields: ErrorFields, messages: StatementMessages, bound = 0): Buffer | null {
   const failedStatement =
     fields.code === '08P01' ? messages.filter(({ type }) => type === Frontend.bind)[bound]?.statement : null;
-  // The statement may be unnamed on the backend.
+  // On the backend the statement may be the unnamed one, so the pattern also matches an empty name.
   if (failedStatement)
     return errorResponse({
       ...fields,
@@ -237,10 +226,7 @@ export function restoreNamesInError(fields: ErrorFields, messages: StatementMess
   return errorResponse({ ...fields, message });
 }
 
-/**
- * Several client names can map to one backend name, so select the messages that can have caused the error: a
- * conflicting Parse for 42P05, and a Bind for 08P01.
- */
+/** Returns a filter for the messages that can have caused an error: a conflicting Parse for 42P05, and a Bind for 08P01. This narrows down the client's name, since several client names can map to one backend name. */
 function candidateFilter(code: string): (message: StatementMessages[number]) => boolean {
   if (code === '42P05') return ({ statement }) => statement !== null && statement.conflictsWith !== null;
   return ({ type }) => code !== '08P01' || type === Frontend.bind;

@@ -1,15 +1,10 @@
-// Caches the query texts of Parse messages for one database, with their classification and the statements that backends
-// made of them. This lets clients share prepared statements, and lets the router complete a repeated Parse without a
-// round trip.
+// Caches the query texts of Parse messages for one database. Each entry holds the text's classification and the prepared statements that backends created from it. This lets clients share prepared statements, and lets the router answer a repeated Parse without a round trip.
 
 import type { CachedStatement, SqlClassifier } from '@understudy/core/sql';
 import { frontend } from '@understudy/wire';
 import { isSameDescription, type StatementDescription } from './statement-description.ts';
 
-/**
- * Prefix of the router's statement names on backends. A client that uses such a name gets the usual error for an
- * unknown statement.
- */
+/** Prefix of the statement names that the router uses on backends. A client cannot reach these statements: if it uses such a name, it gets the usual error for an unknown statement. */
 export const STATEMENT_NAME_PREFIX = 'understudy_';
 /** Limits of the cache: the number of texts, and the size of one. Longer texts are rarely sent twice. */
 const MAX_TEXTS = 10_000;
@@ -31,16 +26,13 @@ const MAX_PARSE_RESULTS = 64;
  */
 export const PARSE_RESULT_TTL_MS = 100;
 
-/**
- * A text as parsed by a backend. Clients that received the same description share the instance and its backend name. It
- * can be prepared again on any backend, where it either gets the same parameter types or fails.
- */
+/** A prepared statement as it exists on backends, under a name chosen by the router. All clients that received the same description (parameter types and result columns) for a text share one instance. It can be prepared again on any backend, where it either gets the same parameter types or fails. */
 export class BackendStatement {
   /** Unique within the process. */
   readonly id: number;
   readonly serverName: string;
   readonly text: CachedQueryText;
-  /** A key for the settings under which the text is parsed. Statements are shared only within one scope. */
+  /** A key for the settings that affect parsing. A statement is shared only between sessions with the same key. */
   readonly scope: string;
   /** Null if no backend has parsed it yet. */
   description: StatementDescription | null;
@@ -85,26 +77,26 @@ interface ParseResult {
   readonly atMs: number;
 }
 
-/** The text of a Parse message, with its classification and the statements made from it. */
+/** The text of a Parse message, with its classification and the prepared statements created from it. */
 export interface CachedQueryText {
   /** The part of the Parse message after the name: the text, then the parameter types that the client specified. */
   readonly tail: Buffer;
-  /** Length of the text in `tail`, including its terminating zero byte. */
+  /** Length of the text in `textAndParameterTypes`, including its terminating zero byte. */
   readonly textBytes: number;
   readonly hash: number;
   sql: CachedStatement;
-  /** The classifier generation that produced `sql`. */
+  /** The classifier's generation when `classification` was computed. The text is classified again once that changes. */
   generation: number;
   /** True if the text has a constant that depends on the time of parsing, such as `'today'::date`. */
   readonly hasTimeLiteral: boolean;
-  /** True for FETCH and EXECUTE, which keep the columns of the cursor or statement that had the name at parse time. */
+  /** True for FETCH and EXECUTE. Their result columns are those of the cursor or prepared statement that they name, and are fixed at parse time. That name may later refer to something else, so such a text cannot be reused. */
   readonly borrowsColumns: boolean;
   /** Number of times that the text was received. */
   uses: number;
-  /** The epoch to which `statements` and `parseResults` belong. See {@link QueryTextCache.invalidateStatements}. */
+  /** The value of the cache's epoch counter when `statements` and `parseResults` were filled. Both are discarded when {@link QueryTextCache.invalidateStatements} has advanced the counter. */
   epoch: number;
   readonly statements: BackendStatement[];
-  /** The latest parse result for each resolution scope. */
+  /** The latest parse result for each name resolution key (the user, search path, role and parser settings of a connection). */
   readonly parseResults: Map<string, ParseResult>;
 }
 
@@ -128,10 +120,7 @@ export class QueryTextCache {
   #catalogVersion = 0;
   #epoch = 0;
 
-  /**
-   * @param isSharingDisabled Returns true if prepared statements must not be reused, because plans may hold values from
-   *   the time of planning (see `CatalogSnapshot`) or differ in ways that a description does not show.
-   */
+  /** @param isSharingDisabled Returns true if prepared statements must not be reused in this database. That is the case if a plan may embed session-specific values (see `CatalogSnapshot`), or if statements can differ in ways that their descriptions do not show. */
   constructor(
     classifier: SqlClassifier,
     nextId: () => number,
@@ -144,10 +133,7 @@ export class QueryTextCache {
     this.counts = counts;
   }
 
-  /**
-   * Returns the entry for the part of a Parse message after the name, `chunk[start, end)`, whose SQL ends at `textEnd`.
-   * Creates the entry if necessary.
-   */
+  /** Returns the entry for `chunk[start, end)`, which is the part of a Parse message after the statement name. The SQL text ends at `textEnd`. Creates the entry if necessary. */
   find(chunk: Buffer, start: number, textEnd: number, end: number): CachedQueryText {
     if (end - start > MAX_TEXT_BYTES) return this.#createEntry(chunk, start, textEnd, end, 0);
     const hash = fnv1a(chunk, start, end);
@@ -167,7 +153,7 @@ export class QueryTextCache {
     return entry;
   }
 
-  /** Like {@link find}, for a text that only the server can decode. The entry is neither cached nor shared. */
+  /** Like {@link getOrCreate}, for a text that only the server can decode. The entry is neither cached nor shared. */
   createOpaque(chunk: Buffer, start: number, textEnd: number, end: number): CachedQueryText {
     return this.#createEntry(
       chunk,
@@ -216,10 +202,7 @@ export class QueryTextCache {
     return !hasTimeLiteral && !borrowsColumns && !this.#isSharingDisabled();
   }
 
-  /**
-   * Returns the statement that a backend recently made of the text, if that result is still valid. Otherwise returns
-   * null.
-   */
+  /** Returns the statement that resulted when a backend recently parsed the text, or null if there is no such result or it is no longer valid. */
   findRecentParse(text: CachedQueryText, resolutionScope: string, nowMs: number): BackendStatement | null {
     const result = text.parseResults.get(resolutionScope);
     return result !== undefined &&
@@ -237,10 +220,7 @@ export class QueryTextCache {
     return text.statements.find(s => s.scope === scope) ?? this.#addShared(this.createPrivateStatement(text, scope));
   }
 
-  /**
-   * Records that a backend parsed the text with this description, and returns the matching statement. `sent` is the
-   * state at the time that the Parse was sent, or null if the result must not be shared.
-   */
+  /** Records that a backend parsed the text with this description, and returns the matching statement. `stateWhenSent` describes the moment at which the Parse was sent. Pass null if the result must not be shared. */
   recordParse(
     text: CachedQueryText,
     description: StatementDescription,
@@ -310,7 +290,7 @@ export class QueryTextCache {
     };
   }
 
-  /** The cache has two generations. When the young one is full, texts that were not used during it are evicted. */
+  /** Approximates LRU eviction with two maps. When `#recentTexts` is full, it replaces `#olderTexts`. That evicts the texts that have not been used since the previous replacement. */
   #insert(text: CachedQueryText): void {
     if (this.#young.size >= MAX_TEXTS / 2 || this.#youngBytes >= MAX_TOTAL_BYTES / 2) {
       this.#old = this.#young;

@@ -11,10 +11,7 @@ const interned = new Map<string, ReportedParameters>();
 
 export const NO_REPORTED_PARAMETERS: ReportedParameters = new Map();
 
-/**
- * Returns `before` with the changes applied, as the same object for equal content. `in_hot_standby` is always `off`,
- * because a client of the router can always write.
- */
+/** Returns `current` with the changes applied. The result is interned, so equal sets are normally the same object. `in_hot_standby` is always stored as `off`, because a client of the router can write even if its last statement ran on a replica. */
 export function updateReportedParameters(
   before: ReportedParameters,
   changes: Iterable<readonly [name: string, value: string]>,

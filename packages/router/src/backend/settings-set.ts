@@ -2,10 +2,7 @@
 
 import { isParserSetting, isRoleSetting } from '@understudy/core/sql';
 
-/**
- * Settings that determine how names are resolved. PostgreSQL checks them again at execution, but a statement keeps the
- * parameter types that it was parsed with.
- */
+/** Settings that determine how names are resolved. If they change, PostgreSQL resolves the names of a prepared statement again at execution, but the statement keeps the parameter types that it was first parsed with. */
 const NAME_RESOLUTION_SETTINGS: ReadonlySet<string> = new Set(['search_path', 'role', 'session_authorization']);
 
 /** Maximum number of interned sets. Interning lets clients with equal settings share one object. */
@@ -27,9 +24,7 @@ export class SettingsSet {
    * can depend.
    */
   readonly parseScope: string;
-  /**
-   * True if the client receives the server's log messages, which reveal the protocol messages that carried a statement.
-   */
+  /** True if `client_min_messages` is low enough for the client to receive the server's log messages. Those messages would reveal how the router rewrote the client's protocol messages. */
   readonly receivesLogMessages: boolean;
   /** The part of the signature that affects how the constants and names of a new statement are resolved. */
   readonly resolutionScope: string;
@@ -87,16 +82,10 @@ export function affectsNameResolution(name: string): boolean {
   return NAME_RESOLUTION_SETTINGS.has(name);
 }
 
-/**
- * These settings determine what may be set at all, so they are reset first and set last. Setting session_authorization
- * also changes the role.
- */
+/** These settings determine which privileges apply when other settings are changed, so they are reset first and normally set last. The order matters, because setting session_authorization also changes the role. */
 const IDENTITY_SETTINGS = ['session_authorization', 'role'] as const;
 
-/**
- * Settings whose value can specify one part and leave the rest unchanged. For example, `ISO`, which JDBC sends at
- * login, keeps the order of day and month.
- */
+/** Settings with several components, where setting one component leaves the others unchanged. For example, the DateStyle `ISO`, which JDBC sends at login, keeps the current order of day and month. Such a setting must be reset before it gets a new value. */
 const PARTIAL_VALUE_SETTINGS: ReadonlySet<string> = new Set(['datestyle']);
 
 /** Quotes text as an SQL string literal that contains only ASCII characters. */

@@ -24,10 +24,7 @@ export function isSameDescription(a: StatementDescription, b: StatementDescripti
 const NO_PARAMETERS: Buffer = Buffer.alloc(2);
 const COLUMN_FIXED_BYTES = 18;
 
-/**
- * Returns the pending response for an internal Describe that follows a Parse. `onDescription` is called once, with null
- * if the Describe failed or was skipped.
- */
+/** Returns the pending-response entry for an internal Describe that follows a Parse. The first argument is the entry of that Parse. `onDescription` is called once, with null if the Describe failed or was skipped. */
 export function expectDescription(
   { onError, hidden }: Pick<PendingResponse, 'onError' | 'hidden'>,
   onDescription: (description: StatementDescription | null) => void,

@@ -5,10 +5,7 @@ import { connect, createSecureContext, type SecureContext, type TLSSocket } from
 import { SSL_REQUEST } from '@understudy/wire';
 import { readNextChunk } from './socket.ts';
 
-/**
- * The router's TLS material for connections to servers, in PEM: the cluster's CA certificate, and the router's own
- * certificate and key.
- */
+/** The certificates and key for the router's connections to servers, in PEM: the cluster's CA certificate, and the router's own certificate and key. */
 export interface ServerTls {
   readonly ca: string;
   readonly cert: string;

@@ -1,5 +1,4 @@
-// Internal queries that make it possible to resolve an in-doubt commit: the ID of the open transaction, and the
-// backend's view of the connection.
+// Internal queries that make it possible to resolve an in-doubt commit. One fetches the ID of the open transaction. The other fetches the connection info: the client address that the server sees, which reveals a proxy in between, and timestamps that reveal a later restart of the server.
 
 import { frontend } from '@understudy/wire';
 import type { NetworkPath } from './close-reason.ts';
@@ -9,10 +8,7 @@ import { STATEMENT_NAME_PREFIX } from './query-text-cache.ts';
 
 /** Returns the transaction's ID, or null if it has none. */
 const XID_QUERY = encodeQuery('transaction_id', 'SELECT pg_catalog.pg_current_xact_id_if_assigned()');
-/**
- * The client address and port as the server sees them, and two timestamps that identify the server's incarnation. The
- * start time is computed as in the agent's observation of the server. Parsed by {@link recordPeerInfo}.
- */
+/** The client address and port as the server sees them, and two timestamps that change when the server restarts or recovers from a crash. The start time is computed in the same way as in the agent's own query of the server, so that the two can be compared. Parsed by {@link recordConnectionInfo}. */
 export const PEER_INFO_COLUMNS = `pg_catalog.host(pg_catalog.inet_client_addr()), pg_catalog.inet_client_port(),
      (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) OPERATOR(pg_catalog.*) 1000)::pg_catalog.int8,
      (extract(epoch FROM pg_catalog.pg_stat_get_bgwriter_stat_reset_time()) OPERATOR(pg_catalog.*) 1000)::pg_catalog.int8`;
@@ -20,16 +16,16 @@ const PEER_INFO_QUERY = encodeQuery('peer', `SELECT ${PEER_INFO_COLUMNS}`);
 
 interface EncodedQuery {
   readonly prepare: Buffer;
-  /** Uses the unnamed portal. For when the transaction ends next, which destroys that portal anyway. */
+  /** Runs the query in the unnamed portal. Used when the transaction is about to end, which destroys that portal anyway. */
   readonly run: Buffer;
-  /** Uses a named portal. For when the client may still be using the unnamed one. */
+  /** Runs the query in a named portal. Used when the client may still need the unnamed portal. */
   readonly runInNamedPortal: Buffer;
 }
 
 function encodeQuery(suffix: string, sql: string): EncodedQuery {
   const name = `${STATEMENT_NAME_PREFIX}${suffix}`;
   return {
-    // The Close frees the name, whatever the outcome of an earlier attempt.
+    // Close the statement first, so that the Parse succeeds whether or not an earlier attempt left it prepared.
     prepare: Buffer.concat([frontend.close({ kind: 'statement', name }), frontend.parse(name, sql)]),
     run: Buffer.concat([frontend.bind('', name), frontend.execute()]),
     runInNamedPortal: Buffer.concat([
@@ -49,10 +45,9 @@ const BIND = hidden('bind');
 const CLOSE = hidden('close');
 
 /**
- * Queries the ID of the open transaction, in the same message group as the next messages. `onResult` receives the ID
- * (xid8, in decimal), or null if the transaction has written nothing. It is not called if the connection is lost first.
+ * Queries the ID of the open transaction, ahead of the next messages and with no Sync in between. `onResult` receives the ID (xid8, in decimal), or null if the transaction has written nothing. It is not called if the query fails or the connection is lost first.
  *
- * With `at-once`, the server flushes the result before it processes the following messages, which may include a commit.
+ * With `flush-immediately`, the server sends the result before it processes the following messages, which may include a commit. With `with-next-response`, the result arrives together with the response to those messages.
  */
 export function requestTransactionId(
   connection: BackendConnection,
@@ -68,16 +63,13 @@ export function requestTransactionId(
   else connection.expect(CLOSE);
 }
 
-/** Stores the result of {@link PEER_INFO_COLUMNS} on the connection. */
+/** Stores the result of {@link CONNECTION_INFO_COLUMNS} on the connection. */
 export function recordPeerInfo(connection: BackendConnection, row: readonly (string | null)[] | undefined): void {
   connection.closeReason.networkPath ??= classifyNetworkPath(row, connection);
   connection.incarnation = { startedAtMs: Number(row?.[2]), statsResetAtMs: Number(row?.[3]) };
 }
 
-/**
- * Queries the peer information, once per connection. The server flushes the result before it processes the following
- * messages.
- */
+/** Queries the connection info, unless it is already known. The server flushes the result before it processes the following messages. */
 export function requestPeerInfo(connection: BackendConnection): void {
   if (connection.incarnation !== null) return;
   prepare(PEER_INFO_QUERY, connection);

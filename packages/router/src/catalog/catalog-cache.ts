@@ -25,7 +25,7 @@ const POLL_INTERVAL_MS = 1_000;
 const POLL_BACKOFF_FACTOR = 20;
 /** The pause between reloads is at least this many times the duration of the last reload. */
 const RELOAD_BACKOFF_FACTOR = 1;
-/** The next reload is optimistically assumed to be up to this many times faster than the last. */
+/** When estimating whether a reload is worth waiting for, assume that it may be up to this many times faster than the last one. */
 const MAX_RELOAD_SPEEDUP = 3;
 /** Names that were not found are looked up again after this long. */
 const MISSING_NAMES_TTL_MS = 10_000;
@@ -37,7 +37,7 @@ const QUERY_TIMEOUT_MS = 30_000;
 
 const SERVER_GONE = new Error('the server is no longer part of the cluster');
 
-/** Finds user-defined rules other than the SELECT rules of views. */
+/** Finds user-defined rewrite rules (CREATE RULE), other than the SELECT rules of views. */
 const HAS_RULES_SQL =
   "SELECT 1 FROM pg_catalog.pg_rewrite WHERE ev_type OPERATOR(pg_catalog.<>) '1' AND oid OPERATOR(pg_catalog.>=) 16384 LIMIT 1";
 
@@ -52,11 +52,7 @@ const AMBIGUOUS_COLLATIONS_SQL = `WITH columns AS NOT MATERIALIZED (
   UNION ALL SELECT 1 FROM (SELECT DISTINCT * FROM columns WHERE attcollation <> 100) own JOIN columns other USING (relname, attname, atttypid)
   WHERE own.attcollation <> other.attcollation LIMIT 1`;
 
-/**
- * The same check for domains, which a RowDescription reports as their base type. Finds columns that have a different
- * domain in each schema, and domain names (possible result types of casts and functions) that exist in several schemas.
- * A different base type would show in the description.
- */
+/** Like the query above, for domains. A RowDescription reports a domain as its base type, so two domains over the same type look alike. Finds columns of same-named relations that differ in their domain, and domain names that exist in several schemas (a cast or function may return them). Different base types need no check, because the RowDescription shows them. */
 const AMBIGUOUS_DOMAINS_SQL = `WITH domains AS MATERIALIZED (SELECT oid, typname, typbasetype FROM pg_type WHERE oid >= 16384 AND typtype = 'd' AND NOT pg_is_other_temp_schema(typnamespace)),
   columns AS NOT MATERIALIZED (
     SELECT relname, attname, atttypid FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
@@ -80,6 +76,7 @@ export interface CatalogCacheOptions {
  * clients use the database.
  */
 export class CatalogCache {
+  /** Gives the SQL classifier access to the current snapshot. */
   readonly facts: CurrentDatabaseFacts = new CurrentDatabaseFacts();
   readonly #options: CatalogCacheOptions;
   readonly #sources: FunctionSourceCache = new Map();
@@ -93,7 +90,7 @@ export class CatalogCache {
   #needsCheck = true;
   /** Unknown names that statements use, to be resolved by the next poll. */
   readonly #requestedNames = new Set<string>();
-  /** Names that were looked up and do not exist in the catalog. */
+  /** Names that have been looked up recently. If the snapshot still lacks such a name, it does not exist. */
   readonly #missingNames = new Set<string>();
   #missingSinceMs = 0;
   readonly #waiting = new Set<() => void>();
@@ -130,10 +127,7 @@ export class CatalogCache {
     return this.isStale || this.#hasRules;
   }
 
-  /**
-   * True if a text's result columns can have other collations or domains under another search path. A description does
-   * not show this, but the server would refuse to execute the prepared statement.
-   */
+  /** True if the result columns of one query text can have other collations or domains under another search path. A RowDescription does not show such a difference, but the server would refuse to execute a statement that was prepared under the other path. Prepared statements then cannot be shared. */
   get typesDependOnSearchPath(): boolean {
     return this.#typesDependOnSearchPath;
   }
@@ -143,10 +137,7 @@ export class CatalogCache {
     return this.facts.snapshot?.settings ?? NO_SETTINGS;
   }
 
-  /**
-   * Call this before running a statement, with the names in it that the snapshot lacks. Returns true if a poll is
-   * running or about to start, so that waiting for it may help.
-   */
+  /** Records that a statement is about to run in the database, and starts polling if necessary. `unknownNames` are the names in the statement that the snapshot lacks. Returns true if the snapshot is stale or these names are about to be looked up, so that waiting for the next load may help. */
   touch(unknownNames: readonly string[]): boolean {
     this.#used = true;
     this.#isDisconnected = false;
@@ -225,8 +216,7 @@ export class CatalogCache {
         pollDurationMs = await this.#poll(await this.#connect());
       } catch (error) {
         if (this.#connection?.closeReason.error === SERVER_GONE) continue;
-        // The database was dropped. Stop polling: test suites drop hundreds of databases, and each attempt would start
-        // a process on every server.
+        // The database was dropped, so stop polling. Test suites drop hundreds of databases, and each further attempt to connect would start a process on every server.
         if (error instanceof LoginRefused && error.fields.code === '3D000' && !this.#used) this.#isDisconnected = true;
         // No server responds, or the role may not read the catalog. Keep the current snapshot; statements with unknown
         // names stay on the primary.
@@ -289,7 +279,7 @@ export class CatalogCache {
       const requested = [...this.#requestedNames];
       const [row] = await connection.query(CATALOG_FINGERPRINT_QUERY);
       const tookMs = performance.now() - beganAtMs;
-      // An interrupted reload is started again.
+      // `#loadingSinceMs` is still set if the last reload was interrupted. That reload must be repeated.
       const isDue = this.#loadingSinceMs !== null || invalidations !== this.#handledInvalidations;
       if (isDue || (row?.[0] ?? '') !== this.#fingerprint) await this.#loadOrMarkStale(connection);
       else this.#recordMissing(requested, beganAtMs);
@@ -306,9 +296,7 @@ export class CatalogCache {
     return this.isStale || this.#requestedNames.size > 0;
   }
 
-  /**
-   * A snapshot stays valid while no server responds, but not once a change has been detected and the reload has failed.
-   */
+  /** Reloads the snapshot, and marks it stale if that fails. A snapshot normally stays in use while no server responds, but here it is already known to be outdated. */
   async #loadOrMarkStale(connection: BackendConnection): Promise<void> {
     try {
       await this.#load(connection);
@@ -341,10 +329,7 @@ export class CatalogCache {
     this.#options.onUpdate();
   }
 
-  /**
-   * Records names that were requested before this poll. Afterwards they are either in the snapshot or known not to
-   * exist.
-   */
+  /** Marks names that were requested before this poll as looked up. After the poll, each is either in the snapshot or known not to exist. */
   #recordMissing(names: readonly string[], nowMs: number): void {
     if (nowMs - this.#missingSinceMs > MISSING_NAMES_TTL_MS || this.#missingNames.size > MAX_MISSING) {
       this.#missingNames.clear();

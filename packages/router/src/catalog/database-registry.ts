@@ -28,7 +28,7 @@ export interface DatabaseState {
   lastClient: ClientIdentity;
 }
 
-/** Creates and caches a {@link DatabaseState} for each database that clients use. */
+/** Creates and keeps the {@link DatabaseCaches} of each database that clients use. */
 export class DatabaseRegistry {
   readonly #options: RouterOptions;
   readonly #parser: SqlParser;
@@ -41,7 +41,7 @@ export class DatabaseRegistry {
    */
   readonly #preparedWithDdl = new Set<string>();
   #statementId = 0;
-  /** Totals for all databases since the router started. */
+  /** Parse cache counts for all databases since the router started. */
   readonly prepared: PreparedCounts = { sent: 0, reused: 0 };
 
   constructor(options: RouterOptions, parser: SqlParser, servers: () => readonly ServerAddress[]) {
@@ -128,7 +128,7 @@ export class DatabaseRegistry {
     this.#databases.clear();
   }
 
-  /** Sessions that still use the evicted state have no catalog, so their statements run on the primary. */
+  /** Drops a database's caches. Sessions that still refer to them are left without a catalog snapshot, so their statements run on the primary. */
   #evict(name: string): void {
     const database = this.#databases.get(name);
     this.#databases.delete(name);

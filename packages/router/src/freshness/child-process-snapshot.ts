@@ -15,9 +15,7 @@ const buffer = Buffer.allocUnsafeSlow(MAX_BYTES);
 /**
  * The children of a single-threaded process at one moment, and a check whether it has had any other child since.
  *
- * A live child appears in the kernel's list of children. A child that has already exited added its page faults to a
- * counter of its parent before it left that list (wait_task_zombie in kernel/exit.c). A check costs two reads and wakes
- * no other process.
+ * A new child that is still alive appears in the kernel's list of children. A new child that has already exited is not in that list, but before it was removed, its page faults were added to the parent's `cminflt` counter in /proc/PID/stat (wait_task_zombie in kernel/exit.c). Comparing both files therefore detects every new child. A check costs two reads and wakes no other process.
  */
 export class ChildProcessSnapshot {
   readonly #files: ProcFiles;
@@ -62,7 +60,7 @@ export class ChildProcessSnapshot {
    */
   isUnchanged(): boolean {
     try {
-      // The order matters: a child that leaves the list during the first read is already counted in the second.
+      // Read the list of children first. A child that leaves the list before this read sees it has already been added to the page fault counter, so the second read detects it.
       return readProcFile(this.#files[0]) === this.#children && readProcFile(this.#files[1]) === this.#stat;
     } catch {
       return false;

@@ -80,15 +80,9 @@ const SLOW_POLL_MS = 250;
  */
 const POLLS_UNTIL_IDLE = 20;
 const IDLE_POLL_DIVISOR = 4;
-/**
- * Delay after a commit before the primary is probed even though no read needs it, so that the floor is known if the
- * primary dies.
- */
+/** The primary is probed this long after a commit, even if no read needs it. If the primary then dies, the router still knows which position replicas must reach to show that commit. */
 const POST_COMMIT_PROBE_MS = 5;
-/**
- * A lag bound is only as accurate as the samples of the primary's position, so at least this many are taken per
- * `maxLagMs`.
- */
+/** Replica lag is measured against samples of the primary's position, so it is only as accurate as those are frequent. While `bounded` reads are running, at least this many samples are taken per `maxLagMs`. */
 const SAMPLES_PER_BOUND = 4;
 /** Latency outliers are checked every this many slow polls, which is once a second. */
 const POLLS_PER_OUTLIER_CHECK = 4;
@@ -107,10 +101,7 @@ export interface SpeculativeRead {
 /** A routing decision to wait until a server reports its position. */
 type WaitDecision = Extract<RouteDecision, { readonly kind: 'wait-probe' | 'wait-replay' }>;
 
-/**
- * Probes the primary, polls the replicas, stores their positions and wakes the reads that wait for them. The primary's
- * floor is probed only when a read needs it or shortly after a commit.
- */
+/** Probes the primary, polls the replicas, stores their positions and wakes the reads that wait for them. Probes that raise the floor are sent only at startup, when a read or token needs one, or after a commit. Other probes only measure replica lag. */
 export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
   readonly #options: RouterOptions;
   #policy: ReadPolicy;
@@ -133,11 +124,9 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
   #stopped = false;
   /** Speculative reads are suspended until this time, because writes are in progress. */
   #noSpeculationUntilMs = 0;
-  /** Histograms of wait times, by reason. One read may wait first for its floor and then for a replica. */
+  /** Histograms of wait times, by reason. One read may wait first for a probe of the primary and then for a replica. */
   readonly waits: Map<RouteReason, Histogram> = new Map();
-  /**
-   * The system identifier from pg_control in decimal, to which tokens are bound. Null until a primary has reported it.
-   */
+  /** The cluster's system identifier from pg_control, in decimal. Session tokens contain it, so that a token from another cluster is rejected. Null until a primary has reported it. */
   systemIdentifier: string | null = null;
 
   constructor(
@@ -303,10 +292,7 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
     return { server: decision.replica.server, position: decision.replica.position, barrier };
   }
 
-  /**
-   * Starts resolving the barrier of a speculative read while the replica executes it. If the primary is idle and other
-   * reads are in flight, this is put off until a response arrives, so that one idle check covers more reads.
-   */
+  /** Requests the probe that will validate a speculative read, while the replica executes the read. If the primary is idle and other reads are in flight, nothing is requested yet: {@link validateSpeculativeRead} checks for idleness when a response arrives, and that one check covers several reads. */
   startValidation({ barrier }: SpeculativeRead): void {
     const canWait = this.#primary?.isPrimaryIdle === true && this.#view.candidates.some(hasReadsInFlight);
     if (!canWait) this.#primary?.requestProbe(barrier.probeId);
@@ -321,7 +307,7 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
     if (this.isPending(barrier)) return 'unknown';
     barrier.floor ??= this.#causality.floor;
     if (satisfiesFloor(position, barrier.floor, this.#view.topology)) return 'right';
-    // While writes are in progress, the next speculative reads would be wasted too.
+    // The replica missed a commit, so writes are in progress and further speculative reads would probably be wasted too.
     this.#noSpeculationUntilMs = performance.now() + SPECULATION_BACKOFF_MS;
     return 'wrong';
   }
@@ -340,7 +326,7 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
     return decision;
   }
 
-  /** Resolves when the caller should call {@link choose} again, and records the wait time. */
+  /** Resolves when the caller should call {@link routeRead} again, and records the wait time. */
   async waitToRetry(decision: WaitDecision): Promise<void> {
     if (this.#stopped) return;
     const sinceMs = performance.now();
@@ -372,10 +358,7 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
     );
   }
 
-  /**
-   * Resolves to true once the replica has replayed up to the barrier, or to false after `freshWaitMs`. Resolves to true
-   * immediately if there is no primary to probe, since no newer position can be learned.
-   */
+  /** Resolves to true once the replica has replayed up to the barrier, or to false after `freshWaitMs`. Resolves to true immediately if no newer position can be learned: there is no primary, the topology is stale, this is a standby cluster, or the tracker has stopped. */
   async waitUntilReplayed(id: MemberId, barrier: ReadBarrier): Promise<boolean> {
     const deadlineMs = performance.now() + this.#options.freshWaitMs;
     for (;;) {
@@ -403,7 +386,7 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
     }
   }
 
-  /** Returns the routing view as of the barrier, so that commits made after the read started do not delay it. */
+  /** Returns the routing inputs with the floor of this barrier in place of the latest floor, so that commits made after the read started do not delay the read. Also stores the floor in the barrier once its probe has completed. */
   #viewFor(barrier: ReadBarrier): RouterView {
     const { probes, probeId, floor } = this.#causality;
     if (barrier.floor === null && isProbeAnswered(probes, barrier.probeId)) barrier.floor = floor;
@@ -508,7 +491,7 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
     const now = performance.now();
     const position = { timeline, lsn };
     const { topology } = this.#view;
-    // A replica past the fork point has diverged, so its LSNs cannot be compared with the primary's.
+    // A replica that replayed past the point at which the current timeline forked off has diverged, so its LSNs cannot be compared with the primary's.
     const isOnCurrentHistory = satisfiesFloor(position, { timeline: currentTimeline(topology), lsn: 1n }, topology);
     const observation = {
       position,

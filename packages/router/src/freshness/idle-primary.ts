@@ -1,9 +1,6 @@
-// Avoids probing a primary on this machine when it provably has not committed anything since the last probe.
+// Avoids a probe (a query for the current WAL position) of a primary on this machine, when the primary cannot have committed anything since the last probe.
 //
-// Every commit needs a server process. The detector takes a census of the postmaster's children and checks that each is
-// either a process that never commits user data or the backend of one of the router's pooled connections. As long as
-// the set of children is unchanged (`ChildProcessSnapshot`) and the router has sent nothing on those connections, no
-// commit can have happened, and the last position is still valid. In any uncertain case the primary is probed.
+// Every commit needs a server process. The detector takes an inventory of the postmaster's children and checks that each is either a process that never commits user data or the backend of one of the router's pooled connections. As long as the set of children is unchanged (`ChildProcessSnapshot`) and the router has sent nothing on those connections, no commit can have happened, and the last position is still valid. In any uncertain case the primary is probed.
 
 import { performance } from 'node:perf_hooks';
 import { AGENT_ROLE, REPLICATION_ROLE } from '@understudy/core/cluster';
@@ -13,12 +10,9 @@ import { ChildProcessSnapshot } from './child-process-snapshot.ts';
 import type { PositionMonitor } from './position-monitor.ts';
 
 /**
- * Selects the processes that never commit user data: PostgreSQL's auxiliary processes, WAL senders that cannot run SQL,
- * and the sessions in which Understudy monitors the server and maintains its roles. Any other process might, such as a
- * background worker or a WAL sender that is still logging in and has no database yet.
+ * Selects the processes that never commit user data: PostgreSQL's auxiliary processes, WAL senders that cannot run SQL, and the sessions in which Understudy monitors the server and maintains its roles. Any other process might commit, for example a background worker, or a WAL sender that is still logging in and has no database yet.
  *
- * The lock timeout is needed because the view reads catalogs that another session may have locked, and probes queued
- * behind this query must not wait for that.
+ * pg_stat_activity reads catalogs that another session may have locked. The lock timeout keeps this query from blocking the probes that are queued behind it on the same connection.
  */
 const NON_WRITING_PIDS_SQL = `SET LOCAL lock_timeout = 1;
   SELECT pid FROM pg_stat_activity
@@ -26,9 +20,9 @@ const NON_WRITING_PIDS_SQL = `SET LOCAL lock_timeout = 1;
     OR backend_type = 'walsender' AND datid IS NULL AND usesysid IS NOT NULL
     OR backend_type IN ('client backend', 'walsender') AND (usename = current_user OR usename IN ('${AGENT_ROLE}', '${REPLICATION_ROLE}') AND datname = current_database())`;
 
-/** A census costs more than a probe, so it is taken only after this many probes without one. */
+/** An inventory costs more than a probe, so a new one is taken only after this many probes. */
 const PROBES_PER_CENSUS = 100;
-/** Delay before retrying after a census that found an unknown process. */
+/** Delay before retrying after an inventory has failed, for example because it found an unknown process. */
 const RETRY_MS = 1000;
 
 /** A snapshot in which every process of the primary is either non-writing or the backend of one of `connections`. */
@@ -37,7 +31,7 @@ interface Census {
   readonly connections: readonly BackendConnection[];
 }
 
-/** Probes the primary, and reuses the result for as long as the primary is provably idle. */
+/** Probes the primary, and reuses the result for as long as the primary is known to be idle. */
 export class IdlePrimaryDetector {
   readonly #monitor: PositionMonitor;
   readonly #pooled: () => Iterable<BackendConnection>;
@@ -47,7 +41,7 @@ export class IdlePrimaryDetector {
   #probesSinceCensus = 0;
   #notBeforeMs = 0;
 
-  /** @param pooled Returns the router's pooled client connections to the primary. */
+  /** @param getPooledConnections Returns the router's pooled client connections to the primary. */
   constructor(monitor: PositionMonitor, pooled: () => Iterable<BackendConnection>) {
     this.#monitor = monitor;
     this.#pooled = pooled;
@@ -92,8 +86,7 @@ export class IdlePrimaryDetector {
     const processes =
       server.socket === undefined || processId === null ? null : ChildProcessSnapshot.forSiblingsOf(processId);
     if (processes === null) return;
-    // Query after taking the snapshot: a PID in the result is then the same process as in the snapshot, or else the
-    // snapshot shows a change.
+    // Run the query after taking the snapshot. If a PID in the snapshot were reused by another process in between, the snapshot would report a change, so the PIDs of the two can safely be compared.
     const nonWriting = await this.#monitor.query(NON_WRITING_PIDS_SQL).catch(() => []);
     const connections = [...this.#pooled()];
     const known = new Set([...nonWriting.map(([pid]) => Number(pid)), ...connections.map(({ key }) => key?.processId)]);
@@ -111,10 +104,7 @@ export class IdlePrimaryDetector {
   }
 }
 
-/**
- * Returns a counter that increases with every message sent on the census's connections. Returns null if one of them is
- * busy, or was lost and may still be running a statement.
- */
+/** Returns a counter that increases with every message sent on the inventory's connections. Returns null if one of them is busy, or was lost and may still be running a statement. */
 function countMessages({ connections }: Census): number | null {
   let messageCount = 0;
   for (const { pendingResponses, lost } of connections) {

@@ -15,7 +15,7 @@ import type { RouterOptions } from '../options.ts';
 import { connectAsRouter } from '../pool/internal-connection.ts';
 import { fetchInsertLsn } from './insert-lsn.ts';
 
-/** Each query has a `timed` variant that also returns the server's clock, in seconds, as its last column. */
+/** A position query in two variants. `withClock` also returns the server's clock, in seconds, as its last column. */
 interface PositionQuery {
   readonly plain: InternalQuery;
   readonly timed: InternalQuery;
@@ -51,9 +51,9 @@ export class PositionMonitor {
   readonly clock: ServerClock = new ServerClock();
   readonly #options: RouterOptions;
   #connection: BackendConnection | null = null;
-  /** Cached per connection, because a primary cannot change its timeline while a connection to it stays open. */
+  /** The primary's timeline, cached per connection. A primary cannot change its timeline while a connection to it stays open. */
   #timeline: { readonly connection: BackendConnection; readonly timeline: number } | null = null;
-  /** A pooler between the router and the server may not support the fast path. */
+  /** Whether fast-path function calls work on this server. A pooler between the router and the server may not support them. */
   #fastPath: 'untried' | 'works' | 'refused' = 'untried';
   #opening: Promise<BackendConnection> | null = null;
   #closedAtMs = Number.NEGATIVE_INFINITY;
@@ -126,10 +126,7 @@ export class PositionMonitor {
     return true;
   }
 
-  /**
-   * Returns the system identifier, which all servers of a cluster share. Returns null if the role may not read it, in
-   * which case tokens are not bound to the cluster.
-   */
+  /** Returns the system identifier, which all servers of a cluster share. Returns null if the role may not read it. */
   async systemIdentifier(): Promise<string | null> {
     try {
       return (await this.query(SYSTEM_IDENTIFIER_QUERY))[0]?.[0] ?? null;
@@ -172,7 +169,7 @@ export class PositionMonitor {
     }
   }
 
-  /** One timer covers many queries, since most complete long before it fires. */
+  /** Destroys the connection if the last query has been pending for too long, and otherwise sets the timer again. One shared timer is cheaper than one per query, since most queries complete long before it fires. */
   #closeIfUnresponsive(): void {
     this.#watchdog = null;
     if (this.#pendingQueries === 0) return;

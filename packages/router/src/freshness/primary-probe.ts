@@ -1,4 +1,4 @@
-// Probes the primary for its WAL position on behalf of `FreshnessTracker`, batching the requests of concurrent reads.
+// Probes the primary for its WAL position on behalf of `FreshnessTracker`, batching the requests of concurrent reads. The result of a probe becomes the floor: the minimum LSN that a replica must have replayed to serve those reads.
 
 import { performance } from 'node:perf_hooks';
 import type { Lsn } from '@understudy/core/cluster';
@@ -16,10 +16,7 @@ import { IdlePrimaryDetector } from './idle-primary.ts';
 import { PositionMonitor } from './position-monitor.ts';
 import { WalFlushTrigger } from './wal-flush-trigger.ts';
 
-/**
- * `floor`: a read or a commit needs the primary's current position. `sample`: the position is used only to measure
- * replica lag.
- */
+/** `floor`: a read or a commit needs the primary's current position, and the result raises the floor. `sample`: the position is used only to measure replica lag. */
 export type ProbePurpose = 'floor' | 'sample';
 
 export interface PrimaryProberHost {
@@ -27,7 +24,7 @@ export interface PrimaryProberHost {
   readonly lag: LagTracker;
   /** The lowest position that a read is waiting for, or null. */
   readonly wantedLsn: Lsn | null;
-  /** Counts of floors obtained by querying the primary (`asked`) and by proving that it was idle (`proven`). */
+  /** Counts of `floor` probes that were completed by querying the primary (`asked`), and without a query because the primary was known to be idle (`proven`). The keys appear in `SHOW understudy.stats`. */
   readonly floors: { asked: number; proven: number };
   /** Returns the pooled client connections to the server. */
   connectionsTo(server: RoutableServer): Iterable<BackendConnection>;
@@ -36,10 +33,7 @@ export interface PrimaryProberHost {
   onIdentity(systemIdentifier: string): void;
 }
 
-/**
- * Probes one primary during one term. Only one probe is in flight at a time, and its result serves all reads that
- * started before it was sent.
- */
+/** Probes one primary during one term (the period between two changes of primary). Only one probe is in flight at a time, and its result serves all reads that started before it was sent. */
 export class PrimaryProber {
   readonly server: RoutableServer;
   readonly term: number;
@@ -111,10 +105,7 @@ export class PrimaryProber {
     return this.#isPrimaryIdle;
   }
 
-  /**
-   * Completes a probe without querying the primary, if the primary is provably idle. Returns false if that is not
-   * possible.
-   */
+  /** Completes a probe without querying the primary, if the primary is known to be idle. Returns false if that is not possible. */
   tryResolveLocally(): boolean {
     // Probes must complete in ID order, so none may be in flight.
     const position = this.#inFlight === null ? this.#idleDetector.position() : null;
@@ -132,13 +123,14 @@ export class PrimaryProber {
   }
 
   /**
-   * Only `floor` probes raise the floor. On an idle primary, the newest WAL records may not have been sent to any
-   * replica yet.
+   * Queries the primary's position. Returns false if the prober has ended in the meantime.
+   *
+   * A `sample` probe does not raise the floor. On a quiet primary, the newest WAL records may not have been sent to any replica yet, and reads would wait for them needlessly.
    */
   async #sendProbe(purpose: ProbePurpose): Promise<boolean> {
     const probeId = purpose === 'floor' ? recordProbeSent(this.#host.probes) : null;
     if (probeId !== null) this.#host.floors.asked += 1;
-    // The position is at least as new as the primary's was when the probe was sent, so the sample gets that time.
+    // The lag sample is stamped with the time of sending. The returned position is at least as new as the primary's position was at that time.
     const sentAtMs = performance.now();
     const position = await this.#idleDetector.probe();
     // A late response may come from a former primary, or from before a restart.

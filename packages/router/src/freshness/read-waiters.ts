@@ -6,10 +6,7 @@ import { WaitQueue } from '@understudy/core/routing';
 
 type Wake = () => void;
 
-/**
- * Reads that wait for a probe of the primary to complete, or for a replica to reach their floor. A new position wakes
- * only the reads that it satisfies.
- */
+/** Reads that wait for a probe of the primary's WAL position to complete, or for a replica to reach their floor (the minimum LSN that a read must see). A new position wakes only the reads that it satisfies. */
 export class ReadWaiters {
   readonly #probeWaiters: WaitQueue<number, Wake>;
   readonly #replayWaiters: WaitQueue<Lsn, Wake>;
@@ -82,7 +79,7 @@ export class ReadWaiters {
   #armTimer(expiresAtMs: number): void {
     if (this.#timer !== null && this.#timer.atMs <= expiresAtMs) return;
     if (this.#timer !== null) clearTimeout(this.#timer.handle);
-    // Waiting clients keep the process alive through their own connections. A timer that outlives them must not.
+    // Unref the timer: it may outlive the waiters, and must not keep the process alive then. While clients are waiting, their own connections keep the process alive.
     const handle = setTimeout(() => this.#expire(), Math.max(0, expiresAtMs - performance.now())).unref();
     this.#timer = { atMs: expiresAtMs, handle };
   }

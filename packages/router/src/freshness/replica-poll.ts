@@ -47,7 +47,7 @@ export class ReplicaPoller {
     const replay = await this.#fetchStatus().catch(() => null);
     this.#isPolling = false;
     if (this.#ended) return;
-    // A restarted replica may have replayed less than before, so its last known position is no longer valid.
+    // The poll failed, so the replica may have restarted. After a restart it may have replayed less than before, so its last known position is no longer valid.
     if (replay === null) this.state.observedAtMs = Number.NEGATIVE_INFINITY;
     else if (!replay.paused && this.#host.wantedLsn !== null)
       setTimeout(() => this.#pollIfWanted(this.#host.wantedLsn), FAST_POLL_MS);
@@ -66,7 +66,7 @@ export class ReplicaPoller {
     const { wantedLsn } = this.#host;
     if (wantedLsn !== null) await this.#monitor.waitForReplay(wantedLsn, WAIT_ON_REPLICA_MS);
     const probeId = recordProbeSent(this.state.probes);
-    // A replica only moves to newer timelines, so the timeline known before the query is never too new for the result.
+    // Read the timeline before the query. A replica only moves to newer timelines, so the returned LSN is never attributed to a timeline that the replica had not reached yet.
     const { timeline } = this.state.server;
     const replay = await this.#monitor.fetchReplayStatus();
     if (replay !== null && !this.#ended) this.#host.onReplay(this.state, probeId, timeline, replay);

@@ -1,10 +1,6 @@
 // Lets the worker threads of one proxy notice each other's commits.
 
-/**
- * The number of commits acknowledged by all workers of a proxy, in shared memory. A worker increments it before it
- * acknowledges a commit. Another worker that later starts a `strong` read sees the change and probes the primary for a
- * newer floor.
- */
+/** The number of commits acknowledged by all workers of a proxy, in shared memory. A worker increments it before it acknowledges a commit. Another worker that later starts a `strong` read sees the change, and queries the primary's WAL position again so that the read sees that commit. */
 export class SharedCommitCounter {
   readonly #count: BigInt64Array;
   #lastSeen: bigint;
@@ -23,7 +19,7 @@ export class SharedCommitCounter {
   /** Must be called before this worker acknowledges a commit. */
   increment(): void {
     const before = Atomics.add(this.#count, 0, 1n);
-    // If other workers have incremented the counter in between, leave that for `checkForPeerCommits` to detect.
+    // If other workers have incremented the counter since this worker last looked, leave `#lastSeen` unchanged, so that `checkForOtherWorkerCommits` detects their commits.
     if (before === this.#lastSeen) this.#lastSeen = before + 1n;
   }
 

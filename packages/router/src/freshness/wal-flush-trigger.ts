@@ -3,7 +3,7 @@
 import { formatLsn, type Lsn } from '@understudy/core/cluster';
 import type { PositionMonitor } from './position-monitor.ts';
 
-/** WAL flushed by a commit reaches a replica much sooner than this. */
+/** WAL that a commit has flushed reaches a replica in much less than this time. A read that waits longer is probably waiting for unflushed WAL. */
 const FLUSH_DELAY_MS = 5;
 
 /**
@@ -13,17 +13,13 @@ const FLUSH_DELAY_MS = 5;
 const flushSql = (lsn: Lsn): string =>
   `SET LOCAL synchronous_commit = off; SELECT pg_current_xact_id() WHERE pg_current_wal_flush_lsn() < '${formatLsn(lsn)}'`;
 
-/**
- * Triggers a WAL flush when a read has waited for the same position for `FLUSH_DELAY_MS`. A floor can include WAL
- * written by an open transaction, but replicas receive only flushed WAL. On a quiet server, that WAL would stay
- * unflushed until the next commit, or for up to 15 seconds.
- */
+/** Triggers a WAL flush when a read has waited for the same position for `FLUSH_DELAY_MS`. The position that a read waits for can include WAL written by an open transaction, but replicas receive only flushed WAL. On a quiet server, that WAL would stay unflushed until the next commit, or for up to 15 seconds. */
 export class WalFlushTrigger {
   readonly #monitor: PositionMonitor;
   readonly #wantedLsn: () => Lsn | null;
   #isScheduled = false;
 
-  /** @param wantedLsn Returns the lowest position that a read is waiting for, or null. */
+  /** @param getAwaitedLsn Returns the lowest position that a read is waiting for, or null. */
   constructor(monitor: PositionMonitor, wantedLsn: () => Lsn | null) {
     this.#monitor = monitor;
     this.#wantedLsn = wantedLsn;

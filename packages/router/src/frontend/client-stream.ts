@@ -1,5 +1,4 @@
-// The output side of a client connection. It buffers outgoing messages, and tracks which ParameterStatus values and
-// which process ID the client has received, so that many backends look like one.
+// The output side of a client connection. It buffers outgoing messages, and tracks the ParameterStatus values and the process ID that the client has received, so that the client appears to talk to a single backend although many serve it.
 
 import { canScanSqlBytes } from '@understudy/core/sql';
 import { backend, HEADER_BYTES } from '@understudy/wire';
@@ -32,7 +31,7 @@ export class ClientStream {
   #reported: ReportedParameters = NO_REPORTED_PARAMETERS;
   /** The values reported at startup, to which RESET returns. */
   #reportedAtStartup: ReportedParameters = NO_REPORTED_PARAMETERS;
-  /** The parameters from which `#isScannable` was computed; see {@link canScan}. */
+  /** The parameter values for which `#canScanAnySql` was last computed; see {@link canScanSql}. */
   #scannableFor: ReportedParameters = NO_REPORTED_PARAMETERS;
   #isScannable = true;
   readonly #deferred: (() => void)[] = [];
@@ -54,10 +53,7 @@ export class ClientStream {
     this.#sink.add(key);
   }
 
-  /**
-   * Forwards a notification. If the client's own backend sent it, the process ID is replaced with the one that the
-   * client knows.
-   */
+  /** Forwards a notification. `backendPid` is the process ID of the backend that serves this client. If that backend also sent the notification, its process ID is replaced with the ID from the client's BackendKeyData, so that the client recognizes notifications from its own session. */
   notify(chunk: Buffer, start: number, end: number, backendPid: number | undefined): void {
     if (chunk.readInt32BE(start + HEADER_BYTES) !== backendPid) return this.#sink.addRange(chunk, start, end);
     const rewritten = Buffer.from(chunk.subarray(start, end));
@@ -104,7 +100,7 @@ export class ClientStream {
     if (this.#reportedAtStartup === NO_REPORTED_PARAMETERS) this.#reportedAtStartup = parameters;
   }
 
-  /** Reports that these parameters (lower-case names) have their startup values again. */
+  /** Sends ParameterStatus with the startup value for each of these parameters (lower-case names), unless the client already has that value. */
   sendResetParameters(names: ReadonlySet<string>): void {
     for (const [name, value] of this.#reportedAtStartup)
       if (names.has(name.toLowerCase()) && this.updateParameter(name, value))

@@ -35,10 +35,7 @@ interface Observation {
 const MAX_SWEEP_MS = 1_000;
 const MIN_SWEEP_MS = 20;
 
-/**
- * Checks all clients periodically, so that timeouts add no cost per statement. The interval is a quarter of the
- * shortest timeout, and at most one second.
- */
+/** Checks all clients periodically, so that timeouts add no cost per statement. The interval is a quarter of the shortest timeout, clamped between 20 ms and one second. */
 export class ClientTimeouts {
   readonly #options: TimeoutOptions;
   readonly #clients: () => Iterable<TimedClient>;

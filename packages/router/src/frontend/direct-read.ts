@@ -13,7 +13,7 @@ interface SocketInternals {
 
 /** All sockets of a thread read into this buffer, one at a time. */
 const SHARED_READ_BUFFER = Buffer.allocUnsafeSlow(64 * 1024);
-/** Up to this size, copying byte by byte is faster than creating a view. */
+/** Up to this size, copying byte by byte is faster than `Buffer.copy`, which creates a view of the source. */
 const MAX_BYTEWISE_COPY = 160;
 
 /** The symbols under which a socket stores its `onread` option. Null if this runtime stores it differently. */

@@ -32,13 +32,10 @@ import type { ResetSettings } from '../state/resets.ts';
 import { digestError } from '../state/response-digest.ts';
 import type { ClientStream } from './client-stream.ts';
 
-/** A read that runs longer than this is one that an operator may look for and cancel. */
+/** A read that runs longer than this counts as long-running: an operator may look for it in pg_stat_activity and cancel it. */
 export const LONG_READ_MS = 1_000;
 
-/**
- * "invalid configuration parameter name": a loaded library has reserved the prefix (assignable_custom_variable_name in
- * guc.c).
- */
+/** SQLSTATE of "invalid configuration parameter name", raised when a loaded library has reserved the prefix of a custom setting (assignable_custom_variable_name in guc.c). */
 const RESERVED_NAME_SQLSTATE = '42602';
 
 /** A request that has failed on this many servers is not retried. */
@@ -51,7 +48,7 @@ const MAX_WITHHELD_BYTES = 64 * 1024;
 export interface InFlightObserver {
   /** The client is about to learn from the primary that a transaction has committed. */
   onCommitSeen(): void;
-  /** A notification, which implies a commit, has arrived. Returns the `ClientStream` method that should deliver it. */
+  /** A notification has arrived, which implies that its sender has committed. Returns the name of the `ClientStream` method that should deliver the notification. */
   onNotification(): 'notify' | 'notifyLater';
   /** The response to a request is complete. Called before its ReadyForQuery is sent to the client. */
   onFinished(entry: InFlightRequest, status: TransactionStatus): void;
@@ -74,13 +71,13 @@ export interface InFlightObserver {
   ): void;
   /** The server ended the session, and its error was forwarded to the client. */
   onSessionEnded(): void;
-  /** A backend connection accepts writes again. */
+  /** More data can be sent to a backend, because its socket has drained or it is waiting for COPY data. */
   onBackendDrained(): void;
-  /** Returns true if the session would lose any state with this connection. */
+  /** Returns true if closing this connection would lose any session state. */
   hasStateOn(connection: BackendConnection): boolean;
   /** Returns true if the session has set this extension or application setting. */
   hasCustomSetting(name: string): boolean;
-  /** Returns the settings that the request resets to the client's startup values, which the backend does not know. */
+  /** Returns the startup settings that the request resets. The backend logged in without the client's startup values, so the ParameterStatus that it sends for these settings is wrong for the client. */
   getResets(entry: InFlightRequest): ResetSettings;
   /** Flushes output to the client, and pauses the backends on backpressure. */
   flushClient(): void;
@@ -105,7 +102,7 @@ const NOOP_OBSERVER: InFlightObserver = {
   flushClient: noop,
 };
 
-/** Messages that the sender of a simple Query does not expect. */
+/** Messages of the extended protocol that a client does not expect in response to a simple Query. */
 const EXTENDED_ONLY_MESSAGES: ReadonlySet<number> = new Set([
   Backend.parseComplete,
   Backend.bindComplete,
@@ -157,7 +154,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     this.#entries.push(entry);
   }
 
-  /** Removes the first request, after the router's own Sync for a split request has completed. */
+  /** Removes the first request. Used when a request is split between two servers, after the first server has responded to the router's hidden Sync. */
   dropHead(): void {
     this.#entries.shift();
   }
@@ -183,8 +180,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     switch (answer) {
       case 'within':
       case 'completes':
-        // A commit is complete when its CommandComplete arrives, except for the implicit commit at Sync. Later reads
-        // must account for the commit before the client can see it.
+        // A CommandComplete may show the client that a commit has happened (only the implicit commit at Sync comes later). Record the commit before forwarding the message, so that any read that the client then triggers will see it.
         if (type === Backend.commandComplete) {
           entry.hasCompletedStatement = true;
           entry.completedCount += 1;
@@ -197,8 +193,7 @@ export class InFlightQueue implements BackendConnectionOwner {
         return;
       case 'fails':
         this.#onError(entry, chunk, start, end);
-        // A command sent ahead of the request failed, so the backend skipped the simple Query behind it. Only a Sync
-        // ends the skipping.
+        // An internal extended-protocol command that preceded the request has failed. The backend now skips every message up to the next Sync, including the client's simple Query, so send a Sync.
         if (from.pendingResponses.size === 0 && entry.request.kind !== 'extended' && !from.lost) {
           from.expect(CLIENT_RESPONSES.sync);
           from.out.add(frontend.SYNC);
@@ -279,7 +274,7 @@ export class InFlightQueue implements BackendConnectionOwner {
       // If a statement has completed, it may have been committed.
       entry.abortedByFatal =
         !entry.hasCompletedStatement && !(entry.statusBefore === 'I' && mayCommitMidway(entry.request));
-      // The server is shutting down. `onLost` decides what that means for the client.
+      // Do not forward a shutdown error (class 57P0, except the idle session timeout 57P05). The connection is about to close, and `onLost` then decides whether to retry or fail.
       if (fields.code.startsWith('57P0') && fields.code !== '57P05') return;
       this.#release(entry);
       this.#client.range(chunk, start, end);
@@ -332,7 +327,7 @@ export class InFlightQueue implements BackendConnectionOwner {
       this.#client.add(entry.withheldTag);
     this.#entries.shift();
     this.#observer.onFinished(entry, connection.status);
-    // The backend ignores a Sync sent among COPY data, so such a request ends with the next ReadyForQuery.
+    // The backend ignores a Sync that arrives among COPY data. A request that ended in such a Sync gets no ReadyForQuery of its own, so it completes together with this one.
     for (let more = connection.pendingResponses.takeIgnoredSyncs(); more > 0; more--) {
       const next = this.#entries.shift();
       if (next !== undefined) this.#observer.onFinished(next, connection.status);
@@ -345,7 +340,7 @@ export class InFlightQueue implements BackendConnectionOwner {
       if (connection.status === 'I') this.#client.flushNotifications();
       this.#client.range(chunk, start, end);
     }
-    // The read opened a transaction that its text did not show. It must not stay open without the session knowing.
+    // The read left a transaction open although its SQL contains no BEGIN. The session does not track that transaction, so close the connection.
     if (
       connection.role === 'replica' &&
       connection.status !== 'I' &&
@@ -374,17 +369,16 @@ export class InFlightQueue implements BackendConnectionOwner {
     }
     switch (type) {
       case Backend.noticeResponse:
-        // Match on the routine name, which does not depend on the server's language.
+        // The backend warns that it stopped waiting for synchronous replication, so the commit may not be on any standby. Report that as an error. The routine name is matched because it does not depend on the server's language.
         if (current !== undefined && chunk.subarray(start, end).includes('SyncRepWaitForLSN'))
           current.replacementError = notReplicatedError();
         else if (current === undefined ? from.role === 'primary' : !current.willRetry)
           this.#forwardNotice(current, chunk, start, end);
         return;
       case Backend.parameterStatus:
-        // An idle replica may have reloaded its configuration at a different time than the primary.
+        // Ignore ParameterStatus from an idle replica. It results from a configuration reload, which the replica may perform at a different time than the primary.
         if (current === undefined && from.role === 'replica') return;
-        // PostgreSQL sends ParameterStatus after the commit and after CommandComplete, so release the withheld tag
-        // first.
+        // PostgreSQL sends ParameterStatus after the commit and after CommandComplete. To keep that order, pass on the withheld CommandComplete first.
         if (
           current !== undefined &&
           current.withheldTag !== null &&
@@ -410,7 +404,7 @@ export class InFlightQueue implements BackendConnectionOwner {
 
   #forwardParameterStatus(entry: InFlightRequest | undefined, chunk: Buffer, start: number, end: number): void {
     const { name, value } = backend.readParameterStatus(chunk, start, end);
-    // The backend has reverted to its own default, not to the client's startup value.
+    // After a RESET the backend reports its own default, but the client must see its startup value, which `#onReady` sends.
     if (entry !== undefined && this.#observer.getResets(entry).has(name.toLowerCase())) return;
     if (name !== 'in_hot_standby' && this.#client.updateParameter(name, value)) this.#client.range(chunk, start, end);
   }
@@ -436,7 +430,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     const entry = this.#entries.peek();
     // A client that sent Flush before its Sync is waiting for these messages.
     if (entry !== undefined && !entry.request.complete) this.#release(entry);
-    // The next queued request may hold the Sync that this COPY needs.
+    // During a COPY, let the session send its next queued request, which may contain the Sync that the backend is waiting for.
     if (from.pendingResponses.isMidCopy) this.#observer.onBackendDrained();
     this.#observer.flushClient();
   }
@@ -445,11 +439,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     this.#observer.onBackendDrained();
   }
 
-  /**
-   * Returns true if a pg_terminate_backend() was probably not aimed at this session. An operator terminates a backend
-   * because of what was running there earlier, not because of a statement just started by a client that may only now
-   * have received the connection.
-   */
+  /** Returns true if a pg_terminate_backend() was probably aimed at another client that used the pooled connection earlier. An operator picks a backend by what it was running a while ago, so a statement that has only just started is unlikely to be the target. */
   #isTerminationMisdirected(from: BackendConnection): boolean {
     const entry = this.#entries.peek();
     const hasState = this.#observer.hasStateOn(from);
@@ -461,7 +451,7 @@ export class InFlightQueue implements BackendConnectionOwner {
 
   onLost(from: BackendConnection, cause: Error): void {
     if (cause instanceof SessionEnded && !this.#isTerminationMisdirected(from)) {
-      // No message may follow a partial row.
+      // If the client has received only part of a row, it would read the error as the rest of that row.
       if (!from.isMidRow) this.#client.add(cause.fatalError);
       this.#observer.onSessionEnded();
       return;
@@ -498,8 +488,7 @@ function hasEarlyRowDescription(entry: InFlightRequest): boolean {
 }
 
 /**
- * When a library is loaded, it removes unknown settings with its prefix and warns about each. Earlier clients of the
- * connection may have set them. Returns the setting's name for such a warning, and null for any other notice.
+ * When a library is loaded, PostgreSQL removes the unknown settings that have the library's prefix, and warns about each. Earlier clients of the connection may have set them. Returns the setting's name for such a warning, and null for any other notice.
  *
  * Source: MarkGUCPrefixReserved in src/backend/utils/misc/guc.c, EmitWarningsOnPlaceholders before PostgreSQL 15
  */

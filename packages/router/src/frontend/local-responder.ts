@@ -16,10 +16,7 @@ import type { ClientStream } from './client-stream.ts';
 import { runRouterRequest } from './router-commands.ts';
 import type { SessionContext } from './session-context.ts';
 
-/**
- * Invalid SQL that aborts a transaction. It fails before taking a snapshot, which would be stale on a lagging replica.
- * The wording is for readers of the server log.
- */
+/** Deliberately invalid SQL, used to abort a transaction. A syntax error is raised before the backend takes a snapshot, and a snapshot taken now could be stale on a lagging replica. The wording is for readers of the server log. */
 const INVALID_SQL = 'a statement of this transaction has failed in the router';
 
 /** Sends one client the responses that the router generates itself. */
@@ -47,8 +44,7 @@ export class LocalResponder {
       request.sent = request.messages.length;
       return null;
     }
-    // Handle BEGIN before reporting a loss. Drivers do not wait for its response, and without it their next statements
-    // would autocommit.
+    // Handle BEGIN before reporting lost session state. Drivers do not wait for the response to BEGIN, so if it failed, the statements pipelined behind it would run in autocommit mode.
     if (this.#state.isDeferredTransactionControl(request)) {
       this.sendResults(request, [tagOnlyResult(this.#state.applyDeferredTransactionControl(request))]);
       return null;
@@ -72,16 +68,13 @@ export class LocalResponder {
     if (this.#state.status === 'I') this.#client.flushNotifications();
     for (const part of encodeLocalResponse(request, results, this.#state.status)) this.#client.add(part);
     for (const { statement } of request.messages) if (statement !== null) statement.state = 'accepted';
-    // The remaining messages before the Sync may be meant for a backend.
+    // The request has no Sync yet, and its remaining messages may be meant for a backend. Reset it, so that they are routed as a new request.
     if (!request.complete)
       Object.assign(request, createRequest(request.kind, request.arrivedAtMs), { waitingBytes: request.waitingBytes });
     request.sent = request.messages.length;
   }
 
-  /**
-   * Puts the open transaction into the failed state on its backend. Nothing may be in flight. Nothing may be sent until
-   * this resolves, because sending depends on the status that the backend reports.
-   */
+  /** Puts the open transaction into the failed state on its backend. No request may be in flight. The caller must send no request until this resolves, because the way a request is sent depends on the transaction status that the backend reports. */
   async abortBackendTransaction(request: ClientRequest): Promise<void> {
     const connection = this.#state.transaction?.connection;
     if (connection?.status === 'T' && request.sent === 0) await connection.query(INVALID_SQL).catch(() => undefined);
@@ -115,10 +108,7 @@ export class LocalResponder {
     this.sendError(request, failure, this.#state.status);
   }
 
-  /**
-   * Sends the error and skips the rest of the request. `settings` are the parameters of the backend on which the
-   * failure reverted some.
-   */
+  /** Sends the error and skips the rest of the request. If the failure reverted settings on a backend, `backendParameters` holds that backend's ParameterStatus values, and those that changed are sent to the client. */
   sendError(
     request: ClientRequest,
     failure: RouterFailure,

@@ -14,10 +14,7 @@ interface CacheEntry {
   readonly configurationLoaded: string;
 }
 
-/**
- * Startup parameters by user, database and startup settings. A client that logs in like an earlier one gets the same
- * values from the cache, so clients that connect and stay idle cost the servers nothing.
- */
+/** The ParameterStatus values sent at login, by user, database and startup settings. A client that logs in like an earlier one gets the same values from the cache, so clients that connect and stay idle cost the servers nothing. */
 export class ParameterStatusCache {
   readonly #entries = new Map<string, CacheEntry>();
 

@@ -29,10 +29,7 @@ export class RequestWaiter {
     return this.#isWaiting;
   }
 
-  /**
-   * Blocks the queue until `work` settles. If a server rejects the work, the request fails with that error. Any other
-   * failure, such as a lost server, leads to another attempt, up to `MAX_ATTEMPTS`.
-   */
+  /** Blocks the queue until `work` resolves or rejects. If a server rejects the work, the request at the head of the queue fails with that error. Any other failure, such as a lost server, leads to another attempt, up to `MAX_REQUEST_ATTEMPTS`. */
   blockOn(work: Promise<void>): 'blocked' {
     this.#isWaiting = true;
     const failed = (error: unknown): void => {
@@ -53,10 +50,7 @@ export class RequestWaiter {
     return 'blocked';
   }
 
-  /**
-   * Blocks the queue on a condition that progresses by itself, such as a replica's replay. A cancel fails the request
-   * at once, unless requests are in flight; then the cancel applies to those.
-   */
+  /** Blocks the queue until `condition` resolves. The condition must need no cleanup if it is abandoned, like a wait for a replica's WAL replay. A cancel from the client fails the request at once, unless earlier requests are in flight, in which case the cancel goes to their backend. */
   blockOnCancellable(request: ClientRequest, condition: Promise<void>): 'blocked' {
     if (this.#parts.inFlight.size > 0) return this.blockOn(condition);
     let abort = (): void => undefined;
@@ -88,10 +82,7 @@ export class RequestWaiter {
     queue.markServed(request);
   }
 
-  /**
-   * Waits for a topology change, for at most `maxWaitMs`. Fails the request if its hold timeout has expired or too many
-   * requests are waiting.
-   */
+  /** Waits for a topology change, for at most `maxWaitMs`. Fails the request if too many requests are waiting, or if its hold timeout (the longest time that a request may wait for a primary) has expired. */
   async waitForTopology(request: ClientRequest, maxWaitMs: number = Number.POSITIVE_INFINITY): Promise<void> {
     const { watch, options, stats } = this.#parts.context;
     const remainingMs = request.arrivedAtMs + options.holdTimeoutMs - performance.now();

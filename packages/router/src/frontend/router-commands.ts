@@ -1,5 +1,4 @@
-// Executes `SET understudy.…` and `SHOW understudy.…`, which the router handles without a backend. This includes
-// tokens, which carry a session's floor to another session for read-your-writes.
+// Executes `SET understudy.…` and `SHOW understudy.…`, which the router handles without a backend. This includes `understudy.token`. A token encodes a session's floor (the minimum LSN that its reads must see), so that another session can adopt it for read-your-writes consistency.
 
 import { applyTokenFloor, formatToken, getStandbySource, parseToken } from '@understudy/core/routing';
 import type { RouterCommand } from '@understudy/core/sql';
@@ -55,8 +54,7 @@ function runRouterCommand(
     }
     case 'show': {
       const sourceCluster = getStandbySource(context.watch.topology);
-      // The newest commits happen in the source cluster, so no position available here describes what the session has
-      // seen.
+      // In a standby cluster, the newest commits happen in the source cluster. No WAL position available here covers everything that the session may have seen, so no token can be issued.
       if (command.variable === 'token' && sourceCluster !== null) return standbyConsistencyError(sourceCluster);
       const token = command.variable === 'token' ? formatSessionToken(state, context) : '';
       return token === null
@@ -85,7 +83,7 @@ export function applyToken(
   return tagOnlyResult('SET');
 }
 
-/** Returns the session's floor as a token, or null while the primary is being probed for it. */
+/** Returns the session's floor as a token. Returns null if the floor or the cluster's system identifier is not known until the primary has been probed. */
 function formatSessionToken(state: SessionState, { freshness }: SessionContext): string | null {
   const floor = freshness.sessionFloor(state.causality);
   const { systemIdentifier } = freshness;

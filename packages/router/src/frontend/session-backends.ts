@@ -1,5 +1,4 @@
-// Checks backend connections out of the pools for one session, and returns or cleans them when it is done. Also has the
-// functions that read session state back from a backend.
+// Checks backend connections out of the pools for one session, and returns or cleans them when the session is done with them. Also has the functions that audit a backend, that is, query it for the session state that it holds.
 
 import type { RoutableServer } from '@understudy/core/routing';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
@@ -26,7 +25,7 @@ export class SessionBackends {
   readonly #user: PoolUser;
   /** The pool user with which the session's connections log in. */
   #login: PoolUser;
-  /** The client's settings with which its connections log in. Null if it uses the shared connections. */
+  /** The client's startup settings, if the session uses connections that log in with them. Null if it uses the ordinary shared connections, which log in without client settings. */
   #loginSettings: SettingsSet | null = null;
   #primary: BackendConnection | null = null;
   #replica: BackendConnection | null = null;
@@ -34,14 +33,9 @@ export class SessionBackends {
   /** Number of requests sent since the last checkout. */
   #requestsSinceCheckout = 0;
   #ended = false;
-  /**
-   * The server role for which the session needs a new connection, because state left by other clients is in its way.
-   */
+  /** Set to a role if the session's next connection for that role must be newly opened, because state that other clients left on pooled connections would affect it. */
   #needsNewConnection: ServerRole | null = null;
-  /**
-   * The idle connections to the primary hold sequence state that other clients may still read, so a new connection is
-   * preferred.
-   */
+  /** True if a new connection to the primary is preferred, because other clients may still call currval() or lastval() on the idle ones. */
   #avoidsIdlePrimaries = false;
 
   constructor(context: SessionContext, owner: BackendConnectionOwner, user: PoolUser) {
@@ -52,10 +46,7 @@ export class SessionBackends {
     user.clients += 1;
   }
 
-  /**
-   * Returns true if the session's connections log in with exactly these settings. The client's startup settings grow
-   * when login defaults that it must keep are changed.
-   */
+  /** Returns true if the session's connections log in with exactly these settings. This can become false later: when a role or database default changes on the server, its old value is added to the client's startup settings. */
   areLoggedInWith(settings: SettingsSet): boolean {
     return this.#loginSettings?.equals(settings) === true;
   }
@@ -105,11 +96,7 @@ export class SessionBackends {
     return connection === null ? null : this.#attach(connection);
   }
 
-  /**
-   * Like {@link tryAcquire}, for the primary. Prefers the connection that has this session's sequence state, and then
-   * one whose sequence state no other client may need. While few connections are open, a new one is preferred to taking
-   * another client's.
-   */
+  /** Like {@link tryAcquire}, for the primary. Prefers the connection that has this session's sequence state (the values of currval() and lastval()), and then a connection whose sequence state no other client may need. While the pool has few connections, returns null so that a new one is opened, instead of taking a connection with another client's sequence state. */
   tryAcquirePrimary(
     server: RoutableServer,
     term: number,
@@ -202,7 +189,7 @@ export class SessionBackends {
     if (replica !== null) this.#context.pools.release(replica);
     if (primary === null) return;
     const clean = primary.idle && !state.pins.isPinned && !state.pins.needsAudit && !state.settings.hasTouched;
-    // Code that was not audited may have defined custom setting names, which DISCARD ALL does not remove.
+    // A connection that still needs an audit is closed too: code that ran on it may have defined custom setting names, and DISCARD ALL does not remove those.
     if (clean || primary.pendingResponses.size > 0 || state.pins.preventsBackendReuse || state.pins.needsAudit) {
       if (clean) this.#context.pools.release(primary);
       else {
@@ -235,7 +222,7 @@ async function cleanUp(connection: BackendConnection, { pools }: SessionContext)
   }
 }
 
-/** Queries the connection for the current values of the settings that the session has touched. */
+/** Queries the connection for the current values of the settings that the session may have changed, and records them in the session. */
 export async function readBackSettings(connection: BackendConnection, { settings }: SessionState): Promise<void> {
   const query = settings.takeReadBackQuery();
   if (query === null) return;
@@ -247,10 +234,7 @@ export async function readBackSettings(connection: BackendConnection, { settings
   );
 }
 
-/**
- * Audits the connection, and updates the session's settings and pins. `namesSetByCode` holds the custom settings that
- * the database's functions set.
- */
+/** Audits the connection, and updates the session's settings and pins (the state, such as temporary tables, that ties the session to this backend). `namesSetByCode` holds the custom settings that the database's functions set. */
 export async function auditSession(
   connection: BackendConnection,
   state: SessionState,
@@ -260,10 +244,7 @@ export async function auditSession(
   state.pins.applyAudit(await auditSettings(connection, state, user, namesSetByCode));
 }
 
-/**
- * Audits the connection, but updates only the session's settings. Any other state that is found ends with the
- * connection.
- */
+/** Audits the connection and returns the result, but updates only the session's settings, not its pins. */
 export async function auditSettings(
   connection: BackendConnection,
   { settings, settingNames }: SessionState,
@@ -285,7 +266,7 @@ export async function auditSettings(
   for (const name of result.custom.keys()) connection.customSettingNames.add(name);
   connection.appliedSettings = settings.applyAudit(result.settings, result.custom, connection.loginSettingNames);
   if (result.pins.includes('temporary objects')) connection.prepared.hasTempObjects = true;
-  // Server-side code can deallocate all prepared statements, but not a single one by name.
+  // Functions can run DEALLOCATE ALL, but cannot drop a single statement, because they do not know the router's names. So the backend has either all of its prepared statements or none.
   if (!result.hasStatements) connection.prepared.forgetAll();
   return result;
 }

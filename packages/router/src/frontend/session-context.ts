@@ -13,12 +13,12 @@ import type { RouterEvent } from '../topology/source.ts';
 import type { TopologyTracker } from '../topology/topology-tracker.ts';
 import type { ParameterStatusCache } from './parameter-status.ts';
 
-/** Provides the results of `SHOW understudy.clients` and similar commands, which only the frontend has. */
+/** Provides the results of `SHOW understudy.clients` and similar commands, which need data from beyond a single session. */
 export interface AdminTables {
   show(table: RouterTable): LocalResult | Promise<LocalResult>;
 }
 
-/** A message from one router to the others in the same process group. */
+/** A message from one router to the routers in the other workers of the same proxy. */
 export type PeerMessage =
   /** DDL has run in the database, so prepared statements and the cached catalog may be stale. */
   | { readonly kind: 'definition-changed'; readonly database: string }
@@ -36,16 +36,14 @@ export interface SessionContext {
   readonly statements: StatementSampler;
   readonly tables: AdminTables;
   readonly onEvent: (event: RouterEvent) => void;
-  /** Statements are classified per database, because each has its own functions. */
+  /** The SQL classifier and the caches of each database. Classification depends on the database's functions and views. */
   readonly databases: DatabaseRegistry;
   readonly pools: PoolManager;
+  /** The lanes: backend connections on which the reads of many clients are multiplexed. */
   readonly lanes: LaneManager;
   readonly parameterStatusCache: ParameterStatusCache;
   readonly longReads: {
-    /**
-     * Makes reads on replicas lock their tables on the primary too, before DDL changes them. Returns null if there are
-     * no such reads.
-     */
+    /** Call this before DDL. Takes locks on the primary on behalf of the reads that are running on replicas, so that the DDL waits for those reads. Returns null if there are no such reads. */
     protectFromDdl(): Promise<void> | null;
   };
   /** The routers of the other workers. */

@@ -1,5 +1,4 @@
-// The interfaces through which the components of one session (dispatcher, sender, outcome handler, recovery) reach its
-// state and its loop without depending on `Session`.
+// The interfaces through which the dispatcher, the request sender, the outcome handler and session recovery reach a session's state and main loop, without depending on `Session`.
 
 import type { SqlClassifier } from '@understudy/core/sql';
 import type { CatalogCache } from '../catalog/catalog-cache.ts';
@@ -18,7 +17,7 @@ import type { SessionContext } from './session-context.ts';
 /** Called each time a request is sent to a server, including retries. */
 export type RouteListener = (request: ClientRequest, route: LastRoute) => void;
 
-/** The objects that make up one client's session, shared by its components. */
+/** The objects that make up one client's session. */
 export interface SessionParts {
   readonly context: SessionContext;
   readonly database: string;
@@ -36,10 +35,10 @@ export interface SessionParts {
   readonly recordRoute: RouteListener;
 }
 
-/** The session as its components see it. Every event that lets it make progress ends in one of these calls. */
+/** The session's main loop, as seen by its components. They call it after every event that may let the session make progress. */
 export interface SessionLoop {
   readonly ended: boolean;
-  /** Serves the queue as far as the current state allows. */
+  /** Dispatches queued requests until the queue is empty or the first request must wait. */
   pump(): void;
   /** Flushes output to the client, and pauses the backends on backpressure. */
   flushClient(): void;

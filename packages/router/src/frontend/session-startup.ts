@@ -75,11 +75,11 @@ async function fetchStartupParameters(
           (await backends.acquire(server, role, topology.term));
         try {
           await applySettings(connection, settings);
-          // An idle backend reports configuration changes only in response to a query.
+          // Send an empty query, because an idle backend reports parameters changed by a configuration reload only in response to a query.
           await connection.query('');
           return connection.parameters;
         } finally {
-          // A replica may have accepted settings under which it cannot run anything.
+          // Do not pool a replica connection that has client settings. A replica accepts some settings, such as a serializable default isolation level, under which every later query fails.
           if (role === 'replica' && settings.values.size > 0) connection.destroy(new Error('used for a greeting only'));
           else if (backends.user.logins === 'shared') backends.release(connection);
         }

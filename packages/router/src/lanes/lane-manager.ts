@@ -1,8 +1,6 @@
-// Manages the lanes (multiplexed connections) of a router, and decides which reads may use them.
+// Manages a router's lanes (backend connections on which the reads of many clients are multiplexed), and decides which reads may use them.
 //
-// Clients can share a backend only if they cannot tell the difference, so lanes are grouped by server, user, database
-// and settings, and accept only plain reads that have proved quick and small. A lane is a connection checked out from
-// the ordinary pool. It goes back when it is idle or when other clients need it.
+// Clients can share a backend only if they cannot observe the sharing. Lanes are therefore grouped by server, user, database and settings, and accept only plain reads whose earlier executions were quick and returned little data. A lane's connection is checked out from the ordinary pool, and goes back when it is idle or when other clients need it.
 
 import { performance } from 'node:perf_hooks';
 import type { MemberId } from '@understudy/core/cluster';
@@ -52,6 +50,7 @@ export interface LaneSubmission {
   readonly listener: LaneReadListener;
   readonly server: RoutableServer;
   readonly role: ServerRole;
+  /** The election term of the current primary. Connections to the primary of an earlier term are not used. */
   readonly term: number;
   readonly user: PoolUser;
   readonly settings: SettingsSet;
@@ -64,7 +63,7 @@ interface CachedGroup extends Pick<LaneSubmission, 'role' | 'term' | 'user' | 's
   readonly group: LaneGroup;
 }
 
-/** The latest reads of this turn of the event loop, which go to one lane in one write. */
+/** The most recent reads of the current event loop turn, which are sent to one lane in a single write. */
 interface Batch extends Pick<LaneSubmission, 'user' | 'settings'> {
   readonly lane: Lane;
   reads: number;
@@ -90,10 +89,7 @@ interface PendingLane {
   readonly done: Promise<LaneOpenOutcome>;
 }
 
-/**
- * Result of opening a lane. `withdrawn` means that the attempt was abandoned, which implies nothing about the server's
- * health.
- */
+/** Result of opening a lane. `cancelled` means that the router gave up the attempt, which implies nothing about the server's health. */
 export type LaneOpenOutcome = 'open' | 'withdrawn' | 'failed';
 
 /**
@@ -116,7 +112,7 @@ async function prepareConnection(connection: BackendConnection, settings: Settin
   await applySettings(connection, settings);
 }
 
-/** Timeouts that would not count the time a read spends queued on a lane. */
+/** A session that sets one of these timeouts uses no lane, because the server would not count the time that a read spends queued behind other clients' reads. */
 const TIMEOUT_SETTINGS = ['statement_timeout', 'transaction_timeout'] as const;
 
 /**
@@ -187,11 +183,7 @@ function isStatelessMessage({ type, statement, chunk, end }: ClientRequest['mess
   }
 }
 
-/**
- * Estimates how long a statement would have taken on an otherwise idle server. Under load a statement mostly waits for
- * a CPU. Without this correction, quick statements would look slow and never leave the dedicated connections that cause
- * the load.
- */
+/** Estimates how long a statement would have taken on an otherwise idle server. Under load, a statement mostly waits for a CPU. Without this correction, quick statements would look too slow for a lane, and would stay on dedicated connections, which add to the load. */
 export function estimateUnloadedMs(ms: number, busyConnections: number): number {
   return ms / Math.max(1, busyConnections / ASSUMED_CORES);
 }
@@ -215,7 +207,7 @@ export class LaneManager {
   readonly #groups = new Map<string, LaneGroup>();
   readonly #lastGroup = new WeakMap<RoutableServer, CachedGroup>();
   readonly #unflushed = new Set<Lane>();
-  /** Null while there is nothing to sweep. */
+  /** Null while there are no lane groups. */
   #sweeper: NodeJS.Timeout | null = null;
   #flushing = false;
   #batch: Batch | null = null;
@@ -327,7 +319,7 @@ export class LaneManager {
         group.lanes.push(this.#createLane(connection, group, sendContext));
         return 'open';
       })
-      // Without a lane, reads fall back to dedicated connections, and that path reports the error.
+      // If the lane cannot be opened, the waiting reads fall back to dedicated connections. Any error is reported to the client from there.
       .catch((error: unknown) =>
         error instanceof CheckoutSuperseded || error instanceof RouterFailure ? 'withdrawn' : 'failed',
       )

@@ -18,10 +18,7 @@ import { markForReparse, RESULT_CHANGED_ERROR } from '../requests/prepare.ts';
 import { isReplicaSpecificError } from '../requests/replica-errors.ts';
 import { type SendContext, sendRequest } from '../requests/send-request.ts';
 
-/**
- * Receives the outcome of a multiplexed read. Exactly one method is called per read, and none after {@link
- * LaneRead.listener} was set to null.
- */
+/** Receives the outcome of a multiplexed read. Exactly one method is called per read, and none after {@link MultiplexedLaneRead.listener} was set to null. */
 export interface LaneReadListener {
   /** The response is complete, including ReadyForQuery. `serviceMs` is the time the backend spent on the read. */
   onLaneResponse(read: LaneRead, from: BackendConnection, serviceMs: number): void;
@@ -31,10 +28,7 @@ export interface LaneReadListener {
   onLaneEviction(read: LaneRead, from: BackendConnection, reason: LaneEvictionReason): void;
 }
 
-/**
- * Why a read was removed from its lane. `shed`: it was queued behind a slow read. `anew`: a backend must parse its text
- * again.
- */
+/** Why a read was removed from its lane. `lost`: the connection was lost. `shed`: the read was queued behind a slow one. `too-large`: its response exceeded the buffer limit. `anew`: it failed after its Parse was answered from the cache, so a backend must parse it again. These values appear in the retry statistics. */
 export type LaneEvictionReason = 'lost' | 'shed' | 'too-large' | 'anew';
 
 /**
@@ -48,7 +42,7 @@ export interface LaneRead {
    */
   listener: LaneReadListener | null;
   readonly sentAtMs: number;
-  /** The buffered response. Adjacent ranges of one chunk are merged into one part. */
+  /** The buffered response. The latest range of bytes is still in `chunk`, `start` and `end`, so that adjacent messages can be merged into one buffer. */
   readonly parts: Buffer[];
   chunk: Buffer | null;
   start: number;
@@ -65,11 +59,7 @@ const MAX_RESPONSE_BYTES = 256 * 1024;
 /** Bounds of the depth limit, which is the number of reads a lane may have in flight. */
 const MIN_DEPTH = 4;
 const MAX_DEPTH = 256;
-/**
- * A read should complete within this time. The depth limit is derived from the backend's service time per read, not
- * from queueing time: when reads queue because the machine is saturated, a connection for each would only lower
- * throughput.
- */
+/** A read should complete within this time, so the depth limit is this time divided by the backend's mean service time per read. Queueing time is deliberately ignored: when reads queue because the machine is saturated, moving them to dedicated connections would only lower throughput. */
 const TARGET_LATENCY_MS = 50;
 /** Service time assumed before the lane has measured any read. */
 const INITIAL_SERVICE_MS = 1;
@@ -124,7 +114,7 @@ export class Lane implements BackendConnectionOwner {
     return this.#reads.size === 0 || nowMs - this.#headSinceMs < STALL_MS;
   }
 
-  /** How many reads can be batched into one wake-up of the backend within {@link BATCH_MS}. */
+  /** The number of reads that the backend can complete within {@link MAX_BATCH_MS}. */
   get maxBatchSize(): number {
     return BATCH_MS / this.#serviceMs;
   }
@@ -148,7 +138,7 @@ export class Lane implements BackendConnectionOwner {
     return read;
   }
 
-  /** Evicts all reads behind the first one if that has run for {@link STALL_MS} or longer. */
+  /** Evicts all reads behind the first one if that has run for {@link STALL_THRESHOLD_MS} or longer. */
   shedIfStalled(nowMs: number): void {
     if (this.#reads.size === 0 || nowMs - this.#headSinceMs < STALL_MS) return;
     let first = true;

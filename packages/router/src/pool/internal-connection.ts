@@ -17,11 +17,7 @@ interface LoginTarget {
 type InternalConnectOptions = Pick<RouterOptions, 'serverTls' | 'connectTimeoutMs'> &
   Partial<Pick<RouterOptions, 'connect'>>;
 
-/**
- * Opens an internal connection as the router's role, trying each configured database in turn. `search_path` is set to
- * pg_catalog, whatever the role or database specifies. `member` labels the connection for its owner, and `signal`
- * aborts the attempt. Rejects like {@link BackendConnection.open}.
- */
+/** Opens an internal connection as the router's role, trying each configured database in turn. `search_path` is set to pg_catalog, whatever the role or database specifies. `member` is the server ID to record on the connection, and `signal` aborts the attempt. Rejects like {@link BackendConnection.open}. */
 export async function connectAsRouter(
   address: ServerAddress,
   { router, ...options }: Pick<RouterOptions, 'router'> & InternalConnectOptions,
@@ -84,8 +80,7 @@ function open(
       ['application_name', 'understudy router'],
       ['client_encoding', 'UTF8'],
       ['search_path', 'pg_catalog'],
-      // The planner overestimates the cost of the catalog queries, and a server with LLVM would spend seconds compiling
-      // them.
+      // With JIT on, the server would spend seconds compiling the catalog queries, because the planner overestimates their cost.
       ['jit', 'off'],
     ]),
     credential,

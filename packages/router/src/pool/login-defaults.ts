@@ -12,7 +12,7 @@ const DATABASE_OID_SQL =
 const ROLE_SETTINGS_SQL = `SELECT * FROM pg_catalog.pg_db_role_setting AS s
   WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, ${DATABASE_OID_SQL}])
     AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, (SELECT r.oid FROM pg_catalog.pg_roles AS r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER)])`;
-/** Selects a hash of those entries, the database's OID and the peer information. */
+/** Selects a hash of those entries (the version of the defaults), the database's OID, and the columns that {@link recordConnectionInfo} parses. */
 const VERSION_SQL = `SELECT pg_catalog.hashtextextended(pg_catalog.json_agg(s ORDER BY s.setdatabase, s.setrole)::pg_catalog.text, 0), ${DATABASE_OID_SQL}, ${PEER_INFO_COLUMNS}
   FROM (${ROLE_SETTINGS_SQL}) AS s`;
 /**
@@ -53,23 +53,16 @@ interface DefaultsSnapshot {
   readonly values: DefaultValues;
 }
 
-/**
- * The default settings seen by the first login of a pool user. On a dedicated connection, a client keeps these defaults
- * after ALTER ROLE or ALTER DATABASE … SET. Pooled connections opened after such a change have other defaults, which
- * must be overridden.
- */
+/** The default settings that the first connection of a pool user (a group of clients with equivalent logins) had. On a direct connection, a client keeps its defaults after ALTER ROLE … SET or ALTER DATABASE … SET. But pooled connections that are opened after such a change have the new defaults, so this class computes the settings that restore the original ones. */
 export class LoginDefaults {
   #first: DefaultsSnapshot | null = null;
   #overrides: SettingsSet = SettingsSet.EMPTY;
   #latest: DefaultsSnapshot | null = null;
   readonly #shared: LoginDefaults | null;
-  /** True if a connection of a derived, client-specific pool had other defaults than the first login. */
+  /** True if a connection of a derived pool (see the constructor) had other defaults than the original ones. */
   #haveChangedElsewhere = false;
 
-  /**
-   * @param shared For a pool whose connections log in with a client's own settings: the defaults of that client's
-   *   original login, which are notified of changes.
-   */
+  /** @param parent Given for a derived pool, whose connections log in with one client's own settings. It holds the defaults of that client's original login, and is notified when this pool finds that the defaults have changed. */
   constructor(shared: LoginDefaults | null = null) {
     this.#shared = shared;
   }
@@ -87,8 +80,8 @@ export class LoginDefaults {
   /**
    * Reads the defaults of a newly opened connection, and records on it which settings come from its login.
    *
-   * @param database OID of the database that the pool's clients logged in to, or '' if unknown.
-   * @throws DatabaseReplaced, the server's error, or the error that closed the connection.
+   * @param expectedDatabaseOid OID of the database that the pool's clients logged in to, or '' if unknown.
+   * @throws DatabaseReplacedError, the server's error, or the error that closed the connection.
    */
   async inspect(connection: BackendConnection, database: string): Promise<void> {
     const [[version = null, databaseOid, ...peer] = []] = await connection.query(VERSION_SQL);
@@ -96,8 +89,7 @@ export class LoginDefaults {
       connection.end();
       throw new DatabaseReplaced();
     }
-    // If the connection is lost during its first commit, recovery needs the network path to decide whether all output
-    // was received.
+    // Record the network path now. If the connection is lost during its first commit, the router needs that path to decide whether it received all of the backend's output.
     recordPeerInfo(connection, peer);
     const known = [this.#first, this.#latest].find(found => found?.version === version);
     const { values } = known ?? (await this.#loadSnapshot(connection, version));
@@ -119,14 +111,13 @@ export class LoginDefaults {
   #onDerivedSnapshot({ version, values }: DefaultsSnapshot): void {
     if (this.#first === null || this.#first.version === version) return;
     this.#haveChangedElsewhere = true;
-    // The client's DateStyle may specify only one of its two parts. The other part is then inherited from the login,
-    // although pg_settings.source does not show that.
+    // Always treat DateStyle as explicitly set. The client's DateStyle may specify only the output format or only the field order. The other component then comes from the role's or database's default, although pg_settings.source does not show that.
     const now: DefaultValues = { ...values, datestyle: [values['datestyle']?.[0] ?? null, true] };
     this.#overrides = this.#overrides.with(diffLoginDefaults(this.#first.values, now));
   }
 }
 
-/** Returns the settings to apply on a connection with the defaults `now` to restore the defaults `first`. */
+/** Returns the settings that restore the `original` defaults on a connection whose defaults are `current`. */
 export function diffLoginDefaults(first: DefaultValues, now: DefaultValues): ReadonlyMap<string, string> {
   const found = new Map<string, string>();
   for (const [name, [value, wasExplicit]] of Object.entries(first)) {
@@ -134,7 +125,7 @@ export function diffLoginDefaults(first: DefaultValues, now: DefaultValues): Rea
     const [other, isExplicit] = now[name] ?? [name.includes('.') ? null : value, false];
     if (value !== null && other !== value && (wasExplicit || isExplicit)) found.set(name, value);
   }
-  // A custom setting that was added since cannot be undefined again, so it is set to ''.
+  // A custom setting that did not exist originally cannot be undefined again, so it is set to ''.
   for (const [name, [, , isCustom]] of Object.entries(now)) if (isCustom && !(name in first)) found.set(name, '');
   return found;
 }

@@ -1,13 +1,8 @@
-// Queries the server-side properties that determine which session a login produces. Clients share a pool only if these
-// match.
+// Queries the login profile: the server-side properties (role, database and their default settings) that determine what a new session looks like. Clients share a pool only if their profiles match.
 
 /** The server-side properties of a login, as opposed to the parameters that the client sends. */
 export interface LoginProfile {
-  /**
-   * Stays the same as long as a login produces an equivalent session: the same role and database OIDs, ALTER ROLE … SET
-   * and ALTER DATABASE … SET entries, preloaded libraries and right to connect. A connection opened before a change
-   * must not serve a client that logged in after it.
-   */
+  /** A hash that stays the same as long as a login produces an equivalent session: the same role and database OIDs, ALTER ROLE … SET and ALTER DATABASE … SET entries, preloaded libraries and right to connect. A connection opened before the hash changed must not serve a client that logged in afterwards. */
   readonly signature: string;
   /** OID of the role. A role that was dropped and recreated has a different one. */
   readonly role: string;
@@ -17,9 +12,7 @@ export interface LoginProfile {
   readonly hasLoginTrigger: boolean;
   /** True if ALTER ROLE … SET or ALTER DATABASE … SET specifies a DateStyle. */
   readonly hasDateStyle: boolean;
-  /**
-   * The time at which the server last loaded its configuration, as text. A reload may change the reported parameters.
-   */
+  /** The time at which the server last loaded its configuration, as text. A reload may change the values that the server sends in ParameterStatus messages at login. */
   readonly configLoadTime: string;
   /** Number of connection slots that the server reserves for roles like this one. */
   readonly reservedSlots: number;

@@ -8,7 +8,7 @@ import type { PoolUser } from './pool-users.ts';
 
 export type ServerRole = 'primary' | 'replica';
 
-/** Identifies a pool. Its backends are on one server and differ only in what SET can change. */
+/** Identifies a pool. Its backends are on one server and differ only in what SET can change. `term` is a number that increases with each change of primary. */
 export interface PoolKey {
   readonly server: RoutableServer;
   readonly role: ServerRole;
@@ -16,7 +16,7 @@ export interface PoolKey {
   readonly user: PoolUser;
 }
 
-/** Resolves to true once the member has replayed up to the barrier, or to false on timeout. */
+/** Resolves to true once the replica `member` has replayed every commit made before the barrier was created, or to false on timeout. */
 export type ReplayCheck = (member: string, barrier: ReadBarrier) => Promise<boolean>;
 
 /** Thrown when a pool checkout is canceled or the topology has changed. The caller must route its request again. */
@@ -24,7 +24,7 @@ export class CheckoutSuperseded extends Error {
   override readonly name: string = 'CheckoutSuperseded';
 }
 
-/** Thrown when a replica may not have replayed the role or settings that a login sees on the primary. */
+/** Thrown when a replica may not have replayed a recent change to the role or its settings yet. A login there could then give a different session than on the primary. */
 export class ReplicaBehindLogin extends CheckoutSuperseded {
   constructor(member: string) {
     super(`${member} has not replayed yet what a login finds on the primary`);
@@ -32,11 +32,9 @@ export class ReplicaBehindLogin extends CheckoutSuperseded {
 }
 
 /**
- * Opens a connection that any client of the pool can use. On a replica, it first waits until the login would have the
- * same result as on the primary. It also records how the connection's defaults differ from those of the pool's other
- * connections.
+ * Opens a connection that any client of the pool can use. On a replica, it first waits until recent changes to the role and its settings have been replayed. It also records how the connection's defaults differ from those of the pool's other connections.
  *
- * Rejects with ReplicaBehindLogin, DatabaseReplaced, or any error of {@link BackendConnection.open}.
+ * Rejects with ReplicaLacksRoleChangesError, DatabaseReplacedError, or any error of {@link BackendConnection.open}.
  */
 export async function openPooledConnection(
   { server, role, term, user }: PoolKey,
@@ -64,7 +62,7 @@ export async function openPooledConnection(
   return connection;
 }
 
-/** This step is part of opening the connection, so it is aborted when the pool closes or the timeout expires. */
+/** Reads the default settings of a new connection. This counts as part of opening it, so the connection is destroyed if the pool closes or the connect timeout expires. */
 async function inspectDefaults(
   connection: BackendConnection,
   user: PoolUser,

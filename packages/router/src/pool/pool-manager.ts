@@ -26,7 +26,7 @@ export interface PoolReport {
 const WARM_CONNECTIONS = 2;
 const WARM_POOLS = 16;
 
-/** The pools of all servers, keyed by server, role, term and pool user. */
+/** The pools of all servers. They are keyed by server, role, pool user (a group of clients with equivalent logins) and, for a primary, the term (a number that increases with each change of primary). */
 export class PoolManager {
   readonly #options: RouterOptions;
   readonly #pools = new Map<string, BackendPool>();
@@ -60,7 +60,7 @@ export class PoolManager {
     const key = `${server.id} ${server.host} ${server.port} ${role} ${role === 'primary' ? term : 0} ${user.signature}`;
     let pool = this.#pools.get(key);
     if (pool === undefined) {
-      // A new pool often means that a user's login has changed, which makes idle connections of its old pool useless.
+      // A new pool often means that a role's settings have changed, so that new clients no longer use its old pool. Close the idle connections that the old pool no longer needs.
       for (const other of this.#pools.values()) other.trim();
       pool = new BackendPool({ server, role, term, user }, this.#options, this.#getBudget(server), this.#hasReplayed);
       this.#pools.set(key, pool);
@@ -117,10 +117,7 @@ export class PoolManager {
   /**
    * Closes all idle connections, and marks the others to be closed on release.
    *
-   * PostgreSQL drops, renames, moves or copies a database only if no other session is connected to it, and waits five
-   * seconds for them to leave (CountOtherDBBackends in procarray.c). The router's unused connections must not block
-   * that, including those that become free a moment later, such as lanes and connections being cleaned after their
-   * client left.
+   * PostgreSQL drops, renames, moves or copies a database only if no other session is connected to it, and waits five seconds for them to leave (CountOtherDBBackends in procarray.c). The router's unused connections must not block that. This includes connections that become free a moment later, such as those shared by multiplexed reads and those being cleaned after their client left.
    */
   closeIdle(): void {
     for (const pool of this.#pools.values()) pool.invalidateConnections();

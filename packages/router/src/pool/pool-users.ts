@@ -25,26 +25,18 @@ interface RoleIdentity {
 export interface PoolUser {
   readonly identity: ClientIdentity;
   readonly database: string;
+  /** Parameters, besides user and database, that every connection of the pool sends in its startup message. */
   readonly fixedParameters: ReadonlyMap<string, string>;
   /** Derived from the fields above and the login profile. Clients with the same signature may share backends. */
   readonly signature: string;
-  /**
-   * `own` if the effect of a login is unpredictable (a login trigger). The client then keeps the connection that was
-   * opened for it.
-   */
+  /** `dedicated` if a login event trigger may make every session different. The client then keeps the connection that was opened for it, and no other client uses it. */
   readonly logins: 'shared' | 'own';
-  /**
-   * A replica that has not reached this barrier may still apply outdated role settings at login. Null disables the
-   * check.
-   */
+  /** Marks the point in the primary's WAL at which this login was first seen. A replica that has not replayed that far may still apply outdated role settings at login. Null disables the check. */
   readonly loginBarrier: ReadBarrier | null;
   /** The profile seen by the most recent login. */
   profile: LoginProfile;
   readonly defaults: LoginDefaults;
-  /**
-   * False once the same login produces a different session. Only clients that are already connected then use this
-   * user's connections.
-   */
+  /** False once the same login produces a different session, for example after ALTER ROLE … SET. Only clients that are already connected then use this user's connections. */
   isCurrent: boolean;
   /** Number of connected sessions. */
   clients: number;
@@ -75,10 +67,7 @@ export class PoolUserRegistry {
   readonly #onNewLogin: () => ReadBarrier | null;
   #lastId = 0;
 
-  /**
-   * @param onNewLogin Called for a login that differs from all earlier ones. The change behind it may not have reached
-   *   the replicas yet, so the callback returns the barrier that they must reach.
-   */
+  /** @param onNewLogin Called for a login that differs from all earlier ones. The cause may be a change to the role that has not reached the replicas yet, so the callback returns a barrier that a replica must replay up to before it serves this login. */
   constructor(onNewLogin: () => ReadBarrier | null) {
     this.#onNewLogin = onNewLogin;
   }
@@ -107,7 +96,7 @@ export class PoolUserRegistry {
     }
     const signature = `${profile.signature} ${loginKey}`;
     let user = this.#bySignature.get(signature);
-    // Reverting a change restores the old signature, but connections opened in between must not serve new clients.
+    // If a change to the role is reverted, the signature is the same as before. But connections opened in between have the changed defaults and must not serve new clients, so a new pool user is created in that case too.
     if (user === undefined || user.defaults.haveChanged) {
       this.#lastId += 1;
       user = { ...base, signature: `${this.#lastId} ${signature}`, logins: 'shared', loginBarrier: this.#onNewLogin() };

@@ -1,5 +1,4 @@
-// A transaction-mode connection pool for one user and database on one server. It queues waiting sessions, enforces the
-// per-pool and per-server limits, and closes connections that cannot be reused.
+// A transaction-mode connection pool for one user and database on one server. It queues waiting sessions, enforces the per-pool and per-server limits, and closes connections that cannot be reused. Connections are checked out by sessions, and by lanes, which multiplex the reads of many clients on one connection.
 
 import { performance } from 'node:perf_hooks';
 import type { BackendConnection, OwningPool, SequenceOwner } from '../backend/connection.ts';
@@ -30,10 +29,7 @@ export interface ServerBudget {
  * clear a burst of waiters. If more are needed, they are still opened as fast as the server can start them.
  */
 const MAX_OPENING = 4;
-/**
- * Up to this pool size, each writing session keeps to its own connection, so that an application with few clients can
- * use currval() and lastval() as on a plain server.
- */
+/** Up to this pool size, each writing session gets the same connection every time, so that an application with few clients can use currval() and lastval() as on a direct connection. */
 const DEFAULT_AFFINITY_CONNECTIONS = 8;
 /**
  * Lanes give up a connection when a session has waited this long and they hold more than one in `CONNECTIONS_PER_LANE`
@@ -43,12 +39,9 @@ const LANE_YIELD_AFTER_MS = 250;
 const CONNECTIONS_PER_LANE = 8;
 /** After a server reports too many connections, no new one is opened for this long. */
 const REFUSAL_BACKOFF_MS = 500;
-/** A closed connection counts against the server's limits until its backend has exited. */
+/** A closed connection counts against the server's limits until its backend has exited. After closing one to make room, the pool waits this long before it opens another. */
 const BACKEND_EXIT_MS = 20;
-/**
- * How long a client that can no longer log in waits for an existing connection. The wait is limited because the holders
- * may never release theirs.
- */
+/** If a client's role can no longer log in, no new connection can be opened for it. The client then waits this long for an existing connection. The wait is limited because other sessions may never release theirs. */
 const REVOKED_LOGIN_WAIT_MS = 1_000;
 const TOO_MANY_CONNECTIONS = '53300';
 /**
@@ -78,7 +71,7 @@ export class BackendPool implements OwningPool {
   #valid = new WeakSet<BackendConnection>();
   #size = 0;
   #closed = false;
-  /** Guards against reentrancy: closing a connection calls `serve` again. */
+  /** Guards against reentrancy: closing a connection calls `serveWaiters` again. */
   #serving = false;
   #refusedUntilMs = 0;
   #laneCount = 0;
@@ -111,11 +104,7 @@ export class BackendPool implements OwningPool {
     return this.#waiting.size;
   }
 
-  /**
-   * True if lanes (multiplexed connections) should return a connection to waiting sessions. Normally they need not: a
-   * short queue clears quickly, and closing a lane would add all its reads to the queue. They must if they hold more
-   * than half of the pool, or if they hold a sizable share and a session has waited long.
-   */
+  /** True if lanes should give a connection back for waiting sessions. Normally they need not: a short queue clears quickly, and closing a lane would add all its reads to the queue. They must if they hold more than half of the pool, or if they hold a sizable share and a session has waited long. */
   get lanesMustYield(): boolean {
     const first = this.#waiting.peek();
     if (first === undefined) return false;
@@ -141,10 +130,7 @@ export class BackendPool implements OwningPool {
     return this.#size === 0 && this.#waiting.size === 0;
   }
 
-  /**
-   * True if a connection can be given to a lane without starving sessions that need a dedicated one. If sessions are
-   * already waiting, a few lanes shorten the queue, so they may join it.
-   */
+  /** True if a connection can be given to a lane without starving sessions that need a dedicated one. Even if sessions are waiting, a small share of the pool may go to lanes, because each lane takes many reads out of the queue. */
   get canSpareForLane(): boolean {
     if (this.#waiting.size > 0) return (this.#laneCount + 1) * CONNECTIONS_PER_LANE <= this.#size;
     return this.#idle.length > 0 || this.#size < this.#options.poolSize / 2;
@@ -164,11 +150,7 @@ export class BackendPool implements OwningPool {
     );
   }
 
-  /**
-   * Like {@link tryAcquire}, for a session that may call currval() or lastval(), or may overwrite these values for
-   * others. Prefers the session's previous connection, then one whose sequence state no live session owns. May return
-   * null despite idle connections if opening a new one is better.
-   */
+  /** Like {@link tryAcquire}, for a session that uses sequences. The values of currval() and lastval() are stored per backend, so this prefers the session's previous connection, then a connection whose values no connected session may still need. May return null despite idle connections, if opening a new one is better. */
   tryAcquireWithAffinity(
     session: SequenceOwner,
     settings: SettingsSet,
@@ -183,7 +165,7 @@ export class BackendPool implements OwningPool {
       this.#pop('address', settings, c => isFree(c) && isSuitable(c)) ??
       this.#pop('address', null, isFree);
     if (found !== null || this.#size < this.#affinityLimit) return found;
-    // Sessions read their sequence values soon after writing, so take the connection that has been idle the longest.
+    // The sequence values of another session must be overwritten. Sessions read them soon after writing, so the connection that has been idle the longest is the safest choice.
     const at = this.#hasSequenceAffinity ? this.#idle.findIndex(({ address }) => address.socket === undefined) : -1;
     return at < 0 ? this.tryAcquire(settings, isSuitable) : (this.#idle.splice(at, 1)[0] ?? null);
   }
@@ -252,14 +234,14 @@ export class BackendPool implements OwningPool {
       return;
     }
     if (this.key.user.logins === 'own') {
-      // No other client may use this connection, and its own client checks out again only after losing it.
+      // No other client may use a dedicated connection, and its own client does not check it out again, so close it.
       connection.end();
       return;
     }
-    // Dirty replica connections are closed rather than cleaned. User code runs on a replica only if a client forces it.
+    // A replica connection on which user-defined code has run is closed rather than reset. This is rare, because such code runs on a replica only if a client forces it.
     const unclean =
       !this.#valid.has(connection) || !connection.idle || (connection.role === 'replica' && connection.dirty);
-    // Connections in reserved slots are closed as soon as they are released.
+    // The pool is over its limits if it uses reserved slots or a limit was lowered. Surplus connections are closed as soon as they are released.
     const tooMany = this.#size > this.#options.poolSize || this.#budget.used > this.#options.maxServerConnections;
     if (this.#closed || unclean || tooMany) {
       connection.destroy(new Error('the connection cannot be used again'));
@@ -303,7 +285,7 @@ export class BackendPool implements OwningPool {
     return true;
   }
 
-  /** If the server has a Unix socket, a lane takes only a socket connection. Otherwise it takes a TCP connection. */
+  /** Takes an idle connection of the requested kind, or returns null. `unix-socket` falls back to TCP only if the server has no Unix socket. */
   #popIdleFor(mode: CheckoutMode): BackendConnection | null {
     if (mode === 'new' || mode === 'prefer-new') return null;
     if (mode === 'address' || this.key.server.socket === undefined) return this.#pop(mode, null);
@@ -311,7 +293,7 @@ export class BackendPool implements OwningPool {
     return at < 0 ? null : (this.#idle.splice(at, 1)[0] ?? null);
   }
 
-  /** Closes an idle connection, which is of a kind that the first waiter cannot use. Returns true if that made room. */
+  /** Closes an idle connection to make room for a new one. Called when no idle connection is of the kind that the first waiter needs. Returns true if there is room now. */
   #evictToMakeRoom(): boolean {
     return !this.#closed && performance.now() >= this.#refusedUntilMs && this.evictIdle() && this.#hasRoom();
   }
@@ -323,7 +305,7 @@ export class BackendPool implements OwningPool {
     this.serve();
   }
 
-  /** Once new logins get a different pool, this one keeps at most one idle connection per remaining client. */
+  /** True if the pool may keep `count` idle connections. If the role has changed and new clients use another pool, this one keeps at most one idle connection per remaining client. */
   #mayKeepIdle(count: number): boolean {
     const { isCurrent, clients } = this.key.user;
     return isCurrent || count <= clients;
@@ -334,15 +316,12 @@ export class BackendPool implements OwningPool {
     while (this.#idle.length > 0 && !this.#mayKeepIdle(this.#idle.length)) this.#idle.shift()?.end();
   }
 
-  /**
-   * Connections of an outdated login never expire, because a new connection would not match what its clients logged in
-   * to.
-   */
+  /** True if the connection has exceeded its lifetime. If the role has changed since the pool's clients logged in, connections never expire, because a replacement would give those clients a different session. */
   #isExpired({ openedAtMs }: BackendConnection): boolean {
     return this.key.user.isCurrent && performance.now() - openedAtMs > this.#options.serverLifetimeMs;
   }
 
-  /** Closes connections that have been idle since before `beforeMs`, and those that exceed their lifetime. */
+  /** Closes connections that have been idle since before `idleCutoffMs`, and those that exceed their lifetime. */
   closeIdle(beforeMs: number): void {
     for (const connection of this.#idle.filter(idle => this.#isExpired(idle))) connection.end();
     this.trim();
@@ -419,9 +398,7 @@ export class BackendPool implements OwningPool {
     }
   }
 
-  /**
-   * Fails the waiter with the login error, unless the server is merely full, in which case the waiter is queued again.
-   */
+  /** Handles a failure to open a connection. The waiter is queued again if an existing connection may serve it or room could be made. Otherwise it fails with the error. */
   #onOpenFailed(waiter: PoolWaiter, error: Error): void {
     if (waiter.mode === 'prefer-new' && !this.#closed && this.#size > this.#laneCount) {
       waiter.mode = 'address';
@@ -429,8 +406,7 @@ export class BackendPool implements OwningPool {
       return this.serve();
     }
     const code = error instanceof LoginRefused ? error.fields.code : null;
-    // Clients stay logged in when their password or privileges are revoked. Existing connections keep serving them
-    // until a client logs in after the change.
+    // As in PostgreSQL, clients stay logged in when their password or privileges are revoked. No new connection can be opened for them, so they wait for one of the existing connections.
     const waitsForExisting =
       LOGIN_REVOKED_CODES.has(code) &&
       this.#size > this.#laneCount &&
@@ -441,17 +417,14 @@ export class BackendPool implements OwningPool {
     else if (isFull && (hasMadeRoom || this.#size > 0)) {
       const pauseMs = hasMadeRoom ? BACKEND_EXIT_MS : REFUSAL_BACKOFF_MS;
       this.#refusedUntilMs = performance.now() + pauseMs;
-      // A timer can fire up to a millisecond early, which would leave the waiters unserved.
+      // Add a millisecond, because a timer can fire that much early. The backoff would then still apply, and nothing would serve the waiters afterwards.
       setTimeout(() => this.serve(), pauseMs + 1).unref();
       this.#waiting.unshiftAll([waiter]);
     } else waiter.fail(error);
     this.serve();
   }
 
-  /**
-   * Ensures that no currently open connection is handed out again. When a server dies, its backends exit one by one, so
-   * a request sent to a surviving backend would be lost too. Only a new connection proves that the server is alive.
-   */
+  /** Ensures that no currently open connection is handed out again. When a server dies, its backends exit one by one, so a request sent to a surviving backend would be lost too. Only a new connection shows that the server is alive. */
   invalidateConnections(): void {
     this.#valid = new WeakSet();
     this.closeIdle(Number.POSITIVE_INFINITY);

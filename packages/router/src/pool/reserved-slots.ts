@@ -11,7 +11,7 @@ const UNLOCKED_FOR_MS = 10_000;
  * are released quickly.
  */
 export class ReservedSlots {
-  /** Called when the pool should check again. */
+  /** Called when the reserved slots may have become available, so that the pool tries to serve its waiters again. */
   readonly #onUnlock: () => void;
   #timer: NodeJS.Timeout | null = null;
   /** The slots were needed recently, so they are available without a wait until this time. */

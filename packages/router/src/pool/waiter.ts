@@ -7,9 +7,8 @@ import { poolQueueTimeoutError } from '../errors.ts';
 /**
  * The kind of connection that a checkout asks for.
  *
- * - `address`: a TCP connection.
- * - `socket`: a Unix socket connection if possible. It is cheaper for both ends, but inet_server_port() and similar
- *   functions return null on it, so only lanes use it.
+ * - `tcp`: a TCP connection.
+ * - `unix-socket`: a Unix socket connection if possible. It is cheaper for both ends, but inet_server_port() and similar functions return null on it, so it is used only for multiplexed reads.
  * - `new`: a TCP connection that has never been used.
  * - `prefer-new`: like `new`, unless the server has no room for another connection.
  */
@@ -28,7 +27,7 @@ export class PoolWaiter {
     readonly reject: (error: Error) => void;
   } | null = null;
 
-  /** @param poolSize Returns the pool's size, for the timeout error message. */
+  /** @param getPoolSize Returns the pool's size, for the timeout error message. */
   constructor(mode: CheckoutMode, timeoutMs: number, poolSize: () => number) {
     this.mode = mode;
     this.connection = new Promise((resolve, reject) => {

@@ -1,14 +1,8 @@
-// Resolves in-doubt commits: the connection to the primary was lost after a commit was sent and before it was
-// confirmed.
+// Resolves in-doubt commits: the connection to the primary was lost after a commit was sent and before it was confirmed.
 //
-// The router obtains the transaction ID before every commit (see `trackCommit`). After a loss it waits for a primary
-// and calls pg_xact_status() there. That call alone is not safe: if the transaction's WAL never reached the new
-// primary, or was not flushed before a restart, the same ID may since have been assigned to another transaction. Each
-// promotion and restart therefore records a transaction ID boundary. An ID at or above the boundary was rolled back,
-// and an ID below it can be looked up. Without a usable boundary the status is unknown.
+// The router obtains the transaction ID before the commit (see `trackCommit`). After a loss it waits for a primary and calls pg_xact_status() there. That call alone is not safe: if the transaction's WAL never reached the new primary, or was not flushed before a restart, the same ID may since have been assigned to another transaction. Each promotion and restart therefore records a transaction ID boundary, below which IDs were assigned before that event. An ID at or above the boundary was rolled back, and an ID below it can be looked up. Without a usable boundary the status is unknown.
 //
-// If the same server is still running and only the connection was lost, the commit may be visible but not yet
-// replicated. The router then commits a WAL record of its own synchronously before it reports success.
+// If the same server is still running and only the connection was lost, the commit may be visible but not yet replicated. The router then makes a synchronous commit of its own before it reports success, which ensures that the standbys have the earlier commit too.
 
 import { performance } from 'node:perf_hooks';
 import {
@@ -25,7 +19,7 @@ import type { LostCommit } from '../requests/pending-commit.ts';
 
 export type CommitStatus =
   | { readonly kind: 'committed' | 'rolled-back' }
-  /** `why` is a human-readable explanation. */
+  /** `reason` is a human-readable explanation. */
   | { readonly kind: 'unknown'; readonly why: string };
 
 const COMMITTED: CommitStatus = { kind: 'committed' };
@@ -42,7 +36,7 @@ export async function resolveCommitStatus(
   deadlineAtMs: number,
 ): Promise<CommitStatus> {
   const { id } = commit;
-  // A transaction without an ID wrote nothing, so nothing can be missing.
+  // A transaction without an ID had written nothing, so it can be reported as committed. The exception is a WITH HOLD cursor, whose query runs during the commit and may write.
   if (id === null)
     return commit.mayWriteAtCommit ? unknown('a cursor WITH HOLD may have written at the commit') : COMMITTED;
   for (;;) {
@@ -104,8 +98,7 @@ async function queryOnSamePrimary(
   if (lookup.kind === 'rolled-back' || lookup.kind === 'unknown') return lookup;
   if (lookup.kind === 'wait') return null;
   const status = await queryXactStatus(commit.id, connection);
-  // The commit may still be waiting for the standbys. A later commit is acknowledged only after they have received this
-  // one too.
+  // The server has not restarted, so the commit may be visible locally but not yet replicated. Make another synchronous commit: WAL is replicated in order, so once that is acknowledged, the standbys have the first commit too.
   if (status?.kind === 'committed' && connection.incarnation?.startedAtMs === commit.incarnation?.startedAtMs)
     await connection.query(WAIT_FOR_REPLICAS);
   return status;

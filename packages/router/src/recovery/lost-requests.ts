@@ -24,18 +24,16 @@ export interface LostRequest {
 
 /** How to handle one lost request. */
 export type LossOutcome =
-  /** Retry: the request had no lasting effect, and the client has seen none of its response. */
+  /** Retry the request: it had no lasting effect, and the client has seen none of its response. */
   | { readonly kind: 'again' }
-  /** Fail. `status` goes into the ReadyForQuery, and is 'E' while the client believes that a transaction is open. */
+  /** Fail the request. `status` goes into the ReadyForQuery, and is 'E' while the client believes that a transaction is open. */
   | { readonly kind: 'failed'; readonly failure: RouterFailure; readonly status: TransactionStatus };
 
 /**
- * Returns one outcome for each request that was in flight on a lost server, in order. The requests are classified
- * together: a COMMIT that was sent makes everything before it unknown too, because the server may have run all of it
- * before it died.
+ * Returns one outcome for each request that was in flight on a lost server, in order. The requests are classified together: if any of them commits, the outcome of all is unknown, because the server may have run them all before it failed.
  *
  * @param status transaction status before the first request
- * @param wrote whether the open transaction may have written before these requests
+ * @param transactionHasWritten whether the open transaction may have written before these requests
  * @param role the server's role; a replica commits nothing, so no outcome there is unknown
  * @param reason human-readable explanation of why the requests could be neither replayed nor resolved
  */
@@ -74,11 +72,7 @@ export function classifyLostRequests(
   });
 }
 
-/**
- * Returns true if the requests start with BEGIN and all belong to that transaction. When a driver sends BEGIN together
- * with the first statement, there is no recorded transaction to replay yet. The requests are simply resent, if the
- * catalog allows it (see `SessionRecovery.verifyLostBegin`).
- */
+/** Returns true if the requests start with BEGIN and all belong to that transaction. This happens when a driver pipelines BEGIN with the first statement. There is no recorded transaction to replay yet, so the requests are simply resent, provided that they have no effects outside the database (see `SessionRecovery.verifyLostBegin`). */
 export function isSingleNewTransaction(lost: readonly LostRequest[]): boolean {
   const [first] = lost;
   return (

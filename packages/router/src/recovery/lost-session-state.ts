@@ -1,5 +1,4 @@
-// Determines what requests may have done on a server that was lost and can no longer be audited. The requests are
-// reclassified with the catalog of the next primary.
+// Determines what requests may have done on a server that was lost and can no longer be queried. The requests are classified again using the catalog of the next primary, which shows what their functions and views do.
 
 import { performance } from 'node:perf_hooks';
 import type { SessionParts } from '../frontend/session-parts.ts';
@@ -28,16 +27,13 @@ export const mayHaveChangedSession = (requests: readonly ClientRequest[], parts:
 export const lostRequestMayHaveWritten = (lost: ClientRequest, parts: Parts): Promise<boolean> =>
   anyMatchesWithCurrentCatalog([lost], request => mayWrite(request) || mayHaveHiddenWrite(request), parts);
 
-/**
- * Tests the requests against the catalog, and waits for it if necessary. Resolves to true if the hold timeout expires
- * first.
- */
+/** Resolves to true if any request satisfies `predicate` when classified with an up-to-date catalog. Waits for the catalog if necessary, and also resolves to true if `holdTimeoutMs` passes first. */
 async function anyMatchesWithCurrentCatalog(
   requests: readonly ClientRequest[],
   predicate: (request: ClientRequest) => boolean,
   { classifier, catalog, context }: Parts,
 ): Promise<boolean> {
-  // Until a primary can be queried, assume that any statement may have run any code.
+  // A statement with names that the catalog cache has not resolved is assumed to do anything, so it matches. Keep trying until a primary has resolved those names.
   const deadlineAtMs = performance.now() + context.options.holdTimeoutMs;
   for (;;) {
     for (const request of requests) {

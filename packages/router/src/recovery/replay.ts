@@ -42,17 +42,16 @@ export function areAllReplayable(
 export type ReplayOutcome =
   /** Every response matched, so the transaction can continue. */
   | { readonly kind: 'same' }
-  /** A response differed. `at` is its index in {@link OpenTransaction.recorded}. */
+  /** A response differed. `index` is the request's position in {@link OpenTransaction.recorded}. */
   | { readonly kind: 'differs'; readonly at: number }
   | { readonly kind: 'lost'; readonly why: Error };
 
 /**
- * Replays the recorded requests on an idle connection, and compares the responses with those that the client received.
- * The connection's owner is restored afterwards. Unless the outcome is `same`, a transaction may be left open on it.
+ * Replays the recorded requests on an idle connection, and compares the responses with those that the client received. The connection's owner is restored afterwards. Unless the outcome is `same`, the caller must discard the connection, because a partly replayed transaction may be open on it.
  *
  * @param sequenceMode whether inserted rows reuse the sequence values that the client has seen
- * @param purpose `end` for a read-only transaction that is replayed only to be ended, so that nothing depends on its
- *   reads
+ * @param purpose `end` if a read-only transaction is replayed only so that the client can commit or roll it back. Its
+ *   plain reads are then skipped.
  */
 export async function replayTransaction(
   transaction: OpenTransaction,
@@ -69,8 +68,7 @@ export async function replayTransaction(
     if (transaction.modes !== null) {
       queueBegin(transaction, connection);
       const mayChangeModes = recorded.some(({ request }) => request.statements.some(setsModes));
-      // A query takes a snapshot and thereby fixes the transaction's modes. Do the same here, even if the original
-      // query is skipped.
+      // After a transaction's first query, PostgreSQL rejects changes to its modes. If the original transaction had run a query, use a SELECT here, so that the same holds even if that query is not replayed.
       const hasRunQuery = !mayChangeModes && recorded.some(({ request }) => request.demand === 'replica');
       const [isolation] = await connection.query(
         hasRunQuery ? `SELECT pg_catalog.current_setting('transaction_isolation')` : 'SHOW transaction_isolation',
@@ -83,8 +81,7 @@ export async function replayTransaction(
   }
   if (recorded.length === 0) return { kind: 'same' };
   const requests = recorded.map(each => rewritten.get(each) ?? each.request);
-  // If the first request contains the BEGIN, send it alone. It could fail before the transaction starts, and the others
-  // would then autocommit.
+  // If the first request contains the BEGIN, send that request alone. If it failed before opening the transaction, requests pipelined behind it would run in autocommit mode.
   const lastUnbatchedIndex = transaction.modes === null ? 1 : 0;
   const batchStarts = recorded.flatMap(({ followsFailure }, i) =>
     i <= lastUnbatchedIndex || followsFailure ? [i] : [],
@@ -110,10 +107,7 @@ function setsModes(statement: Statement): boolean {
   );
 }
 
-/**
- * Drops the plain reads before the first write. Their results were correct when they were returned, and no later
- * statement shares their snapshot.
- */
+/** Drops the plain reads before the first write. At READ COMMITTED, their results were correct when they were returned, and no later statement shares their snapshot. */
 function dropLeadingReads(recorded: readonly RecordedRequest[]): readonly RecordedRequest[] {
   const firstWrite = recorded.findIndex(({ request }) => mayWrite(request));
   return recorded.filter(

@@ -20,10 +20,7 @@ import { type CommitStatus, ROLLED_BACK, resolveCommitStatus } from './commit-st
 import { lostRequestMayHaveWritten, mayHaveChangedSession } from './lost-session-state.ts';
 import { abortTransaction, areAllReplayable, replayTransaction } from './replay.ts';
 
-/**
- * Polling interval while waiting for a new primary's catalog. Without the catalog, any statement may have had effects
- * outside the database.
- */
+/** Polling interval while waiting for a new primary's catalog. The catalog is needed to rule out that a statement had effects outside the database. */
 const CATALOG_POLL_MS = 200;
 
 /** Recovers the request at the head of a session's queue after its server, or its transaction's server, was lost. */
@@ -36,10 +33,7 @@ export class SessionRecovery {
     this.#wait = wait;
   }
 
-  /**
-   * Fails the request if its backend crashed while running it. A query that exhausts memory must not take down one
-   * server after another.
-   */
+  /** Fails the request if its backend crashed while running it. Otherwise a query that exhausts memory, for example, would be retried and crash one server after another. */
   async failIfCausedCrash(
     request: ClientRequest,
     { server, atMs, primaryTerm }: NonNullable<ClientRequest['crashSuspicion']>,
@@ -87,7 +81,7 @@ export class SessionRecovery {
     queue.markServed(request);
   }
 
-  /** Drops the connection used for the status query, because its LISTEN channels no longer match the session's. */
+  /** Closes the connection that was used to query the commit status. It listens on the channels from before the session's uncommitted LISTEN and UNLISTEN commands were reverted. */
   #discardPrimaryConnection(): void {
     const { backends } = this.#parts;
     const { primary } = backends;
@@ -97,10 +91,7 @@ export class SessionRecovery {
     primary.destroy(new Error('it listens on other channels than its session'));
   }
 
-  /**
-   * Resolves the commit status, allowing for writes outside the database. A write to a foreign table, for example, has
-   * no transaction ID to look up, and commits before the local transaction.
-   */
+  /** Resolves the commit status, allowing for writes outside the database. A write to a foreign table, for example, assigns no local transaction ID, and is committed on the remote server before the local transaction. If there may have been such a write, a missing or rolled-back ID proves nothing, and the status is unknown. */
   async #resolveStatus(request: ClientRequest, commit: LostCommit): Promise<CommitStatus> {
     const { state, catalog } = this.#parts;
     const { transaction } = state;
@@ -115,29 +106,20 @@ export class SessionRecovery {
       : { kind: 'unknown', why };
   }
 
-  /**
-   * Checks whether code may have changed settings on the lost server. If so, the client gets an error before anything
-   * runs without them.
-   */
+  /** Checks whether functions called by completed requests may have changed settings on the lost server before the router could read them back. If so, the client's next request fails, so that it does not run with the wrong settings. */
   async checkUnauditedRequests(): Promise<void> {
     const { state } = this.#parts;
     if (await mayHaveChangedSession(state.unauditedRequests.splice(0), this.#parts)) state.settingsLost();
   }
 
-  /**
-   * Uses the next primary's catalog to check that an apparent read did not write. Otherwise the request fails with an
-   * unknown outcome.
-   */
+  /** Uses the next primary's catalog to check that a lost request that looked like a read did not write. If it may have written, it fails with an unknown outcome. */
   async verifyLostRead(request: ClientRequest): Promise<void> {
     const isUnknown = await lostRequestMayHaveWritten(request, this.#parts);
     request.isUnverifiedRead = false;
     if (isUnknown) this.#wait.fail(request, outcomeUnknownError('it may have written by way of a view or a function'));
   }
 
-  /**
-   * A transaction that was lost entirely, from its BEGIN on, is resent only if it has no effects outside the database.
-   * Otherwise its first request fails.
-   */
+  /** Checks a transaction whose requests were all in flight, including its BEGIN, when the primary was lost. The requests are resent only if they have no effects outside the database. Otherwise the first one fails. */
   async verifyLostBegin(begin: ClientRequest): Promise<void> {
     const { context, queue } = this.#parts;
     const sent = [...queue].filter(request => request === begin || request.attempts > 0).map(request => ({ request }));
@@ -148,7 +130,7 @@ export class SessionRecovery {
     this.#wait.fail(begin, rolledBackError(obstacle));
   }
 
-  /** A request waits for the catalog as long as it would wait for a primary. */
+  /** Returns the time (monotonic clock) until which recovery may wait on behalf of the request. This is the same limit as for waiting for a primary. */
   #holdDeadline(request: ClientRequest): number {
     return request.arrivedAtMs + this.#parts.context.options.holdTimeoutMs;
   }
@@ -211,9 +193,9 @@ export class SessionRecovery {
       return this.#wait.fail(request, rolledBackError(obstacle));
     }
     if (transaction.recorded.some(({ rows }) => rows.length > 0)) await this.#awaitCatalog(this.#holdDeadline(request));
-    // The connection may belong to another client by now.
+    // If the session ended during the waits above, its connection was released and may belong to another client by now.
     if (backends.hasEnded || connection.lost) return;
-    // Code that calls currval() or lastval() would see a value that differs from the one in the new row.
+    // Reusing the original sequence values is safe only if no function in the database calls currval() or lastval(). Such a function would get a value that differs from the one in the replayed row.
     const sequenceMode = catalog.facts.snapshot?.readsSequenceState === false ? 'reuse' : 'regenerate';
     const [first] = referencedStatements(request);
     const onlyEnds =
@@ -228,7 +210,7 @@ export class SessionRecovery {
       sequenceMode,
       onlyEnds ? 'end' : 'continue',
     );
-    // The read that failed the transaction may be among those that are not replayed.
+    // The original transaction had failed. The failing statement may have been a read that the replay skipped, so fail the new transaction explicitly.
     if (outcome.kind === 'same' && state.status === 'E') await abortTransaction(connection);
     switch (outcome.kind) {
       case 'same':

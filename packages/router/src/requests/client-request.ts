@@ -34,7 +34,7 @@ export interface ClientMessage {
   readonly statement: PreparedStatement | null;
   /** The Describe or Close names a portal, not a statement. */
   readonly targetsPortal: boolean;
-  /** The statement names that the message defines or removes. Null if it changes none. */
+  /** The change that the message makes to the client's prepared statement names. Null if it changes none. */
   readonly change: NameChange | null;
 }
 
@@ -51,27 +51,29 @@ export interface ClientRequest {
   bytes: number;
   /** The Sync has arrived, or this kind of request needs none. */
   complete: boolean;
-  /** The request was split off at a Flush. The client gets no ReadyForQuery, and will send more before its Sync. */
+  /** The request was split off at a Flush. The router ends it with a Sync on the backend, but sends the client no ReadyForQuery, because the client's own Sync is still to come. */
   endsInFlush: boolean;
   /** The preceding part, split off at a Flush, while its outcome is still pending. */
   previousPart: ClientRequest | null;
   /** Number of messages already sent to a backend. */
   sent: number;
-  /** The texts that the request parses or executes, in order. */
+  /** The classified SQL texts that the request parses or executes, in order. One text may contain several statements. */
   readonly texts: CachedStatement[];
   /** The texts that the request executes. */
   readonly executedTexts: CachedStatement[];
-  /** The classifier generation with which the first text was classified. */
+  /** The classifier's generation when the first text was classified. If the generation has changed since, the request must be classified again. */
   generation: number;
   /** The statements that the request executes. */
   readonly statements: Statement[];
+  /** The effects that the executed statements have on the session. */
   readonly effects: SessionEffect[];
+  /** The kind of server that the request needs. */
   demand: RouteDemand;
   /** The request executes a portal or function call whose text the router does not know. */
   runsUnknown: boolean;
   /** Why the request must go to the primary from now on. Null if a replica is still allowed. */
   primaryReason: string | null;
-  /** Arrival time on the monotonic clock, for the hold timeout. */
+  /** Arrival time on the monotonic clock. The limit on waiting for a primary (`holdTimeoutMs`) counts from here. */
   readonly arrivedAtMs: number;
   /** The request has failed, and its remaining messages are skipped up to the Sync. */
   skipped: boolean;
@@ -102,7 +104,7 @@ export interface ClientRequest {
   crashSuspicion: { readonly server: ServerAddress; readonly atMs: number; readonly primaryTerm: number | null } | null;
   /** The request's commit was lost with its server. Its status must be resolved before anything else. */
   lostCommit: LostCommit | null;
-  /** The request looks like a read, but was lost with a primary before the catalog confirmed that. */
+  /** The request looks like a read, and was lost with a primary before the catalog confirmed that it writes nothing. That must be checked before a retry. */
   isUnverifiedRead: boolean;
   /** The request begins a transaction and was lost with a primary. It must be checked for replayability first. */
   isLostBegin: boolean;
@@ -128,13 +130,13 @@ export interface ClientRequest {
     readonly error: Buffer;
     readonly connection: object;
   } | null;
-  /** The request ran while the catalog cache was stale, so it may have done anything. */
+  /** The request ran while the catalog cache was stale, so its classification is unreliable and it may have had any effect. */
   usedStaleCatalog: boolean;
   /** The request has already waited once for the catalog, and does not wait again. */
   hasWaitedForCatalog: boolean;
   /** COPY data or part of a long batch was sent and not retained, so the request cannot be replayed. */
   isTruncated: boolean;
-  /** The request is DDL, and has already waited for replica reads to take their locks on the primary. */
+  /** The request is DDL, and has already waited until the router took locks on the primary on behalf of the reads running on replicas. */
   hasWaitedForReads: boolean;
 }
 
@@ -182,10 +184,7 @@ export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number):
   };
 }
 
-/**
- * Returns true if the request has only prepared and described statements so far. These can be prepared again anywhere,
- * so another backend may execute them.
- */
+/** Returns true if the request has only prepared and described statements so far. Statements can be prepared again on any backend, so the messages that execute them may go to another server. */
 export function onlyPrepares({ messages, sent }: ClientRequest): boolean {
   return (
     sent === 0 &&
@@ -195,16 +194,10 @@ export function onlyPrepares({ messages, sent }: ClientRequest): boolean {
   );
 }
 
-/**
- * A server failure shows on each of its connections separately, in any order. Losses within this time count as one
- * failure.
- */
+/** When a server fails, each of its connections is lost separately, so a retry may hit another dead connection. Losses on the same server within this time count as one failure. */
 const SAME_FAILURE_WINDOW_MS = 1000;
 
-/**
- * Records that the request's connection was lost. Attempts are limited, because a request that loses one server after
- * another may be the cause. A repeated loss from the same failure is not counted.
- */
+/** Records that the request's connection was lost. The number of attempts is limited, because a request during which one server after another fails may be causing the failures. A repeated loss from the same server failure does not count as an attempt. */
 export function recordConnectionLoss(request: ClientRequest, member: string, nowMs: number): void {
   const { lastLoss } = request;
   if (lastLoss?.member === member && nowMs - lastLoss.atMs < SAME_FAILURE_WINDOW_MS) request.attempts -= 1;
@@ -221,7 +214,7 @@ export function skipUnsentMessages({ messages, sent }: ClientRequest): void {
 
 const DEMAND_RANK: Readonly<Record<RouteDemand, number>> = { session: 0, replica: 1, router: 2, primary: 3 };
 
-/** Returns the more restrictive of two demands on the kind of server. */
+/** Returns the more restrictive of two destinations (the kinds of server that statements need). */
 export function strongerDemand(a: RouteDemand, b: RouteDemand): RouteDemand {
   return DEMAND_RANK[a] >= DEMAND_RANK[b] ? a : b;
 }
@@ -256,10 +249,7 @@ function isRepetition({ executedTexts }: ClientRequest, text: CachedStatement): 
   return false;
 }
 
-/**
- * Frees the sent messages, except the first, of a batch that is too long to replay. Only for a request whose client has
- * already seen responses.
- */
+/** Frees the sent messages, except the first, of a batch that is too long to replay. Call this only after the client has seen part of the response, when a retry is impossible anyway. */
 export function dropSentMessages(request: ClientRequest): void {
   if (request.bytes <= MAX_RETAINED_BYTES) return;
   request.messages.splice(1, request.sent - 1);
@@ -309,7 +299,7 @@ export function mayHaveHiddenWrite(request: ClientRequest): boolean {
   );
 }
 
-/** Returns true if the request's texts contain only reads, regardless of the functions and views that they use. */
+/** Returns true if the request's SQL contains only read statements. It may still write through the functions and views that it uses. */
 export function looksLikeRead({ complete, texts }: ClientRequest): boolean {
   const isRead = ({ kind, reason }: Statement): boolean =>
     kind === 'read' || (kind === 'copy' && reason.code !== 'copy-in');
@@ -332,22 +322,19 @@ export function unresolvedNames(request: ClientRequest): readonly string[] {
 
 const NONE: readonly string[] = [];
 
-/**
- * Returns true if, according to the catalog, the statement runs user code in the database. Apart from triggers, only
- * such statements can have arbitrary effects.
- */
+/** Returns true if the statement is a DO block or a CALL, or if the catalog shows that it reaches user code through a function or relation (the reason codes ending in `-leads`). Apart from triggers, only such statements can have arbitrary effects. */
 export function runsUserCode({ reason }: Statement): boolean {
   return reason.code === 'do-block' || reason.code === 'call' || reason.code.endsWith('-leads');
 }
 
-/** Returns the session side effects that the request may have through code that its texts do not show. */
+/** Returns the effects that the request may have on session state through functions and other code that is not visible in its SQL. */
 export function hiddenSideEffects(request: ClientRequest): SessionSideEffect {
   if (request.texts.some(text => text.parsed.sideEffects === 'unknown')) return 'unknown';
   const isUnknown = request.kind === 'function' || request.runsUnknown || request.usedStaleCatalog;
   return isUnknown || request.texts.some(text => text.parsed.sideEffects === 'state') ? 'state' : 'nothing';
 }
 
-/** Returns true if the request may change data: anything but proven reads, session commands and transaction control. */
+/** Returns true if the request may change data. Only statements known to be reads, session commands and transaction control cannot. */
 export function mayWrite(request: ClientRequest): boolean {
   return request.kind === 'function' || request.runsUnknown || groupMayWrite(request);
 }
@@ -368,7 +355,7 @@ export function onlyTouchesSettings({ complete, texts }: ClientRequest): boolean
  * doubt.
  */
 export function mayCommit(request: ClientRequest, statusBefore: TransactionStatus, wroteBefore: boolean): boolean {
-  // A replica hint does not prevent a write on the primary.
+  // A hint makes a statement count as a read for routing, but if it runs on the primary it can still write.
   const isHinted = request.texts.some(text => text.parsed.reason.code === 'hint-replica');
   if (
     groupMayCommit(
@@ -448,10 +435,7 @@ export function mayHaveExternalEffects(request: ClientRequest): boolean {
   return mayWrite(request) && !isReplayable(request);
 }
 
-/**
- * Returns true if PostgreSQL rejects the request once its transaction has a snapshot. Even a DISCARD or a Parse takes
- * one.
- */
+/** Returns true if the request sets transaction modes or imports a snapshot, which PostgreSQL rejects once the transaction has taken a snapshot. Even a DISCARD or a Parse takes one. */
 export const mustPrecedeSnapshot = ({ effects, statements: [first] }: ClientRequest): boolean =>
   (first?.kind === 'transaction' && first.control.kind === 'begin') ||
   effects.some(({ kind }) => kind === 'import-snapshot' || kind === 'set-transaction');
@@ -481,10 +465,7 @@ export function recordCopyData(request: ClientRequest, message: ClientMessage): 
 
 const MAX_RETAINED_BYTES = 1024 * 1024;
 
-/**
- * Returns whether the request is a lone COMMIT or ROLLBACK, or null if it is neither. Only these end a transaction that
- * was lost.
- */
+/** Returns `commit` or `rollback` if the request consists of just that command, and null otherwise. Only such a request can end a transaction that was lost. */
 export function transactionEndKind(request: ClientRequest): 'commit' | 'rollback' | null {
   return getTransactionEndCommand(request.statements);
 }

@@ -1,5 +1,4 @@
-// Injects internal commands between a client's statements, in the same transaction. The client sees nothing of them
-// unless they fail. They restore startup settings after a RESET.
+// Injects internal commands between a client's statements, in the same transaction. The router uses this to restore the client's startup settings after a RESET. The client sees no response to an injected command unless it fails.
 
 import { findStatementEnds } from '@understudy/core/sql';
 import { Backend, frontend, HEADER_BYTES } from '@understudy/wire';
@@ -41,7 +40,7 @@ export function sendQueryWithInjections(
 ): void {
   const text = chunk.subarray(start + HEADER_BYTES, end);
   const parts = [chunk.subarray(start, start + HEADER_BYTES)];
-  /** For each expected CommandComplete, the number of characters injected for it. 0 marks a client statement. */
+  /** One element per expected CommandComplete: the length of the injected command that produces it, or 0 for a statement of the client. */
   const injectedLengths: number[] = [];
   let from = 0;
   for (const [i, at] of findStatementEnds(text.subarray(0, -1)).entries()) {

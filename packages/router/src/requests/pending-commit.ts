@@ -16,7 +16,7 @@ export interface PendingCommit {
   readonly idQueryTiming: 'before-commit' | 'after-statement';
   /** The commit runs the query of a WITH HOLD cursor, which may be the transaction's first write. */
   readonly mayWriteAtCommit?: boolean;
-  /** The term and timeline of the primary to which the commit was sent. */
+  /** The election term and the timeline of the primary to which the commit was sent. */
   readonly term: number;
   readonly timeline: number;
 }
@@ -26,10 +26,7 @@ export interface LostCommit extends PendingCommit {
   readonly id: string | null;
   /** The withheld response to an autocommit statement, without ReadyForQuery. Null for an explicit COMMIT. */
   readonly response: readonly Buffer[] | null;
-  /**
-   * Identifies the run of the server that received the commit, so that a restart can be detected; see
-   * `BackendConnection`.
-   */
+  /** Identifies the postmaster process that received the commit, so that a server restart can be detected; see `BackendConnection`. */
   readonly incarnation: ServerIncarnation | null;
   /** The transaction is already known to have rolled back. */
   readonly isRolledBack: boolean;

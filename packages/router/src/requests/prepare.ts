@@ -1,10 +1,8 @@
 // Makes a client's prepared statements available on whichever backend runs them.
 //
-// PostgreSQL fixes a statement's parameter types and result columns when it parses it. The client's Parse is therefore
-// bound to the description that the first backend returned ({@link PreparedStatement.backendStatement}). Any other
-// backend prepares the text with the same parameter types and describes it, hidden from the client. If the columns
-// differ, the client gets the error that a single server would give. A recent parse of the same text can stand in for a
-// new Parse, which saves the backend that work.
+// PostgreSQL fixes a statement's parameter types and result columns when it parses the statement. The router therefore remembers the description that the first backend returned for the client's Parse ({@link PreparedStatement.backendStatement}). On any other backend, the router prepares the same text with the same parameter types and describes it, hidden from the client. If the columns differ, the client gets the error that a single server would give.
+//
+// If the same text was parsed recently, the router may answer a Parse from that cached result, which saves the backend the work.
 
 import { performance } from 'node:perf_hooks';
 import type { CachedStatement, Statement } from '@understudy/core/sql';
@@ -46,27 +44,24 @@ export const RESULT_CHANGED_ERROR: ErrorFields = {
 };
 export const RESULT_CHANGED_FRAME: Buffer = errorResponse(RESULT_CHANGED_ERROR);
 
-/** For utility commands PostgreSQL keeps only the text (stmt_requires_parse_analysis in analyze.c). */
+/** The description of any utility command, which has no parameters and no columns at this stage. PostgreSQL only stores its text (stmt_requires_parse_analysis in analyze.c). */
 const EMPTY_DESCRIPTION: StatementDescription = { parameters: Buffer.alloc(2), result: '' };
 const ANALYZED_KINDS: ReadonlySet<string> = new Set(['read', 'write', 'unknown']);
 
-/** DECLARE and EXPLAIN count too, because they contain a query with its parameters. */
+/** Returns true if PostgreSQL analyzes the statement at Parse time. That includes DECLARE and EXPLAIN, because they contain a query. */
 const isAnalyzed = (statement: Statement): boolean =>
   ANALYZED_KINDS.has(statement.kind) ||
   statement.reason.code === 'explain-write' ||
   (statement.kind === 'session' && statement.effect.kind === 'declare-cursor');
 
-/**
- * Sends the client's Parse, or responds to it from a recent parse of the same text. The result must reflect what the
- * text means now.
- */
+/** Sends the client's Parse to the backend. If the same text was parsed recently and cannot have changed its meaning since, responds from the cache instead. */
 export function sendParse(message: ClientMessage, statement: PreparedStatement, target: SendTarget): void {
   const { request, connection, texts } = target;
   const { text } = statement;
   const { prepared } = connection;
   const { change } = message;
   change?.settle(true, 0);
-  // The first message of a request is never skipped.
+  // After an error, the backend skips the remaining messages of a request, so any message but the first may be skipped.
   const mayBeSkipped = change !== null && request.messages[0] !== message;
   const passedOver = mayBeSkipped ? { onSkipped: () => change.settle(false, 0) } : null;
   const isShareable =
@@ -176,7 +171,7 @@ function expectParseAndDescribe(
   connection.expect(expectDescription(parse, onDescription));
 }
 
-/** Closes the name, so that it is free whatever happened to an earlier attempt. */
+/** Closes the statement on the backend before it is prepared, because an earlier attempt to prepare it may have left its name in use. */
 function closeStatementName(statement: BackendStatement, connection: BackendConnection): void {
   connection.out.add(statement.close);
   connection.expect(HIDDEN_CLOSE);
@@ -189,7 +184,7 @@ export function ensurePrepared(statement: PreparedStatement, target: SendTarget)
   if (backendStatement !== null && connection.prepared.has(backendStatement)) return backendStatement.serverName;
   if (connection.prepared.hasUnnamed(statement)) return '';
   if (backendStatement !== null) return ensurePreparedWithName(statement, target).serverName;
-  // The statement was parsed earlier in this request, and another has replaced it as the unnamed statement since.
+  // The client parsed this statement earlier in the request, and it became the backend's unnamed statement. A later Parse has replaced it, so parse it again.
   connection.out.add(frontend.parseWithTail('', statement.text.tail));
   connection.expect({ ...HIDDEN_PARSE, settle: connection.prepared.setUnnamed(statement) });
   return '';
@@ -220,10 +215,7 @@ export function getBackendStatement(
   return statement.backendStatement;
 }
 
-/**
- * Returns the backend statement to use on this connection. Under different settings the text's constants may have
- * another meaning, so it then gets a private statement that other clients do not share.
- */
+/** Returns the backend statement to use on this connection. If the connection's parser settings differ from those of the original Parse, constants in the text (such as dates) may be read differently. In that case, creates a backend statement that is not shared with other clients. */
 function resolveBackendStatement(
   statement: PreparedStatement,
   connection: BackendConnection,
@@ -281,10 +273,7 @@ export function sendDeallocate(statement: PreparedStatement, deallocated: Prepar
   });
 }
 
-/**
- * Returns the request's statements that this backend lacks and whose result columns the client already knows. If the
- * request does more than read, they must be validated before it runs.
- */
+/** Returns the request's statements that are not prepared on this backend and whose result columns were already described to the client. Unless the request only reads, the caller must check before it runs that those columns are unchanged. */
 export function findStatementsToValidate(
   { messages, invalidStatement }: ClientRequest,
   connection: BackendConnection,
@@ -332,15 +321,12 @@ export async function validateStatements(
   });
   if (first === null) return null;
   const error = first.outcome === 'another' || rejection === null ? RESULT_CHANGED_ERROR : rejection;
-  // A cancel applies to the whole request.
+  // Throw if the error failed the open transaction, or is of class 57 (such as a cancel), which concerns the whole request and not one statement.
   if (connection.status === 'E' || error.code.startsWith('57')) throw toQueryError(error);
   return { statement: first.statement, error: errorResponse(error), connection: connection };
 }
 
-/**
- * Makes the backend fail in place of a message, so that earlier messages run and later ones are skipped. The client
- * receives `error`.
- */
+/** Sends an invalid Parse in place of a client's message, so that the backend runs the earlier messages and skips the later ones. The client receives `error` instead of the backend's syntax error. */
 export function sendFailure(error: Buffer, connection: BackendConnection): void {
   connection.out.add(FAILING_PARSE);
   connection.expect({ ...HIDDEN_PARSE, failsWith: error });

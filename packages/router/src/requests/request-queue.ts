@@ -37,7 +37,7 @@ export class RequestQueue {
     this.#setWaitingBytes(request, request.bytes);
   }
 
-  /** Records that everything received of the request was sent or responded to. A complete request leaves the queue. */
+  /** Records that all messages received so far for the request were sent to a backend or answered by the router. A complete request leaves the queue. */
   markServed(request: ClientRequest): void {
     this.#setWaitingBytes(request, 0);
     if (request.complete && this.#requests.peek() === request) this.#requests.shift();

@@ -27,14 +27,11 @@ const MESSAGES_PER_EXECUTION = 6;
 
 /** The consumer of a client's requests, implemented by the session. */
 export interface RequestReceiver {
-  /**
-   * A request is complete, or must be served as far as it has arrived (see `complete`). Called again for each further
-   * part.
-   */
+  /** Called when a request is complete, and also when an incomplete request must be dispatched as far as it has arrived (after a Flush, or because of its size). It is then called again for each further part. */
   onRequest(request: ClientRequest): void;
   /** CopyData, CopyDone or CopyFail for the running statement. */
   onCopy(createMessage: ClientMessage): void;
-  /** A Sync without preceding messages. Returns true if it belongs to the running COPY. */
+  /** Called for a Sync without preceding messages. Returns true if the Sync belongs to a running COPY and was forwarded to its backend. */
   consumeLoneSync(createMessage: ClientMessage): boolean;
   onTerminate(): void;
   /** Returns true if all requests before this one have completed. With null, all requests received so far. */
@@ -44,7 +41,7 @@ export interface RequestReceiver {
    * may start on one.
    */
   isInReplicaTransaction(request: ClientRequest): boolean;
-  /** Returns true if the classifier reads the text as the server does. */
+  /** Returns true if the classifier tokenizes this SQL text as the server does, given the client's encoding and settings. */
   canScan(chunk: Buffer, start: number, end: number): boolean;
   nowMs(): number;
 }
@@ -56,26 +53,19 @@ interface HeldMessage {
   readonly end: number;
 }
 
-/**
- * Builds requests from a client's messages, and tracks its statement and portal names. Names are resolved in order of
- * arrival, so a pipeline keeps its meaning even if its parts run on different servers. A message whose meaning depends
- * on an outstanding response is held until that arrives, together with all later messages.
- */
+/** Builds requests from a client's messages, and tracks the client's statement and portal names. Names are resolved in order of arrival, so a pipeline keeps its meaning even if its parts run on different servers. If a message uses a name that an unfinished request defines or removes, that message and all later ones are deferred until the request has completed. */
 export class RequestReader implements FrameHandler {
   readonly #receiver: RequestReceiver;
   readonly #classifier: SqlClassifier;
   readonly #texts: QueryTextCache;
-  /**
-   * An extended-protocol request is served in parts of this size before its Sync arrives, so that no client can exhaust
-   * memory.
-   */
+  /** An extended-protocol request is dispatched in parts of this size before its Sync arrives, so that no client can exhaust memory. */
   readonly #maxOpenBytes: number;
   readonly #names = new StatementNames();
   readonly #portals = new Map<string, PreparedStatement | null>();
   #building: ClientRequest | null = null;
   /** The request that continues a replica transaction after a Flush. */
   #replicaContinuation: ClientRequest | null = null;
-  /** Number of messages received since a part of the request became due. */
+  /** Number of messages received since the current part reached `#maxPartBytes`. Zero while it is below that size. */
   #overdueMessages = 0;
   #held: HeldMessage[] = [];
 
@@ -86,17 +76,17 @@ export class RequestReader implements FrameHandler {
     this.#maxOpenBytes = maxOpenBytes;
   }
 
-  /** True while messages are held. The caller must not read from the client until {@link resume} has processed them. */
+  /** True while messages are deferred. The caller must not read from the client until {@link resume} has processed them. */
   get isHolding(): boolean {
     return this.#held.length > 0;
   }
 
-  /** True if the held messages can be processed now. */
+  /** True if the deferred messages can be processed now. */
   get canResume(): boolean {
     return this.#held.length > 0 && this.#receiver.isDrainedBefore(this.#building);
   }
 
-  /** Processes the held messages. Throws as {@link onFrame} does. */
+  /** Processes the deferred messages. Throws as {@link onFrame} does. */
   resume(): void {
     for (const { type, chunk, start, end } of this.#held.splice(0)) this.onFrame(type, chunk, start, end);
   }
@@ -143,7 +133,7 @@ export class RequestReader implements FrameHandler {
     }
   }
 
-  /** Only COPY data arrives in parts. */
+  /** Receives part of a message. The frame scanner delivers only CopyData in parts. */
   onPart(type: number, chunk: Buffer, start: number, end: number, _last: boolean): void {
     this.onFrame(type, chunk, start, end);
   }
@@ -223,7 +213,7 @@ export class RequestReader implements FrameHandler {
     return true;
   }
 
-  /** Limits a client that keeps preparing new statements without waiting for responses. */
+  /** Returns true if too many statement names are unconfirmed. This slows down a client that keeps preparing new statements without waiting for responses. */
   #hasTooManyPendingNames(): boolean {
     if (this.#names.pendingCount < MAX_PENDING_NAMES || !this.#receiver.isDrainedBefore(this.#building))
       return this.#names.pendingCount >= MAX_PENDING_NAMES;
@@ -260,8 +250,7 @@ export class RequestReader implements FrameHandler {
     if (this.#mustWait(target.statement)) return false;
     const statement = this.#names.get(target.statement);
     this.#portals.set(target.portal, statement);
-    // Portals end with their transaction, which is not visible here, so evict the oldest. Executing an unknown portal
-    // goes to the primary.
+    // A portal ends with its transaction, but this class does not see transactions end, so it bounds the map by evicting the oldest portal. That is safe, because an Execute of an unknown portal goes to the primary.
     if (this.#portals.size > MAX_PORTALS) this.#portals.delete(this.#portals.keys().next().value as string);
     const request = this.#currentRequest();
     if (statement !== null) this.#addPrepared(request, statement, false);
@@ -309,15 +298,14 @@ export class RequestReader implements FrameHandler {
 
   #handleFlush(chunk: Buffer, start: number, end: number): void {
     const request = this.#building;
-    // Right after a split, there is nothing to flush.
+    // The request is empty right after it was split at a previous Flush, so there is nothing to flush.
     if (request === null || request.messages.length === 0) return;
-    // Splitting here lets each part be checked separately: whether the replica is fresh enough, and whether it may run
-    // the part.
+    // In a replica transaction, split the request at each Flush. The router can then check for each part whether the replica is fresh enough and whether it can run that part.
     const isPart =
       request.sent === 0 &&
       (request === this.#replicaContinuation || this.#receiver.isInReplicaTransaction(request)) &&
       canEndWithSync(request);
-    // If more follows in the same packet, the client is not waiting for the responses.
+    // Also split a request that has only prepared statements, unless more messages follow in the same chunk, which means that the client is not waiting for the responses.
     if (isPart || (onlyPrepares(request) && end === chunk.length)) {
       request.endsInFlush = true;
       request.complete = true;
@@ -327,7 +315,7 @@ export class RequestReader implements FrameHandler {
     this.#receiver.onRequest(appendMessage(request, createMessage(Frontend.flush, chunk, start, end, null)));
   }
 
-  /** Reclassifies the statement first, because the catalog may have changed since it was prepared. */
+  /** Adds a prepared statement's text to the request. The text is reclassified first, because the catalog may have changed since it was prepared. */
   #addPrepared(request: ClientRequest, { sql }: PreparedStatement, isExecuted: boolean): void {
     this.#classifier.reclassifyIfStale(sql);
     addStatementText(request, sql, isExecuted);
@@ -354,17 +342,14 @@ export class RequestReader implements FrameHandler {
   }
 }
 
-/**
- * For a request in an open transaction, returns true if a Sync at this point would end nothing. During a COPY, the
- * backend would not even respond to it.
- */
+/** For a request in an open transaction, returns true if the router can insert a Sync at this point without changing the outcome. It cannot during a COPY, where the backend ignores a Sync, or if further messages have followed the end of the transaction. */
 function canEndWithSync({ statements, messages }: ClientRequest): boolean {
   if (statements.some(({ reason }) => reason.code === 'copy-in')) return false;
   const end = statements.findIndex(isEndOfTransaction);
   return end < 0 || (end === statements.length - 1 && messages.at(-1)?.type === Frontend.execute);
 }
 
-/** Returns the name in a lone DEALLOCATE, or null. The backend may know the statement by another name. */
+/** Returns the statement name if the text is a single `DEALLOCATE name`, and null otherwise. The name must be translated, because the backend may know the statement by another one. */
 function deallocatedName({ parsed }: CachedStatement): string | null {
   const effect = parsed.statements.length === 1 ? parsed.effects[0] : undefined;
   return effect?.kind === 'deallocate' ? effect.name : null;

@@ -32,7 +32,7 @@ import {
   sendParse,
 } from './prepare.ts';
 
-/** What sending a request needs besides the connection. */
+/** The per-database state and limits that are needed to send a request. */
 export interface SendContext {
   readonly texts: QueryTextCache;
   readonly maxServerStatements: number;
@@ -70,12 +70,11 @@ export function sendRequest(
   }
   request.sent = request.messages.length;
   request.invalidStatement = null;
-  // Forget the statements when the command is sent, not when it completes, so that later pipelined requests prepare
-  // them again.
+  // After DEALLOCATE ALL or DISCARD ALL, forget the backend's prepared statements as soon as the command is sent, so that requests pipelined behind it prepare them again.
   if (request.effects.length > 0 && request.texts.some(textDeallocatesAll)) connection.prepared.forgetAll();
 }
 
-/** Returns true if code run by the request may cache plans that another client must not use. */
+/** Returns true if functions run by the request may cache plans that another client must not use, for example plans made under a different role. */
 export function mayLeavePrivatePlans({ texts }: ClientRequest, { snapshot }: CurrentDatabaseFacts): boolean {
   return texts.some(
     ({ parsed }) =>
@@ -83,10 +82,10 @@ export function mayLeavePrivatePlans({ texts }: ClientRequest, { snapshot }: Cur
   );
 }
 
-/** The catalog does not show what a DO block sets. */
+/** A DO block is not in the catalog, so the router must assume that it changes the role or other settings. */
 const isDoBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
 
-/** Records the request's visible effects on how the backend parses later texts. */
+/** Records on the connection those effects of the request's SQL that change how the backend parses and plans later statements. */
 function applyEffectsToConnection({ effects, statements }: ClientRequest, connection: BackendConnection): void {
   const { prepared } = connection;
   for (const effect of effects) {
@@ -188,11 +187,10 @@ function sendExecute(message: ClientMessage, target: SendTarget): void {
   const { statement } = message;
   const { request, connection } = target;
   if (statement !== null && statement.deallocates !== null) prepareForDeallocate(statement.deallocates, target);
-  // Rows that a portal changed before it was suspended become visible with the next Parse (exec_parse_message in
-  // postgres.c).
+  // If a row limit suspends the portal, rows that it has changed become visible only when the backend handles the next Parse (exec_parse_message in postgres.c). That Parse must therefore not be answered from the cache.
   connection.prepared.mustParse = hasRowLimit(message);
   forwardUnchanged(message, connection, withNameChange(CLIENT_RESPONSES.execute, message));
-  // Later statements in the same request must be prepared again too.
+  // DEALLOCATE ALL drops the backend's statements, so later messages of the same request must prepare theirs again.
   if (statement !== null && textDeallocatesAll(statement.sql)) connection.prepared.forgetAll();
   if (request.injectedCommands === null || statement === null) return;
   for (const command of statement.sql.parsed.statements.flatMap(request.injectedCommands))
@@ -202,7 +200,7 @@ function sendExecute(message: ClientMessage, target: SendTarget): void {
 /** The row limit is the last field of an Execute. Zero means all rows. */
 const hasRowLimit = ({ chunk, end }: ClientMessage): boolean => chunk.readInt32BE(end - 4) > 0;
 
-/** Reports the message's outcome to its name change. A statement that fails or is skipped removes no names. */
+/** Returns `expected` with a callback that confirms or reverts the message's change to statement names. A DEALLOCATE or Close that fails or is skipped removes no name. */
 function withNameChange(expected: PendingResponse, { change }: ClientMessage): PendingResponse {
   return change === null ? expected : { ...expected, settle: (ok, done = 0) => change.settle(ok, done) };
 }
@@ -217,8 +215,7 @@ function sendAnyParse(message: ClientMessage, target: SendTarget): void {
     else sendDeallocate(statement, deallocates, target);
     return;
   }
-  // Let the backend reject the duplicate name, at the right position in the pipeline. Any statement with that name will
-  // do, and an empty text is accepted even in a failed transaction.
+  // The client is reusing a statement name. To get the duplicate-name error at the right position in the pipeline, make the backend raise it: first prepare an empty text under a new backend name, then send the client's text under that same name. An empty text is accepted even in a failed transaction.
   statement.backendStatement = target.texts.createPrivateStatement(
     statement.text,
     connection.appliedSettings.parseScope,
@@ -258,7 +255,7 @@ const RUN_UNNAMED: Buffer = Buffer.concat([
   frontend.execute(),
 ]);
 
-/** If the message has a statement, the text is a DEALLOCATE of it, and is rewritten to use the backend's name. */
+/** Sends a simple Query. If the message refers to a prepared statement, the Query is a DEALLOCATE of that statement, and is rewritten to use the backend's name for it. */
 function sendQuery(message: ClientMessage, target: SendTarget): void {
   const { request, connection } = target;
   const deallocates = message.statement;
@@ -267,7 +264,7 @@ function sendQuery(message: ClientMessage, target: SendTarget): void {
   connection.prepared.endGroup();
   const expected = withNameChange(CLIENT_RESPONSES.query, message);
   if (request.injectedCommands !== null) {
-    // A Query is always the last message of its request. DISCARD ALL is rejected unless it is the only statement.
+    // A Query is always the last message of its request, so its text is the last one. Nothing is injected after a lone DISCARD, because PostgreSQL rejects DISCARD ALL in a Query with several statements.
     const { statements = [], effects = [] } = request.executedTexts.at(-1)?.parsed ?? {};
     const commands = statements.map(request.injectedCommands);
     const isLoneDiscard = statements.length === 1 && effects[0]?.kind === 'discard';
@@ -283,8 +280,7 @@ function sendQuery(message: ClientMessage, target: SendTarget): void {
 function prepareForDeallocate(statement: PreparedStatement, { connection, texts }: SendTarget): string {
   const dropped = getBackendStatement(statement, connection, texts);
   if (connection.status !== 'E' && !connection.prepared.has(dropped)) {
-    // Prepare an empty text under that name. The objects in the real text may be gone, and an error here would make the
-    // backend skip the Query.
+    // Prepare an empty text under the statement's name. The real text could fail, because the objects in it may have been dropped, and after that error the backend would skip the DEALLOCATE.
     connection.out.add(dropped.close);
     connection.expect(HIDDEN_CLOSE);
     connection.out.add(frontend.parse(dropped.serverName, ''));
@@ -337,7 +333,7 @@ function sendDescribe(message: ClientMessage, target: SendTarget): void {
   connection.expect(CLIENT_RESPONSES.describe);
 }
 
-/** The client has no unnamed statement, so the backend's belongs to another client and must be closed. */
+/** Closes the backend's unnamed statement. Used when the client refers to an unnamed statement that it does not have, so that it gets an error and not another client's statement. */
 function closeUnnamed(connection: BackendConnection): void {
   connection.prepared.dropUnnamed();
   connection.out.add(CLOSE_UNNAMED);
@@ -355,7 +351,7 @@ function sendUnknownTarget(message: ClientMessage, connection: BackendConnection
   connection.expect(message.type === Frontend.describe ? CLIENT_RESPONSES.describe : CLIENT_RESPONSES.close);
 }
 
-/** Other clients may share the statement, so it stays on the backend until it is evicted for disuse. */
+/** Sends the client's Close. A prepared statement is not really closed, because other clients may share it: the backend gets a no-op Close, and keeps the statement until it is evicted for disuse. */
 function sendClose(message: ClientMessage, connection: BackendConnection): void {
   if (message.targetsPortal) return forwardUnchanged(message, connection, CLIENT_RESPONSES.close);
   if (message.statement === null) return sendUnknownTarget(message, connection);

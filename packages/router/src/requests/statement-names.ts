@@ -36,15 +36,12 @@ class NameBinding implements NameChange {
 /** A client that never waits for responses can rebind a name indefinitely, so the chain is cut at this length. */
 const MAX_DEPTH = 100;
 
-/**
- * The prepared statement names of one client. A name whose binding depends on the outcome of an earlier request {@link
- * isPending}, and cannot be resolved until that request has completed.
- */
+/** The prepared statement names of one client. A name is pending ({@link isPending}) while its binding depends on the outcome of an earlier request. It cannot be resolved until that request has completed. */
 export class StatementNames {
   readonly #bindings = new Map<string, NameBinding>();
   /** Names changed by requests that may not have completed, each with the last such request. */
   readonly #pending = new Map<string, RequestIdentity>();
-  /** The same for the unnamed statement. It changes with every statement, which would keep rehashing a map. */
+  /** Like `#pending`, for the unnamed statement. It has its own field because it changes with almost every request, which would make the map rehash constantly. */
   #unnamedChangedBy: RequestIdentity | undefined;
 
   get size(): number {
@@ -79,7 +76,7 @@ export class StatementNames {
     };
   }
 
-  /** Removes all names except the empty one. */
+  /** Removes all named statements. The unnamed statement stays. */
   removeAll(changedBy: RequestIdentity): NameChange {
     return this.remove([...this.#bindings.keys()].filter(Boolean), changedBy);
   }

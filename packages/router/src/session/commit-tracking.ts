@@ -1,9 +1,6 @@
-// Obtains a transaction's ID before it commits, so that `resolveCommitStatus` can determine the outcome if the primary
-// is lost.
+// Obtains a transaction's ID before it commits, so that `resolveCommitStatus` can determine the outcome if the primary is lost.
 //
-// In an explicit transaction, the ID query accompanies the statement after the first write, or at the latest precedes
-// the COMMIT. For an autocommit write, it goes between the statement and the Sync, for which a simple Query is
-// converted to the extended protocol. Either way, the backend sends the ID before it starts to commit.
+// In an explicit transaction, the ID query is sent with the statement after the first write, or at the latest just before the COMMIT. For an autocommit write, it is sent between the statement and the Sync. A simple Query has no Sync, so it is converted to the extended protocol for this purpose. Either way, the backend sends the ID before it starts to commit.
 
 import { type CatalogSnapshot, getSoleTransactionControl, type Statement } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
@@ -49,10 +46,10 @@ export function trackCommit(
       ? { id: state.transaction?.id ?? undefined, idQueryTiming: 'before-commit', term, timeline, mayWriteAtCommit }
       : null;
   }
-  // After a request that certainly ends its transaction, none is open, even if the backend has not reported that yet.
+  // If the previous in-flight request is a tracked commit, no transaction will be open after it, even if the backend has not reported that yet.
   const isIdle = connection.status === 'I' || (inFlight.last !== undefined && inFlight.last.commit !== null);
   const isWrite = before === 'I' && isIdle && request.statements.every(isQueryOrDml) && mayWrite(request);
-  // Rules can expand one statement into several, and the extended protocol returns only one result for them.
+  // A simple Query is converted only if the client cannot notice. For example, a rewrite rule (CREATE RULE) can expand one statement into several, and the extended protocol returns only one result for them.
   const canConvertToExtended =
     isSingleWriteWithoutParameters(request) &&
     !connection.appliedSettings.receivesLogMessages &&
@@ -81,8 +78,7 @@ export function trackTransactionId(
   }
   if (transaction === null || transaction.isIdRequested || !state.wrote || routerSettings.continuity === 'off') return;
   if (connection.status !== 'T' || inFlight.size > 0) return;
-  // The query would take the transaction's snapshot, which may not exist yet after a LOCK. Send it only before a
-  // statement that takes one anyway.
+  // The ID query takes a snapshot. A transaction that has only run LOCK has none yet, and must not get one early. So send the ID query only before a statement that takes a snapshot anyway.
   const [first] = request.statements;
   if (first === undefined || !isQueryOrDml(first)) return;
   transaction.isIdRequested = true;
@@ -91,7 +87,7 @@ export function trackTransactionId(
   });
 }
 
-/** A fingerprint has its constants folded, so any remaining dollar sign is a parameter or part of a name. */
+/** Returns true for a simple Query with one write statement that has no `$n` parameters and no indirect session effects. The fingerprint is the text without its constants, so any dollar sign left in it is a parameter or part of a name. */
 function isSingleWriteWithoutParameters(request: ClientRequest): boolean {
   const { kind, statements, texts } = request;
   const [text] = texts;
@@ -103,10 +99,7 @@ function isSingleWriteWithoutParameters(request: ClientRequest): boolean {
 
 const DOLLAR = 0x24;
 
-/**
- * In the extended protocol, statement_timestamp() is later than the start of the transaction, so the conversion would
- * be visible.
- */
+/** Returns true if the request may call statement_timestamp(). In a simple Query, that equals the transaction's start time. In the extended protocol it is later, so the client could notice the conversion. */
 function readsStatementTimestamp({ texts }: ClientRequest, catalog: CatalogSnapshot | null): boolean {
   return (
     catalog?.readsStatementTime !== false ||

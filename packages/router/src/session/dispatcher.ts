@@ -1,9 +1,6 @@
-// Delivers the request at the head of a session's queue. It runs any pending recovery step, gets the route from
-// `decideRoute`, checks out a connection or a lane, and makes that connection match the session before `RequestSender`
-// writes to it.
+// Delivers the request at the head of a session's queue. The dispatcher runs any pending recovery step, gets the route from `decideRoute`, and checks out either a dedicated connection or a lane (a connection on which the reads of many clients are multiplexed). It makes the connection's state match the session before `RequestSender` writes to it. A pinned session, which has state such as temporary tables on its primary connection, keeps that connection.
 //
-// A step that must wait returns `blocked`. The session then calls `dispatch` again, which decides from the current
-// state, so no decision is carried across a wait.
+// A step that must wait returns `blocked`. The session then calls `dispatch` again, which decides from the current state, so no decision is carried across a wait.
 
 import { performance } from 'node:perf_hooks';
 import {
@@ -184,10 +181,7 @@ export class Dispatcher {
     );
   }
 
-  /**
-   * Switches to connections that log in with the client's startup settings, if a RESET could otherwise leave the
-   * request running with the server's defaults (see resets.ts).
-   */
+  /** Switches to connections that log in with the client's startup settings, if the router could not restore those settings after a RESET in this request. A shared connection would be left with the server's defaults (see resets.ts). */
   #prepareForResets(request: ClientRequest): void {
     const { catalog, backends, state } = this.#parts;
     const { base } = state.settings;
@@ -205,11 +199,7 @@ export class Dispatcher {
       backends.logInWith(base);
   }
 
-  /**
-   * Starts a catalog lookup for the unknown names in the request. A read waits for the lookup, or for a refresh after
-   * DDL, as long as it would wait for a replica; after that it goes to the primary. Returns null if there is nothing to
-   * wait for.
-   */
+  /** Starts a catalog lookup for the function and relation names in the request that are not cached. A read waits up to `freshWaitMs` for that lookup, or for a catalog refresh after DDL, and otherwise goes to the primary. Returns null if there is nothing to wait for. */
   #awaitCatalog(request: ClientRequest, connection: BackendConnection | null): Promise<void> | null {
     const { context, catalog, inFlight } = this.#parts;
     const names = unresolvedNames(request);
@@ -228,10 +218,7 @@ export class Dispatcher {
     return catalog.mayLoadWithin(freshWaitMs) ? catalog.waitForLoad(freshWaitMs) : null;
   }
 
-  /**
-   * Makes DDL wait for reads running on replicas, as it would on a single server. Otherwise its replay would cancel
-   * those reads. Returns null if there is nothing to wait for.
-   */
+  /** Makes DDL wait for reads running on replicas, as it would on a single server. Otherwise the replicas would cancel those reads when they replay the DDL. Returns null if there is nothing to wait for. */
   #awaitReplicaReaders(request: ClientRequest): Promise<void> | null {
     const { context, inFlight } = this.#parts;
     if (request.hasWaitedForReads || inFlight.size > 0 || !request.statements.some(changesTables)) return null;
@@ -329,8 +316,7 @@ export class Dispatcher {
       return Promise.resolve();
     }
     if (this.#hasForeignPlans(connection)) return this.#discardPlans(connection);
-    // The status of an untracked commit cannot be resolved after a loss, so first check that the connection did not die
-    // while it was idle in the pool.
+    // If this commit were lost, its outcome could not be determined, because its transaction ID cannot be queried. To reduce that risk, first check that the connection did not die while it was idle in the pool.
     if (!connection.isConfirmedAlive && commitsUntracked(request)) {
       connection.isConfirmedAlive = true;
       return connection.query('').then(() => undefined);
@@ -359,10 +345,7 @@ export class Dispatcher {
     connection.lastSession = this.#parts.backends;
   }
 
-  /**
-   * Returns true if server-side code on this connection resolved its variables' table types under another search path.
-   * The backend keeps those types.
-   */
+  /** Returns true if functions on this connection first ran under another search path than the session's. PL/pgSQL resolves the table types of its variables once per connection, so they could refer to tables in the wrong schema. */
   #hasForeignRowTypes({ functionSearchPath, lastSession, onlySession }: BackendConnection): boolean {
     const { catalog, backends, state } = this.#parts;
     const isOwn = onlySession === backends || (lastSession === backends && state.pins.isPinned);
@@ -373,7 +356,7 @@ export class Dispatcher {
   #readsSequenceState({ effects, statements }: ClientRequest): boolean {
     if (effects.some(({ kind }) => kind === 'read-sequence-state')) return true;
     const codeReadsSequences = this.#parts.catalog.facts.snapshot?.readsSequenceState ?? false;
-    // Check before any transaction starts on the connection, because it may be too late inside one.
+    // If functions in the database read sequence state, also return true for any request that starts a transaction on the backend. Once the transaction is open, it may be too late to run DISCARD SEQUENCES.
     const { status, hasBackendTransaction } = this.#parts.state;
     return (
       codeReadsSequences &&
@@ -387,10 +370,7 @@ export class Dispatcher {
     return mayReadCustomSettings(request, state.status !== 'I', catalog.facts.snapshot?.readsSettings ?? false);
   }
 
-  /**
-   * Applies the session's settings to the connection. If this session's role may not undo what another client set, the
-   * connection is discarded and another one is used.
-   */
+  /** Applies the session's settings to the connection. If that fails on a connection that has another client's settings, for example because this role may not reset them, the connection is discarded and another one is used. */
   async #applySessionSettings(connection: BackendConnection): Promise<void> {
     const { backends, state } = this.#parts;
     const isOwn = connection.lastSession === backends && state.pins.pinsReads;
@@ -416,7 +396,7 @@ export class Dispatcher {
       await restoreListenChannels(connection, this.#parts.state.pins.channels);
     } catch (error) {
       if (error instanceof CheckoutSuperseded) return;
-      // The session could never get a connection again, so the application must reconnect.
+      // The database name now refers to a different database. This session can never get a connection again, so end the session and let the application reconnect.
       if (error instanceof DatabaseReplaced) return this.#loop.fail(new RouterFailure(error.fields));
       if (isPermanentError(error)) this.#wait.fail(request, new RouterFailure({ ...error.fields, severity: 'ERROR' }));
       else await this.#wait.waitForTopology(request, RECONNECT_DELAY_MS);
@@ -501,7 +481,7 @@ export class Dispatcher {
     return reason === 'standby-cluster' ? standbyWriteError(sourceCluster) : noServerError(describeRoute(reason));
   }
 
-  /** Sends a read to the primary although any server could run it, on a lane if possible. */
+  /** Sends a read that a replica could have run to the primary, on a lane if possible. */
   #readOnPrimary(request: ClientRequest, server: RoutableServer, reason: string): DispatchResult {
     const laneResult =
       this.#parts.backends.primary === null ? this.#trySendToLane(request, server, 'primary', reason) : null;
@@ -579,7 +559,7 @@ export class Dispatcher {
       await applySettings(connection, state.settings.current);
     } catch (error) {
       request.primaryReason = `${connection.member} does not take the session's settings: ${(error as Error).message}`;
-      // The replica rejects the session's settings, so reads stay on the primary.
+      // If even a connection without other settings rejects the session's settings, keep later reads on the primary too. Otherwise another client's settings may be the cause, so discard the connection.
       if (connection.lost) return;
       if (connection.appliedSettings === SettingsSet.EMPTY) state.settingsRejectedByReplicas = state.settings.current;
       else connection.destroy(error as Error);

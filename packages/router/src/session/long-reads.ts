@@ -1,5 +1,4 @@
-// Finds long-running reads on replicas, and starts a shadow query on the primary for each. Operators can then see and
-// cancel these reads on the primary, and DDL waits for them as on a single server.
+// Finds long-running reads on replicas, and starts a shadow query for each: a sleeping copy of the read on the primary, which holds the same locks. Operators can then see and cancel these reads on the primary, and DDL waits for them as on a single server.
 
 import { performance } from 'node:perf_hooks';
 import { applySettings } from '../backend/apply-settings.ts';
@@ -20,9 +19,9 @@ export interface MonitoredSession {
 const SWEEP_MS = 250;
 /** Each shadow query uses one connection to the primary. */
 const MAX_SHADOW_QUERIES = 20;
-/** WAL replay waits longer than this for a conflicting read, so only slower reads need a shadow query before DDL. */
+/** Before DDL, only reads that have run for this long get a shadow query. A quicker read finishes while the replica's WAL replay is still waiting for it, so it is not cancelled. */
 const QUICK_READ_MS = 20;
-/** Maximum time that DDL waits for shadow queries to start, since they benefit only the reads. */
+/** Maximum time that DDL waits for shadow queries to start. They only protect reads, which is not worth delaying the DDL for long. */
 const DDL_WAIT_TIMEOUT_MS = 500;
 
 interface ShadowedRead {
@@ -98,7 +97,7 @@ export class LongReadMonitor {
     const messages = buildShadowMessages(entry.request);
     if (messages === null || primary.kind !== 'open') return;
     const pool = pools.getPool(primary.server, 'primary', term, session.parts.backends.user);
-    // Writers have priority for the pool's connections.
+    // Use a connection only if the pool has one to spare, because writers have priority.
     if (!pool.canSpareForLane) return;
     const connection = await pool.acquire().connection.catch(() => null);
     if (connection === null) return;

@@ -67,7 +67,7 @@ export class MultiplexedRead implements LaneReadListener {
     const { hasSessionDependentPlans = false, hasAmbiguousDeclarations = false } = catalog.facts.snapshot ?? {};
     if (hasSessionDependentPlans || hasAmbiguousDeclarations || mayLeavePrivatePlans(request, catalog.facts))
       return false;
-    // A lane's connection defines only the custom setting names that are currently set.
+    // A lane's connection defines only the custom setting names that currently have a value. A setting that this client has set and reset would read as NULL there, instead of ''.
     return (
       !hasUnsetCustomNames(state) ||
       !mayReadCustomSettings(request, false, catalog.facts.snapshot?.readsSettings ?? false)
@@ -149,7 +149,7 @@ export class MultiplexedRead implements LaneReadListener {
     });
   }
 
-  /** The response was not fresh enough. Requeues the read, whose floor is known by now. */
+  /** Requeues a speculative read whose replica was not fresh enough. The probe has completed by now, so the next routing decision knows the LSN that the read must see. */
   #retryStaleRead(read: LaneRead, from: BackendConnection): void {
     this.#parts.context.freshness.onReadAbandoned(from.member);
     read.request.attempts -= 1;

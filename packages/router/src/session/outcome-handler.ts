@@ -1,10 +1,6 @@
-// Handles the outcome of a session's in-flight requests. When a request completes, it updates the session state, the
-// floors of later reads and the statistics, and audits the backend after a transaction that may have changed session
-// state.
+// Handles the outcome of a session's in-flight requests. When a request completes, this updates the session state, the statistics and the minimum LSN that later reads must see. After a transaction that may have changed session state, it audits the backend: it queries the settings and the pins (state such as temporary tables that ties the session to the backend).
 //
-// When a connection is lost, it chooses one of three paths. If nothing can have committed and the transaction is
-// replayable, the requests are requeued. If each in-doubt commit can be resolved, they are requeued with a marker for
-// `SessionRecovery`. Otherwise `classifyLostRequests` decides which requests are retried and which fail.
+// When a connection is lost, there are three cases. If nothing can have committed and the transaction is replayable, the requests are requeued. If each in-doubt commit can be resolved, the requests are requeued with a marker for `SessionRecovery`. Otherwise `classifyLostRequests` decides which requests are retried and which fail.
 
 import { performance } from 'node:perf_hooks';
 import type { SessionSideEffect, Statement, TransactionControl } from '@understudy/core/sql';
@@ -42,10 +38,10 @@ import { type InFlightRequest, toStatementSample } from '../state/in-flight-requ
 import { findLapsedSettings, findResets, findSurvivingResets, type ResetSettings } from '../state/resets.ts';
 import { recordReplicaRefusal } from './replica-refusal.ts';
 
-/** Maximum number of requests kept for reclassification after a loss. */
+/** Maximum number of unaudited requests that are remembered. If their server is lost, they are classified again to determine whether session state was lost with it. */
 const MAX_UNAUDITED_REQUESTS = 100;
 
-/** Applies the results of in-flight requests to the session, the read floors and the state that all sessions share. */
+/** Applies the results of in-flight requests to the session, to the freshness tracker and to the other state that all sessions share. */
 export class OutcomeHandler implements InFlightObserver {
   readonly #parts: SessionParts;
   readonly #wait: RequestWaiter;
@@ -61,7 +57,7 @@ export class OutcomeHandler implements InFlightObserver {
    * been audited yet.
    */
   #finishedUnauditedCount = 0;
-  /** A finished transaction may have changed settings, and its backend has been too busy since to be queried. */
+  /** A finished transaction may have changed settings, but they have not been read back, because further requests have been in flight on its backend ever since. */
   #hasUnreadSettings = false;
   /** The requests being retried need a connection that no client has used. */
   #needsNewConnection = false;
@@ -166,7 +162,7 @@ export class OutcomeHandler implements InFlightObserver {
     const { databases, peers } = this.#parts.context;
     if (control.kind === 'commit-prepared')
       this.#hasChangedCatalog ||= databases.preparedTransactionHasDdl(control.name);
-    // Names can be reused. If PREPARE TRANSACTION failed, the name still belongs to the earlier transaction.
+    // The name of a prepared transaction can be reused. If PREPARE TRANSACTION failed, the name may still belong to an earlier transaction, whose record of DDL must not be cleared.
     if (control.kind !== 'prepare-transaction' || (failed && !this.#hasChangedCatalog)) return;
     if (databases.recordPreparedTransaction(control.name, this.#hasChangedCatalog))
       peers.broadcast({ kind: 'prepared', name: control.name, hasChangedCatalog: this.#hasChangedCatalog });
@@ -234,7 +230,7 @@ export class OutcomeHandler implements InFlightObserver {
     }
   }
 
-  /** Rolls back the transaction on a connection that the session's transaction has left. */
+  /** Rolls back a transaction that is still open on a connection although the session has abandoned it there, for example to replay it on the primary. */
   rollBack(connection: BackendConnection): void {
     connection.prepared.onTransactionEnd();
     const work = connection
@@ -264,10 +260,7 @@ export class OutcomeHandler implements InFlightObserver {
     recordReplicaRefusal(this.#parts, request, connection, cause);
   }
 
-  /**
-   * Another client loaded a library on the connection. From now on this session keeps a connection of its own, which
-   * accepts its settings.
-   */
+  /** A library that another client loaded on this connection has reserved the prefix of one of the session's settings. Retry on a new connection, and pin the session to it. */
   onDirtyConnection(): void {
     this.#parts.state.pins.add('loaded libraries');
     this.#needsNewConnection = true;
@@ -277,8 +270,7 @@ export class OutcomeHandler implements InFlightObserver {
     const { context, state, queue, backends } = this.#parts;
     for (let i = 0; i < requests.length; i++) context.freshness.onReadAbandoned(from.member);
     if (state.transaction?.connection === from) state.transaction.connection = null;
-    // Only the first request failed. The others get their attempt back, and are reclassified with what that failure
-    // revealed.
+    // Only the first request failed. The attempt does not count for the later ones, and they are classified again, because the failure may have shown that one of their statements writes.
     for (const follower of requests.slice(1)) {
       follower.attempts -= 1;
       follower.generation = -1;
@@ -344,10 +336,7 @@ export class OutcomeHandler implements InFlightObserver {
     this.#loop.flushClient();
   }
 
-  /**
-   * Returns a human-readable reason why the open transaction and the lost requests cannot be replayed elsewhere, or
-   * null if they can. `isRolledBack` means that their commit certainly did not happen.
-   */
+  /** Returns a human-readable reason why the open transaction and the lost requests cannot be replayed elsewhere, or null if they can. `isRolledBack` means that the first lost request is known not to have committed. */
   #findReplayObstacle(from: BackendConnection, lost: readonly InFlightRequest[], isRolledBack: boolean): string | null {
     const { transaction, pins, routerSettings, wrote } = this.#parts.state;
     const commit = lost.find(
@@ -363,7 +352,7 @@ export class OutcomeHandler implements InFlightObserver {
     if (lost.some(({ request }) => request.attempts >= MAX_ATTEMPTS))
       return 'its statement was lost with several servers';
     if (from.role === 'replica') return null;
-    // Requests sent after the end of the transaction are retried without the checks of a replay.
+    // Requests that follow the end of the transaction would simply be resent, without the checks that a replay makes. They must therefore have no effects outside the database.
     const end = lost.findIndex(({ statusAfter }) => statusAfter === 'I');
     if (!isRolledBack && end >= 0 && lost.slice(end + 1).some(({ request }) => mayHaveExternalEffects(request)))
       return 'what was sent behind it may have done what reaches beyond the database';
@@ -371,10 +360,7 @@ export class OutcomeHandler implements InFlightObserver {
     return pins.hasBackendState ? `the session held ${pins.description} there` : null;
   }
 
-  /**
-   * Requeues the requests, so that their commits are resolved in order as soon as there is a primary. Any other session
-   * state is lost, which is reported to the client afterwards.
-   */
+  /** Requeues the requests, so that their commits are resolved in order as soon as there is a primary. Any session state on the lost backend is gone, and the client gets an error for that after these requests. */
   #requeueForResolution(
     from: BackendConnection,
     toResolve: readonly RequestToResolve[],
@@ -420,7 +406,7 @@ export class OutcomeHandler implements InFlightObserver {
       if (outcome === undefined) return;
       context.freshness.onReadFailed(connection.member, 'started');
       recordConnectionLoss(request, connection.member, performance.now());
-      // Keep responses in order: a retried request responds later than an error that is sent now.
+      // Retry an aborted request only if all later ones are retried too. Otherwise their errors, which are sent now, would reach the client before this request's response.
       const isAborted = lost.slice(i).every(each => wasAbortedByServer(each, cause));
       if (!entry.willRetry && !isAborted && outcome.kind === 'failed')
         responder.sendError(request, entry.replacementError ?? outcome.failure, outcome.status);
@@ -459,8 +445,7 @@ export class OutcomeHandler implements InFlightObserver {
     const { backends, state } = this.#parts;
     const base = backends.areLoggedInWith(state.settings.base) ? SettingsSet.EMPTY : state.settings.base;
     if (entry.failed) return findResets(selfCommittedEffects(entry), base);
-    // The settings were restored right after the RESET, and code may have changed them since, so the backend's report
-    // is correct.
+    // If the router restored the startup settings right after the RESET and the request also ran functions, those may have changed the settings again. The backend's ParameterStatus is then correct, and must be forwarded.
     const trustsBackendReport =
       entry.request.injectedCommands !== null &&
       entry.request.executedTexts.some(text => text.parsed.sideEffects !== 'nothing');
@@ -472,7 +457,7 @@ export class OutcomeHandler implements InFlightObserver {
   }
 }
 
-/** Explains why a request that was a whole transaction is not retried. Meaningful only if it is not. */
+/** Returns a human-readable reason why lost requests outside a recorded transaction cannot be replayed. It assumes that they cannot, and does not check. */
 function explainNoRetry(lost: readonly InFlightRequest[], continuity: string): string {
   if (continuity !== 'on') return `understudy.continuity is ${continuity}`;
   if (lost.length > 1) return 'several statements had been sent at once';
@@ -480,7 +465,7 @@ function explainNoRetry(lost: readonly InFlightRequest[], continuity: string): s
   return 'it may have done what reaches beyond the database';
 }
 
-/** Explains why the status of an in-flight commit cannot be resolved. Meaningful only if it cannot. */
+/** Returns a human-readable reason why the status of a lost commit cannot be resolved. It assumes that it cannot, and does not check. */
 function explainUnknownCommit({ commit, responseStarted }: InFlightRequest, count: number): string {
   if (count > 1) return 'several statements had been sent at once';
   if (commit === null) return 'it was not known in time which transaction it was';
@@ -497,11 +482,7 @@ interface RequestToResolve {
   readonly lostCommit: LostCommit | null;
 }
 
-/**
- * Plans how to resolve requests that were lost together. They can be resolved one by one if each was a transaction of
- * its own; the first may also be the end of a longer one. Returns null if any of them cannot be resolved, or if none
- * needs it.
- */
+/** Pairs each lost request with the commit that must be resolved for it. This is possible if each request was an autocommit transaction, except that the first may be the COMMIT of an explicit one. Returns null if any request cannot be resolved, or if none may have committed. */
 function planResolution(lost: readonly InFlightRequest[]): readonly RequestToResolve[] | null {
   const toResolve: RequestToResolve[] = [];
   // Once a request is known not to have committed, the backend has not reached the later ones either.
@@ -527,7 +508,7 @@ function planResolution(lost: readonly InFlightRequest[]): readonly RequestToRes
   return toResolve.some(({ request, lostCommit }) => lostCommit !== null || mayAutocommit(request)) ? toResolve : null;
 }
 
-/** Also true for a read that ran with a stale catalog, because recent DDL may have turned it into a write. */
+/** Returns true if the request may commit a write when it runs outside a transaction block. That includes a read that ran with a stale catalog, because recent DDL may have turned it into a write. */
 const mayAutocommit = (request: ClientRequest): boolean =>
   mayCommit(request, 'I', false) || (request.usedStaleCatalog && looksLikeRead(request));
 
@@ -558,11 +539,7 @@ function hasNotCommitted({ abortedByFatal, responseStarted, commit, connection }
   );
 }
 
-/**
- * Returns true if the server ended the session before it completed the first statement of a transaction. This happens
- * at shutdown, or when an operator terminates a connection that this client has only just received. A backend that has
- * committed reports that first, or sends nothing (ProcessInterrupts in postgres.c, SyncRepWaitForLSN in syncrep.c).
- */
+/** Returns true if the server ended the session before it completed the first statement of a transaction, so that the request can be retried. This happens at shutdown, or when an operator terminates a connection that this client has only just checked out. A backend that has committed never sends the termination error alone: it reports the commit first, or sends nothing (ProcessInterrupts in postgres.c, SyncRepWaitForLSN in syncrep.c). */
 function wasAbortedByServer(entry: InFlightRequest, cause: Error): boolean {
   const { request, abortedByFatal, responseStarted, statusBefore, hasCompletedStatement } = entry;
   if (hasCompletedStatement || mayCommitMidway(request)) return false;
@@ -579,12 +556,12 @@ function wasAbortedByServer(entry: InFlightRequest, cause: Error): boolean {
 const hasReliableClassification = (request: ClientRequest): boolean =>
   !request.usedStaleCatalog && unresolvedNames(request).length === 0;
 
-/** DO blocks count too, because they are often migrations. */
+/** Returns true for DDL, and for DO blocks, because migrations often run DDL in them. */
 function changesDefinitions({ reason }: Statement): boolean {
   return reason.code === 'ddl' || reason.code === 'do-block';
 }
 
-/** Records the duration and response size of a single-statement request, which decide whether it may use a lane. */
+/** Records the duration and response size of a single-statement request. These decide whether the statement may later be multiplexed with other clients' reads on one connection. */
 function recordRequestExecution({ request, connection, bytes }: InFlightRequest, tookMs: number): void {
   const [text] = request.texts;
   if (text !== undefined && request.statements.length === 1)

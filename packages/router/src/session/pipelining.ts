@@ -7,23 +7,19 @@ import type { InFlightRequest } from '../state/in-flight-request.ts';
 import { findResets } from '../state/resets.ts';
 import type { SessionSettings } from '../state/session-settings.ts';
 
-/** Holds back a session's next request when it must not be sent ahead of the outstanding responses. */
+/** Decides whether a session's next request may be pipelined, or must wait for the outstanding responses. */
 export class PipelineGate {
   /** An in-flight request changes a session setting. */
   #hasPendingSet = false;
 
-  /**
-   * Returns true if the request must wait. Call this before sending each request. `last` is the previous request, if
-   * that is still in flight.
-   */
+  /** Returns true if the request must wait. Call this before sending each request. `previous` is the preceding request, if that is still in flight. */
   mustWait(request: ClientRequest, last: InFlightRequest | undefined, settings: SessionSettings): boolean {
     this.#hasPendingSet =
       last !== undefined && (this.#hasPendingSet || last.request.effects.some(changesSessionSetting));
     if (last === undefined) return false;
-    // A retried request must respond first. An incomplete request could not be retried together with it.
+    // Wait if the previous request will be retried, so that responses stay in order. An incomplete request also waits behind a replica read: if the read had to be retried on the primary, this request could not be resent with it.
     if (last.willRetry || (!request.complete && last.connection.role === 'replica')) return true;
-    // Settings are read back only while nothing is in flight. Until then they would be lost with the server, and this
-    // request would be retried without them.
+    // Changed settings are read back from the backend only while nothing is in flight, so wait for that. Otherwise, if the server failed, the new values would be lost and this request would be retried without them.
     if (last.statusAfter === 'I' && (this.#hasPendingSet || settings.hasTouched)) return true;
     return findResets(last.request.effects, settings.base).size > 0;
   }

@@ -1,4 +1,4 @@
-// Handles a replica's rejection of a request, on a dedicated connection or on a lane.
+// Handles a replica's rejection of a request, whether the request ran on a dedicated connection or on a multiplexed one.
 
 import type { ErrorFields } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';

@@ -39,7 +39,7 @@ export class ReplicaTransaction {
     if (!this.#takesNewSnapshot(request) || this.#isFresh(request, connection))
       return this.#sender.send(request, connection, 'in a read-only transaction');
     if (inFlight.size > 0) return 'blocked';
-    // A transaction that cannot be replayed elsewhere must wait longer for its replica.
+    // Wait briefly for the replica to catch up, and then move to the primary. A transaction that cannot be replayed on the primary would fail instead, so it waits longer.
     const { freshWaitMs, holdTimeoutMs } = context.options;
     const waiting = this.#waitForReplay(
       request,
@@ -70,7 +70,7 @@ export class ReplicaTransaction {
     if (entry.statusBefore !== 'I') return this.#continueInTransaction(request, entry);
     if (request.demand !== 'replica' || this.#isFresh(request, entry.connection))
       return this.#sender.sendContinuation(request);
-    // A portal cannot move to another server.
+    // If the client will fetch from a portal of this request later, wait longer for the replica, because a portal cannot move to another server.
     const { freshWaitMs, holdTimeoutMs } = context.options;
     const waiting =
       this.#waitForReplay(request, freshWaitMs) ??
@@ -78,10 +78,7 @@ export class ReplicaTransaction {
     return waiting ?? this.#sender.split(request, entry, `${entry.connection.member} is behind`);
   }
 
-  /**
-   * A transaction cannot move in the middle of a request. If the replica must not run the rest, the connection is
-   * closed and the client gets an error.
-   */
+  /** Dispatches further messages of a request inside a replica transaction. The transaction cannot move to the primary in the middle of a request. If the replica cannot run the remaining messages or stays too far behind, the connection is closed and the client gets an error. */
   #continueInTransaction(request: ClientRequest, { connection, statusBefore }: InFlightRequest): DispatchResult {
     const { context, state } = this.#parts;
     const fits = statusBefore === 'E' || fitsReadOnlyTransaction(request);

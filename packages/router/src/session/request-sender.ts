@@ -32,7 +32,7 @@ import { trackCommit, trackTransactionId } from './commit-tracking.ts';
 import { describeDemand } from './route.ts';
 import { modesToSetBeforeSnapshot } from './transaction-modes.ts';
 
-/** Whether the head of the queue was sent or responded to (`served`), or must wait (`blocked`). */
+/** `dispatched` if the request at the head of the queue was sent to a backend or answered by the router, `blocked` if it must wait. */
 export type DispatchResult = 'served' | 'blocked';
 
 /** Sends requests on their chosen connections, together with any internal commands that must precede them. */
@@ -81,8 +81,7 @@ export class RequestSender {
         const toValidate = findStatementsToValidate(request, connection);
         if (toValidate.length > 0 && inFlight.size > 0) return 'blocked';
         if (toValidate.length > 0) {
-          // A rejected statement must fail the transaction, so the transaction has to be open first. The exception is a
-          // request that sets the transaction's modes.
+          // If validation rejects a statement, the error must fail the client's transaction, so open the transaction first. The exception is a request that sets transaction modes, which PostgreSQL would reject after validation had taken a snapshot.
           if (isUnbound && !mustPrecedeSnapshot(request)) bindTransaction(transaction, connection);
           return this.#wait.blockOn(this.#validateThenResume(request, toValidate, connection));
         }
@@ -138,10 +137,7 @@ export class RequestSender {
     return 'served';
   }
 
-  /**
-   * For a request that does more than read, checks before it runs that its prepared statements still have the result
-   * types described to the client.
-   */
+  /** Checks, before the request runs, that its prepared statements still have the result types that were described to the client. A request that may write cannot simply have its response discarded afterwards. */
   async #validateThenResume(
     request: ClientRequest,
     statements: readonly PreparedStatement[],
@@ -190,10 +186,7 @@ export class RequestSender {
     return this.send(request, entry.connection, '');
   }
 
-  /**
-   * Splits a request that began with reads on a replica and continues with work for the primary. The replica's part is
-   * ended with a hidden Sync. Only the order of the responses connects the two parts.
-   */
+  /** Splits a request that began with reads on a replica and continues with work for the primary. The replica's part is ended with a hidden Sync. The two parts run in separate transactions, and the client receives their responses in order. */
   split(request: ClientRequest, entry: InFlightRequest, reason: string): DispatchResult {
     entry.isSplit = true;
     for (const message of request.messages.splice(0, request.sent)) request.bytes -= message.end - message.start;
@@ -216,10 +209,7 @@ export class RequestSender {
   }
 }
 
-/**
- * Returns true if the request only reads, and neither prepares nor closes a statement. Its response can then be
- * discarded in favour of an error.
- */
+/** Returns true if the request only reads, and neither prepares nor closes a statement. Such a request needs no validation in advance: if a result type has changed, its response can be replaced with an error. */
 const isDiscardableRead = ({ demand, messages }: ClientRequest): boolean =>
   demand === 'replica' && messages.every(({ change }) => change === null);
 

@@ -34,9 +34,9 @@ export interface RouteContext {
   readonly hasInFlight: boolean;
   /** Transaction status after those requests, if all succeed. */
   readonly status: TransactionStatus;
-  /** Role of the server on which a transaction will be open then. Null if there is none. */
+  /** Role of the server on which a transaction will be open after those requests. Null if there is none. */
   readonly transactionOn: 'primary' | 'replica' | null;
-  /** A standby cluster accepts no writes. */
+  /** Whether the cluster accepts writes, or is a standby of another cluster. */
   readonly cluster: 'takes-writes' | 'standby';
 }
 
@@ -47,21 +47,20 @@ export function decideRoute(request: ClientRequest, state: SessionState, context
   if (request.skipped || state.hasPendingLoss || request.texts.some(text => text.parsed.demand === 'router')) {
     return { kind: hasInFlight ? 'await' : 'router' };
   }
-  // A transaction starts on a backend only with its first statement, which shows which server it needs.
+  // BEGIN is deferred: a transaction starts on a backend only with its first statement, because that statement determines which server is needed.
   if (transactionOn === null && state.isDeferredTransactionControl(request))
     return { kind: hasInFlight ? 'await' : 'router' };
   if (status !== 'I') return routeInTransaction(request, state, context);
   const reason = state.findPrimaryReason(request);
   if (reason !== null) return { kind: 'primary', reason };
-  // Messages after a Flush may need the primary. They must see the settings made before them, and the same snapshot if
-  // the transaction keeps one.
+  // The request is incomplete, and its later messages may need the primary. Start it there if those messages would have to share state with the earlier ones: settings changed by functions, or a transaction-wide snapshot.
   if (
     !request.complete &&
     (state.usesTransactionSnapshot || request.texts.some(text => text.parsed.sideEffects !== 'nothing'))
   )
     return { kind: 'primary', reason: 'more may follow in its transaction' };
   if (request.demand === 'replica') return { kind: 'read', level: null };
-  // A replica validates settings just as well, and the session takes them to any server.
+  // A standby cluster has no writable primary, so run SET and SHOW on any replica. The router reads the new values back and applies them to other servers.
   if (cluster === 'standby' && onlyTouchesSettings(request)) return { kind: 'read', level: EVENTUAL_CONSISTENCY };
   // Nothing can write in a standby cluster, whatever code a read calls.
   if (cluster === 'standby' && looksLikeRead(request)) return { kind: 'read', level: null };
@@ -76,8 +75,7 @@ function routeInTransaction(
   const { transaction } = state;
   // In a failed transaction, every server returns the same error.
   const willBeRejected = status === 'E' && !continuesAfterAbort(referencedStatements(request));
-  // A transaction cannot leave its replica in the middle of a request, whatever follows. One that has a snapshot stays
-  // anyway, because it would lose more by leaving.
+  // A transaction cannot leave its replica in the middle of a request, and the rest of an incomplete request may need the primary. So move the transaction now, unless it has a REPEATABLE READ snapshot, which the move would lose.
   const mayGetStuckOnReplica =
     !request.complete && transaction?.replayObstacle === null && !state.keepsSnapshot(request);
   const fits =
@@ -85,7 +83,7 @@ function routeInTransaction(
     willBeRejected ||
     (request.primaryReason === null && !mayGetStuckOnReplica && fitsReadOnlyTransaction(request));
   if (transactionOn === 'replica') {
-    // The transaction was chained to a read-only one, but is not read-only itself.
+    // The transaction was chained (AND CHAIN) to a read-only one on this replica, but is not read-only itself.
     if (
       status === 'T' &&
       transaction !== null &&

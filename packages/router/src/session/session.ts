@@ -1,5 +1,4 @@
-// One client's session and its main loop. The session parses the client's messages into requests, queues them, and has
-// the dispatcher serve them in order. It also handles cancellation, topology changes and backpressure.
+// One client's session and its main loop. The session parses the client's messages into requests, queues them, and has the dispatcher send them in order. It also handles cancellation, topology changes and backpressure.
 
 import { performance } from 'node:perf_hooks';
 import type { SessionCausality } from '@understudy/core/routing';
@@ -34,7 +33,7 @@ import { OutcomeHandler } from './outcome-handler.ts';
 const STREAMED: ReadonlySet<number> = new Set([Frontend.copyData]);
 /** A client that has not closed its side this long after the session ended is disconnected. */
 const LINGER_MS = 5_000;
-/** How long to wait for the connection to a deposed primary to close while its transaction ID is outstanding. */
+/** When a primary is replaced while a commit's transaction ID is still outstanding, the connection to it stays open for at most this long. */
 const TRANSACTION_ID_TIMEOUT_MS = 5_000;
 /** Output from a server on the same machine arrives within this time, even under load. */
 const LOCAL_DELIVERY_MS = 200;
@@ -56,17 +55,13 @@ export interface SessionOptions {
   readonly onEnd: () => void;
 }
 
-/**
- * One client, from its first ReadyForQuery on. Requests are served strictly in order, and are pipelined only to the
- * connection that is already busy. Every event that may unblock the queue ends in {@link pump}, which decides from the
- * current state.
- */
+/** One client, from its first ReadyForQuery on. Requests are dispatched strictly in order, and are pipelined only to the connection that is already busy. Every event that may unblock the queue calls {@link processQueue}, which decides from the current state. */
 export class Session implements RequestReceiver, SessionLoop, TimedClient, MonitoredSession {
   readonly #socket: ClientSocket;
   readonly #parts: SessionParts;
   readonly #scanner: FrameScanner;
   readonly #reader: RequestReader;
-  /** The latest term whose primary was seen accepting work, and when that was first seen. */
+  /** The latest election term in which the primary was seen accepting writes, and when that was first seen. */
   #openSince = { term: 0, atMs: 0 };
   readonly #wait: RequestWaiter;
   readonly #multiplexed: MultiplexedRead;
@@ -123,10 +118,7 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
     });
   }
 
-  /**
-   * Sends the startup parameters and the cancel key, and starts serving. Throws `RouterFailure`, or the error with
-   * which a server rejected the login or the settings.
-   */
+  /** Sends the ParameterStatus values and the cancel key, and starts reading requests. Throws `RouterFailure`, or the error with which a server rejected the login or the settings. */
   async begin(key: Buffer, earlyData: Buffer): Promise<void> {
     const { context, client, backends, state } = this.#parts;
     this.#socket.on('close', () => this.end());
@@ -218,7 +210,7 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
     const { queue, inFlight } = this.#parts;
     if (this.#multiplexed.isInFlight || queue.size > (queue.last === request ? 1 : 0)) return false;
     const { last } = inFlight;
-    // A COPY consumes the next message, whatever it is.
+    // A backend in COPY FROM STDIN is waiting for the client's next message, so that message must not wait for the COPY to complete.
     return (
       last === undefined ||
       (last.request === request && inFlight.size === 1) ||
@@ -261,11 +253,11 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
     this.flushClient();
   }
 
-  /** Serves the first queued request. Returns true if the loop should continue. */
+  /** Dispatches the first queued request. Returns true if the loop should continue. */
   #serveHead(): boolean {
     const { queue } = this.#parts;
     const request = queue.head;
-    // A client that does not read its responses gets no new ones.
+    // Start no new request while the client is not reading its responses.
     if (request === undefined || this.#multiplexed.isInFlight || (request.sent === 0 && this.#socket.writableNeedDrain))
       return false;
     if (request.messages.length === 0 || (request.sent === 0 && this.#mustYield())) return false;
@@ -304,6 +296,7 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
       backends.release(primary);
   }
 
+  /** Returns false if the idle connection to the primary can go back to its pool. Returns true if the session keeps it, or if it was closed here because of session state that the pool mode does not preserve. */
   #keepsPrimary(primary: BackendConnection): boolean {
     const { context, backends, state } = this.#parts;
     if (backends.user.logins === 'own') return true;
@@ -314,7 +307,7 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
         return state.pins.isPinned;
       case 'transaction':
         if (!state.pins.isPinned) return false;
-        // Transaction mode does not preserve session state, but other clients must not see it either.
+        // Transaction mode does not preserve session state. Close the connection, so that no other client sees that state.
         state.pins.clear();
         backends.detach(primary);
         primary.owner = null;
@@ -325,7 +318,7 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
 
   // ---- External events
 
-  /** Drops connections to the primary of an older term, and to members that are no longer replicas. */
+  /** Drops connections to a former primary (one from an earlier election term), and to members that are no longer replicas. */
   onTopology(): void {
     const { context, backends } = this.#parts;
     const { topology } = context.watch;
@@ -343,17 +336,13 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
     keepListening(this.#parts, this.#wait, cause => this.fail(cause));
   }
 
-  /**
-   * Closes a connection to a deposed primary, but waits first if a commit's transaction ID is outstanding. A hung
-   * primary is soon killed by its agent, or resumes after the new one has opened. If it has not sent the ID by then,
-   * its commit cannot be on the new primary.
-   */
+  /** Closes a connection to a former primary. If a commit's transaction ID is outstanding, waits for it first, because the ID decides whether the commit can be resolved. The wait is short: a hung primary is soon killed by its agent, or resumes after the new primary has started to accept writes. The backend sends the ID before it commits, so if no ID has arrived by then, the commit cannot be on the new primary. */
   #abandonOldPrimary(connection: BackendConnection, cause: Error): void {
     const { head } = this.#parts.inFlight;
     const awaitsTransactionId = head?.connection === connection && head.commit !== null && head.commit.id === undefined;
     if (!awaitsTransactionId) return connection.destroy(cause);
     const { isFormerLost, primary } = this.#parts.context.watch.topology;
-    // Nothing more will arrive from a lost machine. Read what has already arrived before closing.
+    // If the former primary's machine is lost, nothing more will arrive from it. Let the event loop read what has already arrived, and then close.
     if (isFormerLost && primary.kind === 'open' && connection.closeReason.networkPath !== 'same-machine')
       setImmediate(() => setImmediate(() => connection.lost || connection.destroy(cause)));
     connection.expire(
@@ -363,10 +352,7 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
     );
   }
 
-  /**
-   * True while a transaction, a statement or an audit is in progress on the primary. Interrupting the audit would lose
-   * the session's state.
-   */
+  /** True while a transaction, a statement or an audit (the query for session state after a transaction) is in progress on the primary. Interrupting the audit would lose the session's state. */
   get busyOnPrimary(): boolean {
     const { state, inFlight } = this.#parts;
     const isOpen = state.hasBackendTransaction && !state.onReplica;
@@ -377,12 +363,12 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
     return this.#parts;
   }
 
-  /** True if the session keeps its connection because of state that it created there. */
+  /** True if the session is tied to its backend by state that it created there, such as temporary tables. */
   get pinned(): boolean {
     return this.#parts.state.pins.isPinned;
   }
 
-  /** True if another user of this client connection would find state from this session, apart from server settings. */
+  /** True if the session has an open transaction, state on its backend, or changed router settings, which a later user of this client connection would inherit. PostgreSQL settings are not considered. */
   get hasSessionState(): boolean {
     const { status, pins, scopes } = this.#parts.state;
     return status !== 'I' || pins.isPinned || !scopes.isUnchanged;
@@ -394,15 +380,12 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
     return state.status === 'I' ? 'idle' : 'in-transaction';
   }
 
-  /**
-   * Sets the causality state to which the next requests belong. Used when one connection serves several logical
-   * sessions.
-   */
+  /** Replaces the record of what the session has written and read, which determines what its next reads must see. Used when one connection serves several logical sessions. */
   setCausality(causality: SessionCausality): void {
     this.#parts.state.causality = causality;
   }
 
-  /** The connection running a request for this client. Null if there is none, or if it is a lane. */
+  /** The connection that is running a request for this client. Null if there is none, or if the request is on a lane (a connection multiplexed between clients). */
   get activeConnection(): BackendConnection | null {
     return this.#parts.inFlight.head?.connection ?? null;
   }
@@ -451,8 +434,7 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
     this.#multiplexed.abandon();
     for (const { connection } of this.#parts.inFlight) {
       this.#parts.context.freshness.onReadAbandoned(connection.member);
-      // Close the connection even if all responses have arrived. Before its Sync, a request is an open transaction that
-      // the next client would commit.
+      // Close the connection even if all responses have arrived. A request without its Sync is an open implicit transaction, which the next client's Sync would commit.
       connection.owner = null;
       connection.destroy(new Error('the client is gone'));
       this.#parts.backends.detach(connection);
@@ -478,7 +460,7 @@ export class Session implements RequestReceiver, SessionLoop, TimedClient, Monit
     this.#resume();
   }
 
-  /** Pauses reading from the client while its queue is full, its messages are on hold or a backend has backpressure. */
+  /** Pauses reading from the client while its queue is full, the request reader has deferred messages, or a backend has backpressure. Resumes reading otherwise. */
   #updateBackpressure(): void {
     const { context, queue, backends } = this.#parts;
     const full =

@@ -1,5 +1,4 @@
-// A shadow query represents on the primary a long read that runs on a replica. It is the same statement, modified to
-// sleep before it reads any row. `LongReadMonitor` starts and ends these queries.
+// A shadow query runs on the primary as a stand-in for a long read on a replica. It is the same statement, modified to sleep before it reads any row. `LongReadMonitor` starts and ends these queries.
 
 import { type SessionEffect, toOffsettableQuery } from '@understudy/core/sql';
 import { type ErrorFields, Frontend, frontend, HEADER_BYTES, readErrorFields } from '@understudy/wire';
@@ -78,7 +77,7 @@ export class ShadowQuery implements BackendConnectionOwner {
   #releaseConnection(): void {
     this.#isFinished = true;
     const connection = this.#connection;
-    // The connection is still processing its ReadyForQuery.
+    // Defer the release, because the connection is still processing its ReadyForQuery.
     queueMicrotask(() => {
       if (!connection.lost) connection.pool?.release(connection);
     });
@@ -94,7 +93,7 @@ export class ShadowQuery implements BackendConnectionOwner {
   ): void {
     if (answer !== 'fails' || this.#isFinished) return;
     const { severity, code } = readErrorFields(chunk, start, end);
-    // `onLost` handles a server that ends the session.
+    // Ignore FATAL errors here. They close the connection, and `onLost` handles that.
     if (severity !== 'ERROR') return;
     this.#isFinished = true;
     if (code === QUERY_CANCELED) this.#observer.onCancel();
@@ -114,10 +113,7 @@ export class ShadowQuery implements BackendConnectionOwner {
 /** The first PostgreSQL major version with transaction_timeout. */
 const TRANSACTION_TIMEOUT_VERSION = 17;
 
-/**
- * Returns the client's settings without timeouts. The real read has its own, which its transaction may have lifted, and
- * a timeout of the shadow query would cancel the read.
- */
+/** Returns the client's settings with statement and transaction timeouts disabled. A timeout of the shadow query would be taken for an operator's cancel, and would cancel the real read. The real read enforces its own timeouts, which its transaction may have raised. */
 export function shadowQuerySettings({ parameters }: BackendConnection, client: SettingsSet): SettingsSet {
   const version = Number.parseInt(parameters.get('server_version') ?? '0', 10);
   return client.with([

@@ -6,16 +6,13 @@ import { Frontend } from '@understudy/wire';
 import { type ClientRequest, mustPrecedeSnapshot } from '../requests/client-request.ts';
 import type { SessionState } from '../state/session-state.ts';
 
-/**
- * Returns the SQL to run before an internal query takes a snapshot, so that the request can still set its transaction's
- * modes. Returns '' if nothing is needed, and null if no SQL would help.
- */
+/** Call this before an internal query that takes a snapshot. If the request sets its transaction's modes, returns a SET TRANSACTION that sets them in advance, so that the client's statement changes nothing and is still accepted. Returns '' if no such SQL is needed, and null if it would not help. */
 export function modesToSetBeforeSnapshot(
   request: ClientRequest,
   { hasBackendTransaction, transaction }: SessionState,
 ): string | null {
   if (!hasBackendTransaction || transaction?.hasRead === true || !mustPrecedeSnapshot(request)) return '';
-  // The client's own Parse or Bind of a query also takes a snapshot.
+  // If the request parses or binds another statement first, that takes a snapshot, and the client's SET TRANSACTION must fail as it would on a plain server.
   const executeIndex = request.messages.findIndex(({ type }) => type === Frontend.execute);
   const executed = request.messages[executeIndex]?.statement;
   const isFirst =

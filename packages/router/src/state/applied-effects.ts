@@ -23,9 +23,9 @@ const NON_TRANSACTIONAL_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<Se
 export function appliedEffects(entry: InFlightRequest): readonly SessionEffect[] {
   const { statements, effects } = entry.request;
   if (!entry.failed || effects.length === 0) return effects;
-  // Effects committed before the error persist. Keep them all; the backend is queried for the actual state.
+  // The request may have committed some effects before the error, and those persist. Assume that all did. The router later queries the backend for the actual state.
   if (statements.some(({ kind }) => kind === 'transaction') || mayCommitMidway(entry.request)) {
-    // Leave out a DISCARD that did not run, because not everything it would have dropped can be queried.
+    // The exception is a DISCARD that did not run. Applying it would forget session state that the later query cannot detect.
     const notExecuted = new Set(
       statements.slice(entry.completedCount).flatMap(each => (each.kind === 'session' ? [each.effect] : [])),
     );
@@ -69,7 +69,7 @@ export function reachedEffects({
   if (statusBefore === 'E' && completedCount === 0) return [];
   if (request.kind === 'extended')
     return request.executedTexts.slice(0, Math.max(bindCount, completedCount)).flatMap(text => text.parsed.effects);
-  // A query, including a cursor's, may have called set_config() before it failed. A failed SET has no effect.
+  // Include the failing statement's effects, because a query (or a cursor's query) may have called set_config() before it failed. A failed SET or similar command has no effect.
   const failing = request.statements[completedCount];
   const notExecuted = failing?.kind === 'session' ? failing.effect : null;
   return request.executedTexts

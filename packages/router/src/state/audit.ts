@@ -1,6 +1,4 @@
-// The session audit: one query that asks a backend which session state it holds. SQL text can only suggest that a
-// session has created temporary tables, locks or settings. The audit, run after the transaction, gives the definite
-// answer.
+// The session audit: one query that asks a backend which session state it holds. SQL text can only suggest that a session has created temporary tables, locks or settings. The audit, run after the transaction, gives the definite answer. State that ties the session to its backend is returned as pins.
 
 import { decodeHexText, hexEncodeSql, quoteAsciiLiteral } from '../backend/settings-set.ts';
 import type { AuditResult, PinReason } from './pins.ts';

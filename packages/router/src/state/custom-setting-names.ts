@@ -24,10 +24,7 @@ export function customNamesDefinedBy(effects: readonly SessionEffect[]): readonl
 
 const NONE: readonly string[] = [];
 
-/**
- * Returns true if the request, or a later statement tied to the same connection, may reveal which custom names are
- * defined. `codeReadsSettings` means that code stored in the database reads settings.
- */
+/** Returns true if the request may reveal which custom setting names are defined. That includes any request that keeps the session on this connection (through a transaction, a temporary table or similar), because later statements could then read them. `codeReadsSettings` means that functions in the database read settings. */
 export function mayReadCustomSettings(
   { texts, statements, effects }: ClientRequest,
   inTransaction: boolean,
@@ -67,7 +64,7 @@ export function hasForeignSettingNames(
   return false;
 }
 
-/** Defines on this connection the custom names that the client has used on others. Returns null if none is missing. */
+/** Defines on this connection the custom setting names that the client has used on other connections. Returns null if none is missing. */
 export function defineMissingSettingNames(
   connection: BackendConnection,
   { settingNames }: SessionState,
@@ -76,7 +73,7 @@ export function defineMissingSettingNames(
   if (missing.length === 0) return null;
   for (const name of missing) connection.customSettingNames.add(name);
   const sql = `SELECT ${missing.map(name => `pg_catalog.set_config(${quoteAsciiLiteral(name)}, '', false)`).join(', ')}`;
-  // Ignore errors: a library may have reserved the prefix meanwhile, which gives the name another meaning.
+  // Ignore errors. A library loaded on this connection may have reserved the prefix, and the name then cannot be defined.
   return connection.query(sql).then(
     () => undefined,
     () => undefined,

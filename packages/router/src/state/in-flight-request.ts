@@ -33,7 +33,7 @@ export interface InFlightRequest {
   failed: boolean;
   /** Size of the response so far. */
   bytes: number;
-  /** Checksum of the response, kept where a transaction replay may need it. */
+  /** Checksum of the response, for comparison in a transaction replay. Null for an autocommit request, or if the response is too large. */
   digest: ResponseDigest | null;
   /**
    * Rows returned by an INSERT in a transaction, which contain the generated sequence values. Null if they are not
@@ -103,9 +103,7 @@ export function isConvertedToExtended({ request, commit }: InFlightRequest): boo
   return commit?.idQueryTiming === 'after-statement' && request.kind === 'query';
 }
 
-/**
- * Returns true for messages that reveal no data. A request can be retried elsewhere as long as only these have arrived.
- */
+/** Returns true for acknowledgements and descriptions, which precede any result. A request can be retried elsewhere as long as only these have arrived. */
 export function isPreliminaryMessage(type: number): boolean {
   switch (type) {
     case Backend.parseComplete:

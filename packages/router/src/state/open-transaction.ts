@@ -17,7 +17,7 @@ import type { ClientRequest } from '../requests/client-request.ts';
 /** Limits on the record of a transaction. A larger transaction cannot be replayed. */
 const MAX_RECORDED_REQUESTS = 1_000;
 const MAX_RECORDED_BYTES = 1024 * 1024;
-/** A longer response gets no digest, because fetching it again would take longer than a client is willing to wait. */
+/** A longer response gets no digest, so its transaction cannot be replayed. Fetching that response again would take longer than a client is willing to wait. */
 export const MAX_DIGEST_BYTES: number = 4 * 1024 * 1024;
 /** Maximum size of the rows kept from an INSERT … RETURNING. */
 export const MAX_RETURNED_ROWS_BYTES: number = 16 * 1024;
@@ -29,17 +29,11 @@ export interface RecordedRequest {
   readonly digest: string;
   /** Rows returned by an INSERT, if they were kept; see sequence-values.ts. */
   readonly rows: readonly Buffer[];
-  /**
-   * The transaction had already failed before this request, possibly through something that is not replayed: a router
-   * error or a read.
-   */
+  /** The transaction had already failed before this request. The cause may be something that a replay does not repeat, such as a router error or a skipped read, so the replay must fail the transaction itself. */
   readonly followsFailure: boolean;
 }
 
-/**
- * A client's open transaction. It starts on a backend only with its first statement, which shows which server it needs.
- * As long as its record is complete, it can move to another server.
- */
+/** A client's open transaction. It starts on a backend only with its first statement, because that statement determines which server is needed. As long as its record is complete, the transaction can move to another server. */
 export class OpenTransaction {
   /**
    * The modes that the client declared. Null if BEGIN came together with other statements; that request is then the
@@ -48,9 +42,7 @@ export class OpenTransaction {
   #modes: TransactionModes | null;
   /** Routing hints from the text that began the transaction. */
   readonly hints: RoutingHints;
-  /**
-   * Modes inherited from the previous transaction of a chain, which a failure does not undo. Null if they are unknown.
-   */
+  /** Modes inherited through AND CHAIN from the previous transaction. Unlike other modes, they stay in effect if this transaction fails. Null if they are unknown. */
   readonly inherited: TransactionModes | null;
   #connection: BackendConnection | null = null;
   #hasBeenOnPrimary = false;
@@ -65,7 +57,7 @@ export class OpenTransaction {
   isIdRequested = false;
   /** A replay reused sequence values from another server, so currval() on the current backend does not return them. */
   hasReusedSequenceValues = false;
-  /** Set when the commit was lost: the transaction's requests that may have changed session state. */
+  /** The transaction's requests that may have changed session state which was not yet read back from the backend. Set only when the commit was lost. */
   unauditedRequests: readonly ClientRequest[] = [];
 
   constructor(
@@ -145,10 +137,7 @@ export class OpenTransaction {
     this.#recorded.push({ request, digest, rows, followsFailure });
   }
 
-  /**
-   * Updates the snapshot state and isolation level from these statements. When uncertain, it assumes no snapshot, so
-   * that each read is checked for freshness.
-   */
+  /** Records whether these statements took a snapshot or set the isolation level. When uncertain, assumes that the transaction has no fixed snapshot, which is safe because each read is then checked for freshness. */
   trackSnapshot(statements: readonly Statement[], outcome: 'done' | 'failed'): void {
     // If the statements also end a transaction, a read among them may have belonged to that earlier one.
     this.#hasRead ||= outcome === 'done' && statements.some(takesSnapshot) && !statements.some(isEndOfTransaction);

@@ -1,12 +1,8 @@
-// Tracks the state that pins a session to its backend on the primary, such as temporary tables, advisory locks and
-// LISTEN. A pinned session keeps its connection between transactions.
+// Tracks pins: the state that ties a session to its backend on the primary, such as temporary tables, advisory locks and LISTEN. A pinned session keeps its connection between transactions. The router infers pins from SQL, and confirms them with an audit, a query that asks the backend which state it holds.
 
 import type { SessionEffect } from '@understudy/core/sql';
 
-/**
- * A kind of session state that lives on the session's backend and cannot be recreated elsewhere. It is lost with the
- * primary.
- */
+/** A kind of session state that lives on the session's backend and cannot be recreated elsewhere. It is lost with the primary. The values are shown to the client in error messages. */
 export type PinReason =
   | 'temporary objects'
   | 'advisory locks'
@@ -32,14 +28,14 @@ export interface AuditResult {
 
 /** State that no command undoes. It lasts until the backend exits. */
 const PERMANENT_PINS: readonly PinReason[] = ['a random seed', 'loaded libraries', 'what ends with its connection'];
-/** State that reads can observe, so that they must stay on the primary. */
+/** State that reads can observe. While the session has any of it, its reads must stay on the primary. */
 const PINS_VISIBLE_TO_READS: ReadonlySet<PinReason> = new Set<PinReason>([
   'temporary objects',
   'settings that cannot be known',
   'a random seed',
   'loaded libraries',
 ]);
-/** State that an audit cannot detect. The statement that creates it is taken at face value. */
+/** State that an audit cannot detect. It is assumed to exist once a statement that creates it has run. */
 const UNAUDITABLE_PINS: ReadonlySet<PinReason> = new Set<PinReason>([
   'settings that cannot be known',
   'sequence values',
@@ -108,10 +104,7 @@ export class SessionPins {
     this.needsAudit = false;
   }
 
-  /**
-   * Records the end of a transaction. If its outcome is unknown, the channels from before and after it are both kept
-   * until an audit: extra notifications are safer than missed ones.
-   */
+  /** Records the end of a transaction. If its outcome is unknown, the session keeps the channels from both before and after the transaction until the next audit, because extra notifications are safer than missed ones. */
   transactionEnded(outcome: 'committed' | 'unknown'): void {
     if (this.#channels === this.#channelsBefore) return;
     this.#channelsBefore =

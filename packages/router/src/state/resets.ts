@@ -1,8 +1,6 @@
-// Makes RESET work on shared connections. RESET must return to the client's startup settings, such as a tenant's search
-// path, but a shared connection logged in without them and would return to the server's defaults.
+// Makes RESET work on shared connections. RESET must return to the client's startup settings, such as a tenant's search path, but a shared connection logged in without them and would return to the server's defaults.
 //
-// The router therefore sets them again right after a RESET. If server-side code may hide a RESET, the client gets
-// connections that log in with its startup settings.
+// The router therefore sets the startup values again right after a RESET. If a function or DO block may run a RESET, which the router cannot intercept, the client instead gets connections that log in with its startup settings.
 
 import type { SessionEffect, Statement } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
@@ -27,7 +25,7 @@ const IDENTITY_SETTINGS: ReadonlySet<string> = new Set(['session_authorization',
 
 function namesResetBy(effect: SessionEffect, base: SettingsSet): readonly string[] {
   const { values } = base;
-  // These come last, because the role determines what may be set.
+  // The session user and the role are restored last, because they determine which other settings may be set.
   const identity = (): string[] => [...IDENTITY_SETTINGS].filter(name => values.has(name));
   if (effect.kind === 'discard' && effect.target === 'all')
     return [...namesResetBy({ kind: 'reset-all' }, base), ...identity()];
@@ -37,7 +35,7 @@ function namesResetBy(effect: SessionEffect, base: SettingsSet): readonly string
   return isReset && values.has(effect.name) ? [effect.name] : [];
 }
 
-/** Returns the settings of `base` that are reset after all these effects. */
+/** Returns the startup settings that these effects reset and do not set again afterwards. */
 export function findResets(effects: readonly SessionEffect[], base: SettingsSet): ResetSettings {
   if (effects.length === 0 || base.values.size === 0) return NONE;
   const resets = new Map<string, 'session' | 'transaction'>();
@@ -77,7 +75,7 @@ function continuesAfterReset(
 ): boolean {
   const at = statements.findIndex(each => each.kind === 'session' && namesResetBy(each.effect, base).length > 0);
   if (at === -1) return false;
-  // Texts may be parsed after the RESET, and deferred triggers run last.
+  // A statement may be parsed after the RESET without being executed. A write counts even if it precedes the RESET, because its deferred triggers run at the commit.
   return (
     !complete ||
     texts.at(-1) !== executedTexts.at(-1) ||
@@ -92,10 +90,7 @@ function usesSettings(statement: Statement): boolean {
   );
 }
 
-/**
- * Returns true if code may reset a setting of `base` during the request or its transaction. `resetByCode` holds the
- * names that the database's functions reset.
- */
+/** Returns true if a function or DO block may reset one of the startup settings during the request or its transaction. `resetByCode` holds the names that the database's functions reset. */
 export function codeMayReset(
   request: ClientRequest,
   status: TransactionStatus,
@@ -117,10 +112,7 @@ export function codeMayReset(
   return false;
 }
 
-/**
- * Returns the settings of `base` that a completed request may have left at the server's default. `resetByCode` is as in
- * {@link codeMayReset}.
- */
+/** Returns the startup settings that a completed request may have left at the server's default. `resetByCode` is as in {@link functionsMayResetStartupSettings}. */
 export function findLapsedSettings(
   entry: InFlightRequest,
   resetByCode: ReadonlySet<string> | undefined,
@@ -131,7 +123,7 @@ export function findLapsedSettings(
   const applied = appliedEffects(entry);
   const resets = request.injectedCommands === null ? findResets(applied, base) : NONE;
   const resetsAny = sideEffects === 'unknown' || resetByCode?.has('all') === true;
-  // The effects of a DO block list only custom settings.
+  // The classifier reports only custom settings among the effects of a DO block, so assume that the block may have reset the role or the session user.
   const mayBeResetByText = (name: string): boolean =>
     (IDENTITY_SETTINGS.has(name) && sideEffects !== 'nothing' && request.statements.some(isDoBlock)) ||
     applied.some(effect => effect.kind === 'set-config' && effect.name === name && effect.resets === true);
@@ -160,14 +152,10 @@ const UNPRIVILEGED_SETTINGS: ReadonlySet<string> = new Set([
 
 const isDoBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
 
-/** These do not justify separate pools: there would be one for each application process. */
+/** Settings that typically differ for each application process. They do not justify connections that log in with them, because every process would get a separate pool. */
 const PER_CLIENT_SETTINGS: ReadonlySet<string> = new Set(['application_name']);
 
-/**
- * Returns the function for {@link ClientRequest.injectedCommands} that restores startup settings after a RESET. `after`
- * is the transaction status after the request. Returns null if the RESET is the last thing in its transaction, because
- * the settings are then read back before the backend runs anything else.
- */
+/** Returns the function for {@link ClientRequest.injectedCommands} that restores startup settings after a RESET. `statusAfter` is the transaction status after the request. Returns null if nothing in the transaction runs after a RESET, because the router then corrects the settings before the backend's next request. */
 export function createRestoreCommands(
   request: ClientRequest,
   after: TransactionStatus,
@@ -179,7 +167,7 @@ export function createRestoreCommands(
     const sets = [...findResets([statement.effect], base)].map(([name, scope]) =>
       buildSetStatement(name, base.values.get(name)!, scope),
     );
-    // DISCARD ALL commits by itself, so a later rollback must not undo these either.
+    // DISCARD ALL commits by itself. Commit the restored settings too, so that a later rollback does not undo them.
     return statement.effect.kind === 'discard' && sets.length > 0 ? ['BEGIN', ...sets, 'COMMIT'] : sets;
   };
 }

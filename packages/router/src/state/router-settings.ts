@@ -49,7 +49,7 @@ export function toConsistencyLevel(consistency: ConsistencyLevelName, maxLagMs: 
   return consistency === 'bounded' ? { kind: 'bounded', maxLagMs } : { kind: consistency };
 }
 
-/** Returns the result of `SHOW understudy.…`. `token` is the session's floor in text form. */
+/** Returns the result of `SHOW understudy.…`. `token` is the session's read-your-writes token, which encodes the minimum LSN that its reads must see. */
 export function showRouterVariable(
   variable: RouterVariable,
   routerSettings: RouterSettings,
@@ -105,8 +105,8 @@ export interface RouterSettingDefaults {
  * Computes the router settings of a new session. In order of precedence:
  *
  * 1. `understudy.…` in the startup message, as parameters or as `-c` in `options`.
- * 2. Values stored for the role and database (`stored`, see `LoginProfile`). As in PostgreSQL, invalid ones are
- *    ignored.
+ * 2. Values stored for the role and database (`storedSettings`, see `LoginProfile`). As in PostgreSQL, invalid
+ *    ones are ignored.
  * 3. The consistency level configured for the role, then for the database, then for the cluster.
  */
 export function resolveLoginSettings(

@@ -42,7 +42,7 @@ export async function preserveSequenceValues(
   connection: BackendConnection,
 ): Promise<ReadonlyMap<RecordedRequest, ClientRequest>> {
   const rewritten = new Map<RecordedRequest, ClientRequest>();
-  // The transaction changed name resolution, so its texts could refer to other tables outside it.
+  // The INSERTs are described before the replayed transaction begins. If the transaction changed the search path or the role, their table names could resolve to other tables here, so rewrite nothing.
   if (recorded.some(({ request }) => request.effects.some(changesNameResolution))) return rewritten;
   for (const each of recorded) {
     if (each.rows.length === 0) continue;
@@ -82,11 +82,9 @@ async function rewriteInsert(
 }
 
 /**
- * Returns true if the sequence will not hand out these values to another session. Usually it is already past them. If
- * the new primary never received the sequence's latest position, this function calls nextval() up to the last value.
+ * Returns true if the sequence will not hand out these values to another session. Usually it is already past them. If the new primary never received the sequence's latest position, this function calls nextval() up to the highest value.
  *
- * An advisory lock serializes the sessions that do this. A later session then finds the sequence past its values, which
- * the earlier one consumed but does not use.
+ * An advisory lock serializes the sessions that do this. An earlier session may advance the sequence past a later session's values. That is safe, because the earlier session discards the values that it did not need.
  */
 async function reserveSequenceValues(
   values: readonly string[],
@@ -178,10 +176,7 @@ function readColumns(chunk: Buffer, start: number, end: number): readonly Column
   });
 }
 
-/**
- * Reads a non-negative integer column in text format or as a binary integer of 2, 4 or 8 bytes. Returns null for any
- * other value. If one format is mistaken for the other, the response digest will differ.
- */
+/** Reads a non-negative integer column in text format or as a binary integer of 2, 4 or 8 bytes. Returns null for any other value. The format is guessed from the bytes. A wrong guess is safe, because the replayed response then has a different digest and the replay fails. */
 function readIntegerColumn(row: Buffer, at: number): string | null {
   const value = backend.readRawRow(row)[at] ?? null;
   if (value === null) return null;

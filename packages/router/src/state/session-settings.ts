@@ -18,11 +18,7 @@ export interface BackendSetting {
   readonly isSetInSession: boolean;
 }
 
-/**
- * The settings of a client's session. The router does not interpret SET. It records which names a statement touches,
- * and reads their values from the backend after the transaction. Rollbacks, savepoints and functions are therefore
- * correct by construction.
- */
+/** The settings of a client's session. The router does not interpret SET. It records the names of the settings that a statement may change, and reads their values back from the backend after the transaction. Rollbacks, savepoints and functions are therefore correct by construction. */
 export class SessionSettings {
   /** The client's startup settings, to which RESET returns. */
   #base: SettingsSet;
@@ -47,7 +43,7 @@ export class SessionSettings {
     return this.#base;
   }
 
-  /** Keeps the defaults that applied at the client's login, after they were changed on the server. */
+  /** Preserves the role and database defaults that applied at the client's login. When they are changed on the server, new connections get the new values, so the old ones are added to the client's startup settings. */
   preserveLoginDefaults(defaults: SettingsSet): void {
     if (defaults === this.#preservedDefaults) return;
     this.#preservedDefaults = defaults;
@@ -63,7 +59,7 @@ export class SessionSettings {
     return this.#touched !== null;
   }
 
-  /** Returns the query that reads back the touched settings, and clears them. Returns null if none was touched. */
+  /** Returns the query that reads back the settings that may have changed, and clears the list of them. Returns null if the list is empty. */
   takeReadBackQuery(): { readonly names: readonly string[]; readonly sql: string } | null {
     if (this.#touched === null) return null;
     const names = [...this.#touched];
@@ -77,9 +73,7 @@ export class SessionSettings {
     this.#mayBeReset = false;
   }
 
-  /**
-   * Records that a statement that touched settings may have been rolled back, so that their source must be checked too.
-   */
+  /** Records that a change of settings may have been rolled back. The read-back must then also check whether each setting is still set in the session. */
   markPossiblyUndone(): void {
     if (this.#touched !== null) this.#mayBeReset = true;
   }
@@ -89,19 +83,13 @@ export class SessionSettings {
     for (const name of names) (this.#lapsed ??= new Set()).add(name);
   }
 
-  /**
-   * Returns true if the session explicitly cleared the setting, overriding a default. Role `none` and an empty custom
-   * setting are also what RESET leaves, and the backend does not show the difference. `loginDefaults` holds the names
-   * for which the backend has a default.
-   */
+  /** Returns true if the session deliberately set `role` to `none` or a custom setting to '', overriding a default. The backend shows the same values when these settings are simply unset, so the value counts as deliberate only if a default would otherwise apply. `loginDefaults` holds the names for which the backend has a default. */
   #isCleared(name: string, value: string | null, loginDefaults: ReadonlySet<string>): boolean {
     if (name === 'role' ? value !== 'none' : value !== '' || !isCustom(name)) return false;
     return loginDefaults.has(name) || (this.#base.values.has(name) && this.#lapsed?.has(name) !== true);
   }
 
-  /**
-   * Records the settings that an effect touches. Returns false if it changes a setting whose name cannot be determined.
-   */
+  /** Records the settings that an effect may change. Returns false if it changes a setting whose name cannot be determined. */
   applyEffect(effect: SessionEffect): boolean {
     switch (effect.kind) {
       case 'set':
@@ -117,13 +105,13 @@ export class SessionSettings {
       case 'set-config':
         if (effect.scope === 'transaction') return true;
         if (effect.name === null) return false;
-        // With a NULL value, set_config() is a reset, which only pg_settings shows.
+        // set_config() with a NULL value resets the setting, and only the `source` column of pg_settings shows that.
         if (this.#base.values.has(effect.name) && (effect.resets || !isCustom(effect.name)))
           this.#touchAsReset([effect.name]);
         else this.#touch([effect.name]);
         return true;
       case 'set-characteristics':
-        // The command may name only some of these. The others do not count as set in the session.
+        // The command may change only some of the three settings. Check their source, so that the others do not count as set in the session.
         this.#touchAsReset(CHARACTERISTICS);
         return true;
       case 'reset-all':
@@ -146,10 +134,7 @@ export class SessionSettings {
     this.#touch(names);
   }
 
-  /**
-   * Applies the values read back from a backend. Returns the backend's own settings, which differ from the session's
-   * where a RESET went to the server's default instead of the startup value.
-   */
+  /** Applies the values read back from a backend. Returns the settings now in effect on that backend. They differ from the session's where a RESET went to the server's default instead of the client's startup value. */
   applyReadBack(
     reported: readonly BackendSetting[],
     applied: SettingsSet,
@@ -167,20 +152,14 @@ export class SessionSettings {
     return applied.with(changes);
   }
 
-  /**
-   * Custom settings that the session has, or may have because it touched them. The server does not list these anywhere.
-   */
+  /** The names of the custom settings that the session has set or may have set. They must be queried by name, because pg_settings does not list them. */
   get customNames(): readonly string[] {
     return [...new Set([...this.base.values.keys(), ...this.#current.values.keys(), ...(this.#touched ?? [])])].filter(
       isCustom,
     );
   }
 
-  /**
-   * Replaces all settings with the result of an audit: `sessionValues`, and in `custom` the values of {@link
-   * customNames}. Returns the backend's own settings. A custom setting is empty after a reset, so only the session's
-   * history shows whether an empty value was set on purpose.
-   */
+  /** Replaces all settings with the result of an audit (the query for all session state on a backend). `sessionValues` holds the settings that pg_settings shows as set in the session, and `customValues` the values of {@link customNames}. Returns the settings now in effect on the backend. A custom setting is empty after a reset, so only the session's history shows whether an empty value was set on purpose. */
   applyAudit(
     sessionValues: ReadonlyMap<string, string>,
     custom: ReadonlyMap<string, string>,

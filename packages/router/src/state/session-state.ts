@@ -1,6 +1,4 @@
-// The state of a client's session that is independent of any connection: settings, pins, the open transaction, and
-// losses still to be reported. Because the router keeps it, a session can change backends between transactions and
-// survive a failover.
+// The state of a client's session that is independent of any connection: its settings, its pins (state such as temporary tables that ties it to one backend), its open transaction, and any loss of a transaction or of session state that the client has yet to be told about. Because the router keeps this state, a session can change backends between transactions and survive a failover.
 
 import {
   type ConsistencyLevel,
@@ -45,10 +43,7 @@ import { type LastRoute, type RouterSettings, toConsistencyLevel } from './route
 import type { SessionSettings } from './session-settings.ts';
 import { SettingScopes } from './setting-scopes.ts';
 
-/**
- * The response to a request that follows a loss. A null `failure` means that the client's ROLLBACK succeeds, as nothing
- * is left to roll back.
- */
+/** The response to the next request after the session's transaction or state was lost with a server. A null `failure` means that the request succeeds as a ROLLBACK, since nothing is left to roll back. */
 export interface LossResponse {
   readonly failure: RouterFailure | null;
   readonly status: TransactionStatus;
@@ -73,7 +68,7 @@ export class SessionState {
   readonly pins: SessionPins = new SessionPins();
   /** Custom setting names that the client has used. A dedicated backend would have them defined. */
   readonly settingNames: Set<string> = new Set();
-  /** Requests that completed on a server that was lost before their session side effects were audited. */
+  /** Completed requests whose server was lost before the router could query it for the session state that they may have changed. */
   readonly unauditedRequests: ClientRequest[] = [];
   causality: SessionCausality = newSessionCausality();
   readonly scopes: SettingScopes;
@@ -97,12 +92,9 @@ export class SessionState {
   wrote = false;
   /** The open transaction may have written although no statement is classified as a write. */
   #mayHaveHiddenWrite = false;
-  /**
-   * Set if the transaction that the client believes to be open was lost, and shows whether the client has received the
-   * error yet.
-   */
+  /** Null unless the transaction that the client believes to be open was lost. Otherwise shows whether the client has received the error yet. */
   #lostTransaction: 'unreported' | 'reported' | null = null;
-  /** The modes for a transaction chained to the lost one. */
+  /** The modes that the next transaction gets if the client ends the lost one with AND CHAIN. */
   #lostModes: TransactionModes = NO_TRANSACTION_MODES;
   /** Human-readable reason why the lost transaction was not replayed. */
   #lostReason = '';
@@ -143,11 +135,7 @@ export class SessionState {
     return null;
   }
 
-  /**
-   * Returns true if the open transaction, which has run nothing yet, may run on a replica. Session state on the primary
-   * rules that out. In a standby cluster there is no such state, and every transaction is read-only unless it declares
-   * otherwise.
-   */
+  /** Returns true if the open transaction may run on a replica. It must be read-only, and the session must have no state on the primary. In a standby cluster there is no such state, and every transaction is read-only unless it declares otherwise. */
   mayRunOnReplica({ modes, hints }: OpenTransaction, cluster: 'takes-writes' | 'standby'): boolean {
     if (modes === null || hints.route === 'primary') return false;
     const { readOnly, ...defaults } = getDefaultTransactionModes(this.settings.current.values);
@@ -204,10 +192,7 @@ export class SessionState {
     return this.status !== 'I' && this.transaction?.connection !== null;
   }
 
-  /**
-   * Applies a request of a transaction that completed on a replica. Returns `spoiled` if the connection must not serve
-   * another client.
-   */
+  /** Updates the session after a request of a transaction has completed on a replica. Returns `dirty` if the connection must not serve another client. */
   finishedOnReplica(entry: InFlightRequest, status: TransactionStatus): 'clean' | 'spoiled' {
     for (const effect of this.#applyCompletedRequest(entry, status))
       this.#dirtiesReplica ||= CONNECTION_BOUND_EFFECTS.has(effect.kind);
@@ -217,16 +202,14 @@ export class SessionState {
     return isDirty ? 'spoiled' : 'clean';
   }
 
-  /**
-   * Applies a request that completed on the primary. Returns true if it committed a transaction that may have written.
-   */
+  /** Updates the session after a request has completed on the primary. Returns true if it committed a transaction that may have written. */
   finishedOnPrimary(entry: InFlightRequest, status: TransactionStatus, sideEffects: SessionSideEffect): boolean {
     const { request } = entry;
     for (const effect of this.#applyCompletedRequest(entry, status)) this.pins.applyEffect(effect);
     this.wrote ||= mayWrite(request);
     this.#mayHaveHiddenWrite ||= mayHaveHiddenWrite(request);
     if (sideEffects === 'unknown') this.pins.add('settings that cannot be known');
-    // The pinned state may be gone: DDL drops temporary objects, and code releases locks.
+    // Query the backend's state after the transaction if functions may have changed it. For a pinned session, also do so if the pin may be gone: DDL can drop temporary objects, and user code can release locks.
     this.pins.needsAudit ||=
       sideEffects !== 'nothing' ||
       (this.pins.isPinned && request.statements.some(s => s.reason.code === 'ddl' || runsUserCode(s)));
@@ -239,7 +222,7 @@ export class SessionState {
     return committed;
   }
 
-  /** Applies a completed request, whichever server ran it. Returns its effects on the session. */
+  /** Updates the session after a request has completed on any server. Returns the request's effects on the session. */
   #applyCompletedRequest(entry: InFlightRequest, status: TransactionStatus): readonly SessionEffect[] {
     const { request, failed } = entry;
     const mayUndo = failed || this.status === 'E' || request.statements.some(isRollback);
@@ -260,8 +243,7 @@ export class SessionState {
       this.transaction = null;
       return;
     }
-    // The previous transaction's session changes are read back only when no transaction is open. If there are any, the
-    // next transaction cannot leave its server.
+    // The request may have ended one transaction and begun the next. Session changes are read back only when no transaction is open, so a replay of the new transaction elsewhere would lack any changes made before it. Start a new replayable record only if there are none.
     const isStateUnchanged = !this.settings.hasTouched && !this.pins.needsAudit && request.effects.length === 0;
     const next = isStateUnchanged ? (this.#chainedTransaction(request) ?? this.#newlyBegunTransaction(request)) : null;
     if (next !== null) {
@@ -269,7 +251,7 @@ export class SessionState {
       next.connection = connection;
       return;
     }
-    // This also applies if no transaction was open before the request: what the request committed must not be replayed.
+    // If the request ended a transaction and left another open, replay is disabled, because replaying the request would repeat what it committed. That holds even if no transaction was open before the request.
     const followsEndedTransaction = request.statements.some(isEndOfTransaction);
     if (this.transaction === null || followsEndedTransaction) {
       this.transaction = new OpenTransaction(
@@ -384,7 +366,7 @@ export class SessionState {
       if (!this.settings.applyEffect(effect)) this.pins.add('settings that cannot be known');
       this.pins.applyEffect(effect);
     }
-    // A rollback to a savepoint may have undone an UNLISTEN.
+    // If the transaction rolled back to a savepoint, some of its LISTEN and UNLISTEN commands may have been undone, so the resulting channels are unknown.
     const { transaction } = this;
     const isFullyCommitted =
       transaction === null ||
@@ -424,6 +406,7 @@ export class SessionState {
     this.#mayHaveHiddenWrite = false;
   }
 
+  /** True if lost session state has not been reported yet, or if the client has not yet ended a lost transaction. The router then answers the next request itself; see {@link respondAfterLoss}. */
   get hasPendingLoss(): boolean {
     return this.#lostTransaction !== null || this.#lostState !== '';
   }
@@ -470,7 +453,7 @@ const isChained = (statement: Statement): boolean =>
 
 const getHints = (request: ClientRequest): RoutingHints => request.texts[0]?.parsed.hints ?? NO_HINTS;
 
-/** Returns true if the message raises no question about statement names that only a backend could answer. */
+/** Returns true if the message cannot fail because of a missing or duplicate statement name, and is no DEALLOCATE. Other messages must go to a backend, which produces the right response. */
 function needsNoNameCheck({ type, statement, targetsPortal }: ClientMessage): boolean {
   if (statement === null) return type !== Frontend.bind && (type !== Frontend.describe || targetsPortal);
   return statement.state !== 'refused' && statement.conflictsWith === null && statement.deallocates === null;

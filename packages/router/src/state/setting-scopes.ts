@@ -21,10 +21,7 @@ interface Scope {
 export class SettingScopes {
   readonly #defaults: RouterSettings;
   #session: RouterSettings;
-  /**
-   * Null unless the open transaction has changed a router setting. `#session` holds the values from before its first
-   * SET.
-   */
+  /** The values inside the open transaction. Null if it has not changed a router setting. `#sessionValues` keeps the values from before the transaction until it commits. */
   #open: Scope | null = null;
   #failed = false;
   #savepoints: { readonly name: string; readonly scope: Scope }[] = [];
@@ -61,10 +58,7 @@ export class SettingScopes {
     };
   }
 
-  /**
-   * Applies executed statements that may end a transaction, use savepoints or reset settings. `failed` means that one
-   * of them failed, and `open` that a transaction block is open now.
-   */
+  /** Applies executed statements that may end a transaction, use savepoints or reset settings. `failed` means that one of them failed, and `isInTransaction` that a transaction block is open afterwards. */
   applyStatements(statements: readonly Statement[], failed: boolean, open: boolean): void {
     if (failed) this.#failed = true;
     else {
@@ -73,7 +67,7 @@ export class SettingScopes {
         else if (statement.kind === 'session') this.#applyReset(statement.effect);
       }
     }
-    // Anything not ended by a COMMIT or ROLLBACK above was an implicit transaction, or has failed.
+    // If no transaction block is open now, end the scope here. This covers implicit transactions and failures, which have no COMMIT or ROLLBACK statement.
     if (!open) this.#endTransaction(this.#failed ? 'rollback' : 'commit');
   }
 

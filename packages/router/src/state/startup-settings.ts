@@ -46,15 +46,14 @@ export function parseStartupSettings(parameters: ReadonlyMap<string, string>): S
   return { settings: SettingsSet.of(settings), fixed };
 }
 
-/** Moves settings into `fixed` if setting them after this login would give a different result. */
+/** Moves a setting into `startupOnly` if applying it with SET after login would give a different result than passing it at login. */
 export function adjustForLogin(
   { settings, fixed }: StartupSettings,
   { hasLoginTrigger, hasDateStyle }: LoginProfile,
 ): StartupSettings {
-  // A login trigger may read any of them.
+  // A login event trigger may read any setting, so all must be passed at login.
   if (hasLoginTrigger) return { settings: SettingsSet.EMPTY, fixed: new Map([...settings.values, ...fixed]) };
-  // For a partial style such as `ISO`, a login takes the rest from the configuration, but SET takes it from the role or
-  // database default.
+  // DateStyle has a format and a field order. If the client gives only one (such as `ISO`), a login takes the other from the server configuration, but SET takes it from the role or database default.
   const style = settings.values.get('datestyle');
   if (!hasDateStyle || style === undefined) return { settings, fixed };
   return { settings: settings.with([['datestyle', null]]), fixed: new Map([...fixed, ['datestyle', style]]) };

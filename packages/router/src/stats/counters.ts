@@ -2,9 +2,7 @@
 
 import { type Histogram, histogramCount, newHistogram, recordDuration } from '@understudy/core/routing';
 
-/**
- * The reason why a held statement failed: no server became available in time, or too many statements were already held.
- */
+/** The reason why a held statement (one that waits for a primary) failed: no server became available in time, or too many statements were already held. */
 export type HoldFailure = 'timed-out' | 'full';
 
 /** Counters of one router since it started. */

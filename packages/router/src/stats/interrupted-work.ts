@@ -17,7 +17,7 @@ const OUTCOMES = {
 type Outcome = keyof typeof OUTCOMES;
 export type InterruptedCounts = Readonly<Partial<Record<Outcome, number>>>;
 
-/** Most work has been recovered by the first report. Clients that were idle in a transaction are affected later. */
+/** Delays of the two reports after a change of primary. The first covers most of the work. The second covers clients that were idle in a transaction, which notice the failover only at their next statement. */
 const REPORT_DELAYS_MS = [3_000, 30_000];
 
 /**
@@ -35,7 +35,7 @@ export class InterruptedWorkReporter {
     this.#onReport = onReport;
   }
 
-  /** Call this when the primary of `term` starts taking writes. */
+  /** Call this when a new primary starts taking writes. `term` is the number that increases with each change of primary. */
   onPrimaryChange(term: number): void {
     this.stop();
     this.#timers = REPORT_DELAYS_MS.map(ms => setTimeout(() => this.#report(term), ms).unref());

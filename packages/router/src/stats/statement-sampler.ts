@@ -18,10 +18,7 @@ export interface CompletedStatement {
   readonly endedAtMs: number;
 }
 
-/**
- * Collects a uniform random sample (reservoir sampling) of the statements since the last `takeSample`. While it is
- * inactive, a statement costs only a check of `active`.
- */
+/** Collects a uniform random sample (reservoir sampling) of the statements since the last `takeSample`. Callers check `active` before they call `record`, so sampling costs almost nothing while it is off. */
 export class StatementSampler {
   #active = false;
   #reservoir: CompletedStatement[] = [];

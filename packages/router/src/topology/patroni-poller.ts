@@ -6,10 +6,7 @@ const POLL_INTERVAL_MS = 2_000;
 const RESPONSE_TIMEOUT_MS = 2_000;
 const MAX_RESPONSE_BYTES = 4 * 1024 * 1024;
 
-/**
- * Polls Patroni for the cluster's member addresses. Roles come from the servers themselves, which is faster than
- * Patroni's loop.
- */
+/** Polls Patroni for the addresses of the cluster's members. Their roles are not taken from Patroni: polling the servers directly shows a promotion sooner. */
 export class PatroniPoller {
   readonly #apis: readonly Address[];
   #lastMembers = '';

@@ -89,8 +89,7 @@ export class RolePoller implements BackendConnectionOwner {
       const [row] = await connection.query(SERVER_ROLE_QUERY);
       const parsed = row === undefined ? null : parseServerRole(row);
       if (parsed === null) return null;
-      // A running server only moves to newer timelines, but a replica that is not streaming may fail to report its
-      // current one.
+      // Keep the highest timeline seen on this connection. A running server only moves to newer timelines, but a replica that is not streaming may report an older one.
       this.#timeline = Math.max(this.#timeline, parsed.timeline);
       return { role: parsed.role, timeline: this.#timeline, systemIdentifier: this.#identity };
     } finally {
@@ -98,7 +97,7 @@ export class RolePoller implements BackendConnectionOwner {
     }
   }
 
-  /** Clears the connection first, so that its loss does not trigger an immediate retry against a hung server. */
+  /** Destroys the connection to a server that did not respond in time. `#connection` is cleared first, so that `onLost` does not immediately poll the hung server again. */
   #onTimeout(connection: BackendConnection): void {
     if (this.#connection === connection) this.#connection = null;
     connection.destroy(new Error('the server did not answer in time'));
@@ -140,7 +139,7 @@ export class RolePoller implements BackendConnectionOwner {
   }
 }
 
-/** Returns null if the role may not read it. Servers of other clusters then cannot be detected. */
+/** Returns the server's system identifier, or null if the role may not read it. Without the identifier, a server that belongs to another cluster cannot be detected. */
 async function fetchSystemIdentifier(connection: BackendConnection): Promise<string | null> {
   try {
     return (await connection.query(SYSTEM_IDENTIFIER_QUERY))[0]?.[0] ?? null;

@@ -10,16 +10,13 @@ export interface TopologySource {
   current(): Topology;
   /** Calls the listener after each change, until the returned function is called. */
   subscribe(listener: (topology: Topology) => void): () => void;
-  /**
-   * For a standby cluster: calls the listener with each known position of the source, and the time at which the source
-   * was there (on this process's clock).
-   */
+  /** Only for a standby cluster, which replicates from an upstream cluster. Calls the listener with each known WAL position of the upstream cluster, and the time at which it had that position (on this process's clock). */
   onSourcePosition?(listener: (lsn: bigint, atMs: number) => void): void;
 }
 
 /** A topology source that the proxy process starts, stops and keeps up to date. */
 export interface ManagedTopologySource extends TopologySource {
-  /** ID of the switchover that the router is draining for, or null. */
+  /** ID of the switchover for which the router is draining the primary (open transactions may finish, and new work waits), or null. */
   readonly drainingFor: string | null;
   /** Resolves when an initial topology is available, or after a timeout. */
   start(): Promise<void>;
@@ -28,7 +25,13 @@ export interface ManagedTopologySource extends TopologySource {
   stop(): void;
 }
 
-/** Events of interest to an operator. The router's host turns them into cluster events and log lines. */
+/**
+ * Events of interest to an operator. The proxy turns them into cluster events and log lines.
+ *
+ * - `switched`: a new primary accepts writes. `term` is a number that increases with each change of primary.
+ * - `held`: requests have started to wait for a primary.
+ * - `released`: a primary accepts writes again, so the waiting requests continue.
+ */
 export type RouterEvent =
   | { readonly kind: 'switched'; readonly term: number; readonly primary: string }
   | { readonly kind: 'held'; readonly reason: string }

@@ -1,4 +1,4 @@
-// Holds the router's current topology, and lets requests wait for the next one while there is no usable primary.
+// Keeps the router's current topology. While there is no usable primary, requests are held here: they wait for the next topology.
 
 import { performance } from 'node:perf_hooks';
 import { type Topology, XidBoundaries } from '@understudy/core/routing';
@@ -15,10 +15,11 @@ export class TopologyTracker {
   readonly #waiting = new Set<() => void>();
   readonly #unsubscribe: () => void;
   readonly #onChange: (topology: Topology) => void;
+  /** The first unused transaction ID at each recent promotion or restart. Needed to resolve in-doubt commits. */
   readonly xidBoundaries: XidBoundaries = new XidBoundaries();
   #topology: Topology;
   #heldSinceMs: number | null = null;
-  /** Term of the last primary that accepted writes, or 0 before the first. */
+  /** The term (a number that increases with each change of primary) of the last primary that accepted writes, or 0 before the first. */
   #openTerm = 0;
 
   constructor(
@@ -64,7 +65,7 @@ export class TopologyTracker {
     return this.#waiting.size < this.#options.maxHeld;
   }
 
-  /** Waits for the next topology or the timeout. `cancel` ends the wait early. */
+  /** Holds a request. `finished` resolves at the next topology change, after the timeout, or when `cancel` is called. */
   nextTopology(timeoutMs: number): { readonly over: Promise<void>; readonly cancel: () => void } {
     if (this.#heldSinceMs === null) {
       this.#heldSinceMs = performance.now();
@@ -101,10 +102,7 @@ export class TopologyTracker {
     for (const done of this.#waiting) done();
   }
 
-  /**
-   * Emits `switched` when the primary of a new term opens for writes, not when it is first named. The first primary
-   * that the router sees does not count.
-   */
+  /** Emits `switched` when the primary of a new term starts to accept writes, which can be later than its first appearance in the topology. No event is emitted for the first primary that the router sees. */
   #detectPrimaryChange({ primary, term }: Topology): void {
     if (primary.kind !== 'open' || term <= this.#openTerm) return;
     if (this.#openTerm > 0) this.#onEvent({ kind: 'switched', term, primary: primary.server.id });

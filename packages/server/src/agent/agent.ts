@@ -1,9 +1,8 @@
-// The agent's main loop. One agent runs beside each PostgreSQL server. In every iteration it observes the server,
-// publishes a member report to the store, calls the pure `decide` function, and hands the resulting actions to the
-// `ActionExecutor`.
+// The agent's main loop. One agent runs beside each PostgreSQL server. In every iteration it observes the server, publishes a member report to the store, calls the pure `decide` function, and hands the resulting actions to the `ActionExecutor`.
 //
-// The loop wakes on a timer and on every relevant change (a new cluster state, a report, the postmaster's exit). Slow
-// work runs in the background, so a hung server never blocks the loop.
+// The loop wakes on a timer and on every relevant change (a new cluster state, a report, the postmaster's exit). Slow work runs in the background, so a hung server never blocks the loop.
+//
+// In the cluster state, `rule` names the primary and the synchronous standbys of the current term (election number). An `intent` is an operation that an operator has requested, such as a switchover.
 
 import type { EventDraft, EventKind, MemberReport, PostgresSettings, Store } from '@understudy/core/cluster';
 import {
@@ -34,21 +33,12 @@ import type { PromotionMarker } from './state/promotion-marker.ts';
 import { StoreClient } from './store-client.ts';
 import { TransitionEvents } from './transition-events.ts';
 
-/**
- * Observation interval while the agent waits for its server to change: during an election or a promotion, or for a WAL
- * barrier.
- */
+/** Observation interval while the agent waits for its server to change, as in an election or a promotion, or until the standbys have flushed a certain LSN. */
 const URGENT_INTERVAL_MS = 20;
-/**
- * Observation interval right after a promotion. Replicas follow within a few milliseconds, and all writes wait until
- * the agent has seen that.
- */
+/** Observation interval right after a promotion. The replicas connect within a few milliseconds, and all writes wait until the agent has observed that. */
 const OPENING_INTERVAL_MS = 4;
 const OPENING_MS = 100;
-/**
- * Check interval while the postmaster is stopped by a signal, so that the agent soon concludes that it will not
- * respond.
- */
+/** Observation interval while the postmaster is stopped by a signal (SIGSTOP). It is short so that the agent quickly declares the server hung. */
 const STOPPED_INTERVAL_MS = 50;
 /** The primary's agent keeps the short observation interval for this long after an action or a state change. */
 const ACTIVE_MS = 1000;
@@ -172,10 +162,7 @@ export class Agent {
     unwatch();
   }
 
-  /**
-   * Waits until something changes, an observation is due, or the primary's report becomes overdue. Each report that
-   * arrives meanwhile postpones the last of these.
-   */
+  /** Waits until something changes, an observation is due, or the primary's report becomes overdue. The deadline is recomputed after each timeout, because a report from the primary may have moved it. */
   async #waitForNextIteration(steppedAtMs: number): Promise<void> {
     const remainingMs = (): number => {
       const view = this.#buildView();
@@ -254,9 +241,7 @@ export class Agent {
   /**
    * Starts an observation if the interval has passed or the postmaster has started or exited.
    *
-   * Changes in the store do not trigger one: the loop acts on them at once with what it already knows, even while an
-   * observation is running. A running action observes the server itself when it finishes. The wait is bounded, so with
-   * a hung server the observation continues in the background.
+   * A change in the store does not trigger an observation. The loop handles such a change at once using the last observation, even while a new one is running. While an action runs, no observation is needed here, because the executor observes the server when the action ends. The method waits for a limited time, so the observation of a hung server continues in the background.
    */
   async #observeIfDue(): Promise<void> {
     const intervalMs = this.#observeIntervalMs();
@@ -274,9 +259,7 @@ export class Agent {
       this.#idle.exit();
   }
 
-  /**
-   * Emits a persistent failure only once. At four events per second it would push everything else out of the event log.
-   */
+  /** Emits an event for a failed observation, unless the previous one failed with the same message. A persistent failure would otherwise produce four events per second and push all others out of the event log. */
   #recordObserveResult(failure: Error | null): void {
     if (failure !== null && failure.message !== this.#lastObserveError?.message) {
       const isCorrupt = failure instanceof PostgresError && failure.code === 'data-directory-corrupt';
@@ -285,10 +268,7 @@ export class Agent {
     this.#lastObserveError = failure;
   }
 
-  /**
-   * True if the last observation began after the last action ended and after the last promise. Only then may the report
-   * count as a vote in an election.
-   */
+  /** True if the last observation began after the last action ended and after the member last promised a term (that is, agreed to accept no WAL from a primary of a lower term). Only then may the report count as a vote in an election. */
   #isObservationCurrent(): boolean {
     return this.#monitor.validAsOfMs >= Math.max(this.#executor.endedAtMs, this.#promisedAtMs);
   }
@@ -334,7 +314,7 @@ export class Agent {
     for (const decision of decisions) this.#perform(decision);
   }
 
-  /** Must run before the report is published, because the report announces the longer idle interval. */
+  /** Must run before the report is published, because in idle mode the report announces that the next one will come later than usual. */
   #updateIdleMode(now: number): void {
     const view = this.#buildView();
     this.#idle.update(view !== null && this.#monitor.isHealthy ? findIdleLsn(view, now) : null);
@@ -358,10 +338,7 @@ export class Agent {
     };
   }
 
-  /**
-   * True if the server now refuses the agent's login, so the last observation predates the refusal. That observation is
-   * good enough to yield to another primary, but not to base changes on.
-   */
+  /** True if the server responded earlier but now refuses the agent's login, so that the last observation is out of date. The agent may still step down in favour of another primary, but must not base other changes on that observation. Always false on a member that must be cloned again. */
   get #isObservationStale(): boolean {
     return this.#monitor.loginError !== null && !this.#monitor.hasNeverResponded && !this.#maintenance.isDamaged;
   }
@@ -432,10 +409,7 @@ export class Agent {
   /**
    * Returns the time between observations.
    *
-   * Observations add load to a busy machine, so only a member that waits for its own server to change uses a short
-   * interval: a starting server, an elected primary that is not open yet, a primary whose cohort (synchronous standbys)
-   * is being changed, or a voter whose end of WAL is not certain yet. The interval is also stretched to the duration of
-   * the last observation, so that the agent is not what keeps the machine busy.
+   * Observations add load to a busy machine, so a member uses a short interval only while it waits for its own server to change. This applies to a starting server, a new primary that routers may not use yet, a primary whose synchronous standbys are being changed, and a replica that does not yet know where its WAL ends. The short interval is at least as long as the last observation took, so that the agent itself does not overload the machine.
    */
   #observeIntervalMs(): number {
     const { failover } = this.#options;
@@ -443,8 +417,7 @@ export class Agent {
     if (this.#monitor.isStopped) return STOPPED_INTERVAL_MS;
     if (this.#idle.isIdle) return heartbeatMs + this.#idleDelayMs();
     if (!this.#isWaitingForServer()) {
-      // Observe again when the primary's next message becomes overdue, since it may have arrived after the last
-      // observation.
+      // Observe again at the moment when the primary's next replication message would be overdue. Only a new observation can show whether that message has arrived.
       const overdueInMs = computePeerProbeTimings(failover).silentMs - this.#primarySilenceAtLastObservationMs();
       return overdueInMs > 0 ? Math.min(heartbeatMs, overdueInMs) : heartbeatMs;
     }
@@ -463,9 +436,7 @@ export class Agent {
     return this.#storeClient.state?.rule?.primary === member ? idleDelayMs.primary : idleDelayMs.replica;
   }
 
-  /**
-   * Time since the primary's last message, as of the last observation. Messages received since then are not known yet.
-   */
+  /** How long the walreceiver had received nothing from the primary when the last observation began. */
   #primarySilenceAtLastObservationMs(): number {
     return this.#facts.primarySilentMs(this.#monitor.validAsOfMs);
   }
@@ -478,7 +449,7 @@ export class Agent {
     const opening =
       isLeader && !state?.standby && (!state?.rule?.established || this.#facts.openTerm !== state.rule.term);
     const changing = isLeader && monotonicMs() - Math.max(this.#activeAtMs, changedAtMs) < ACTIVE_MS;
-    // A delayed replica may need its whole apply delay until its end of WAL is certain, and no election waits for it.
+    // A delayed replica may need its whole apply delay to find out where its WAL ends. No election waits for such a replica, so it needs no short interval.
     const isDelayed = this.#options.applyDelayMs > 0;
     const uncertain =
       (server?.kind === 'starting' && !server.closed) ||

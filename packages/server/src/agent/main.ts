@@ -60,7 +60,7 @@ function main(): void {
         command satisfies never;
     }
   });
-  // SIGCHLD is also sent when the postmaster is stopped by a signal, for which Node.js has no event.
+  // Node.js has no event for a child process that is stopped by a signal, but SIGCHLD is sent in that case too. Wake the agent so that it checks the postmaster.
   process.on(
     'SIGCHLD',
     () =>

@@ -15,10 +15,7 @@ export interface AgentOptions {
   readonly binaryCopies: string;
   readonly credentials: Credentials;
   readonly failover: FailoverConfig;
-  /**
-   * Extra delay between iterations while the cluster is idle. It is 0 where missing reports are the only way for the
-   * other members to notice that this machine is lost.
-   */
+  /** Milliseconds added to the interval between the agent's iterations while the cluster is idle, by role. This also delays the member's reports. It is therefore 0 in setups where missing reports are the only way for the other members to detect that this machine has failed. */
   readonly idleDelayMs: { readonly primary: number; readonly replica: number };
   /** The PostgreSQL settings that the operator has configured. */
   readonly postgres: PostgresSettings;
@@ -31,7 +28,7 @@ export interface AgentOptions {
 
 export type MessageToAgent =
   | { readonly kind: 'begin'; readonly options: AgentOptions }
-  /** The routers have drained for this switchover: none has a transaction open on the primary. */
+  /** The routers have drained for the switchover request with this ID: none has a transaction open on the primary. */
   | { readonly kind: 'drained'; readonly intentId: string }
   /** The operator has changed PostgreSQL's settings. */
   | { readonly kind: 'settings'; readonly postgres: PostgresSettings }
@@ -46,7 +43,7 @@ export type MessageFromAgent =
   | { readonly kind: 'event'; readonly event: EventDraft }
   /** The member was asked to leave and has stopped PostgreSQL. Its directory can be removed. */
   | { readonly kind: 'left' }
-  /** The cluster was released. PostgreSQL keeps running, and the agent has finished. */
+  /** Understudy no longer manages the cluster. PostgreSQL keeps running, and the agent has finished. */
   | { readonly kind: 'released' }
   | { readonly kind: 'stopped' }
   /** The agent failed fatally and needs an operator's attention. */

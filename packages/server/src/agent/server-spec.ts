@@ -19,10 +19,7 @@ import {
 } from '../postgres/index.ts';
 import type { AgentOptions } from './messages.ts';
 
-/**
- * Creates the member's directory, installs its certificate, and returns the fixed configuration of its server.
- * `adoption` is null for a server that Understudy created.
- */
+/** Creates the member's directory, installs its certificate, and returns the fixed configuration of its server. `adoption` describes an existing server that Understudy has taken over, and is null for a server that Understudy created. */
 export async function prepareServerSpec(
   options: AgentOptions,
   provider: PostgresProvider,

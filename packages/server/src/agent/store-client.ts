@@ -15,10 +15,7 @@ import { type Decision, type ObservedMember, recordMemberReport } from '@underst
 import type { AgentOptions } from './messages.ts';
 import type { LocalFactsTracker } from './state/local-facts.ts';
 
-/**
- * Delay before the next change after the store has failed. A change that lost to another member's is decided again at
- * once.
- */
+/** Delay before the next state change after a store request has failed. A compare-and-swap conflict is not a failure: the agent decides again at once. */
 const STORE_RETRY_MS = 200;
 
 const monotonicMs = (): number => performance.now();
@@ -71,7 +68,7 @@ export class StoreClient {
     return this.#confirmedAtMs;
   }
 
-  /** Returns how long the store has confirmed nothing, not counting the idle delay, during which no report was sent. */
+  /** Returns how long the store has confirmed no report, in milliseconds. The extra wait of idle mode is not counted, because no report was sent during it. */
   unansweredMs(now: number): number {
     return Math.max(0, now - this.#confirmedAtMs - this.#lastPublished.restMs);
   }
@@ -125,10 +122,7 @@ export class StoreClient {
     this.#deps.facts.recordReport(report, now);
   }
 
-  /**
-   * Publishes the report at every heartbeat, and immediately if a field that affects other members' decisions has
-   * changed. `restMs` announces by how much idle mode delays the next heartbeat.
-   */
+  /** Publishes the report at every heartbeat, and immediately if a field that affects other members' decisions has changed. `idleExtensionMs` is the time by which idle mode will delay the next report, and is published as `restMs`. */
   publishReport(report: MemberReport, now: number, restMs: number): void {
     const signature = reportSignature(report);
     const last = this.#lastPublished;
@@ -145,10 +139,9 @@ export class StoreClient {
         this.#deps.facts.recordLeaseRenewal(now);
         if (now - this.#confirmedAtMs - last.restMs > this.#options.failover.leaseMs)
           this.#reconnectedAtMs = monotonicMs();
-        // Use the send time, so that a delayed response does not make the other members appear unresponsive for longer
-        // than they were.
+        // Use the send time. Other members' reports are known to be missing only up to that time, and a delayed response must not make those members appear unresponsive for longer than they were.
         this.#confirmedAtMs = Math.max(this.#confirmedAtMs, now);
-        // Missing members are now known to have been missing for longer, which may change the decision.
+        // `sight` (the results of probing the other members) is set only while contact with the primary is lost. Each confirmation then extends the time for which the primary is known to have been missing, which may change the decision.
         if (report.sight) this.#deps.onChange();
       },
       () => undefined,
@@ -183,10 +176,9 @@ export class StoreClient {
   }
 
   /**
-   * Rewrites the unchanged state by compare-and-swap, so that no change that was sent earlier can still take effect.
+   * Rewrites the unchanged state by compare-and-swap. That advances the revision, so no change that was sent earlier can still succeed.
    *
-   * A change whose response was lost, possibly one from a previous agent process, could otherwise be applied later.
-   * This must be ruled out before `synchronous_standby_names` is set from the state that the store appears to have.
+   * A change whose response was lost, possibly one from a previous agent process, could otherwise be applied later. This must be ruled out before `synchronous_standby_names` is set from the cached cluster state.
    */
   async fencePendingChanges(): Promise<void> {
     await this.#runChange(async ({ revision, state }) => {

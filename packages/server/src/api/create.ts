@@ -25,7 +25,7 @@ import { buildLoadResponse } from './warnings.ts';
 export interface ApiOptions {
   /** The listen address. On a loopback address, the Host header is checked to prevent DNS rebinding. */
   readonly host: string;
-  /** Directory with the built dashboard's index.html. If it is null or missing, a plain status page is served. */
+  /** Directory with the built dashboard's index.html. If this is null or the directory does not exist, a plain status page is served. */
   readonly dashboardDirectory: string | null;
   readonly version: string;
   /**
@@ -77,7 +77,7 @@ const CONTENT_SECURITY_POLICY = {
   formAction: ["'self'"],
 };
 
-/** HAProxy sends OPTIONS or HEAD as well as GET. All three get the same status code. */
+/** HAProxy checks with OPTIONS, HEAD or GET, and all three get the same status code. HEAD is not listed, because Hono serves it with the GET handler. */
 const HEALTH_METHODS = ['GET', 'OPTIONS'];
 
 function addHealthRoutes(app: Hono, facade: ClusterFacade, localMember: MemberId | undefined): void {
@@ -100,7 +100,7 @@ function parseLagParameter(c: Context): number | null {
   return bytes;
 }
 
-/** HTTP proxies may close a connection that is idle for longer. */
+/** Interval of keep-alive comments on event streams. HTTP proxies may close a connection that stays idle for longer. */
 const KEEP_ALIVE_MS = 15_000;
 
 function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): void {
@@ -115,7 +115,7 @@ function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): v
   app.get('/events', c => events(c, facade, options.keepAliveMs ?? KEEP_ALIVE_MS));
   app.get('/plan', async c => {
     const query = validateRequest(planQuerySchema, c.req.query());
-    // The name is not validated for a move, because a member that has already moved is no longer in the cluster.
+    // For a move, the member's name is not checked against the cluster, because a repeated request may name a member that has already been moved and removed.
     const member = query.kind === 'move' ? (query.member ?? null) : resolveMemberId(facade, query.member);
     const request = toOperationRequest(member, query);
     const plan = planOperation(facade, request);

@@ -19,7 +19,7 @@ export type OperationRequest =
   | RestartRequest
   /** Replaces the member `from` with the member `to` on another machine. */
   | { readonly kind: 'move'; readonly from: MemberId; readonly to: MemberId }
-  /** Leaves all servers running without Understudy. */
+  /** Stops managing the cluster, and leaves all PostgreSQL servers running without Understudy. */
   | { readonly kind: 'release' }
   /** Promotes a standby cluster so that it accepts writes. */
   | ({ readonly kind: 'promote' } & PromotionOptions)
@@ -31,7 +31,7 @@ export type OperationRequest =
 export type RestartRequest =
   | {
       readonly kind: 'restart';
-      /** The servers with settings that are pending a restart, all servers, or one member. */
+      /** Selects the servers to restart: those with a changed setting that needs a restart (`pending`), all servers, or one member. */
       readonly which:
         | { readonly kind: 'pending' }
         | { readonly kind: 'all' }
@@ -42,7 +42,7 @@ export type RestartRequest =
 
 /** The result of a successful operation. Refusals and failures are thrown as `UnderstudyError`. */
 export interface OperationResult {
-  /** One sentence. */
+  /** Describes the result in one sentence. */
   readonly message: string;
   readonly member: MemberId | null;
   readonly term: number | null;
@@ -50,11 +50,11 @@ export interface OperationResult {
 
 /** Resource usage of the cluster's servers and of this machine. */
 export interface ClusterLoad {
-  /** Only the members that responded. */
+  /** Resource usage by member. Members that did not respond are omitted. */
   readonly members: ReadonlyMap<MemberId, ServerLoad>;
-  /** Null if the operating system does not report it. */
+  /** Space on the data directory's file system. Null if the operating system does not report it. */
   readonly disk: { readonly freeBytes: number; readonly sizeBytes: number } | null;
-  /** The certificates of this machine. */
+  /** The expiry times of this machine's TLS certificates. */
   readonly certificates: readonly CertificateExpiry[];
   /** Empty if the cluster runs without etcd. */
   readonly etcd: readonly EtcdNodeStatus[];
@@ -82,29 +82,26 @@ export interface ClusterFacade {
   perform(request: OperationRequest, timeoutMs: number): Promise<OperationResult>;
   /** Returns the steps that a restart or an upgrade would take now. Throws `UnderstudyError`. */
   restartSteps(request: RestartRequest): readonly RestartStep[];
-  /** Returns the reason why the cluster cannot be released now, or null if it can. */
+  /** Returns the reason why the `release` operation would be refused now, or null if it is allowed. */
   releaseRefusal(): UnderstudyError | null;
-  /** Returns what a promotion would do now. Throws `UnderstudyError` if it would be refused. */
+  /** Returns what promoting this standby cluster would do now. Throws `UnderstudyError` if the promotion would be refused. */
   promotion(options: PromotionOptions): Extract<PromotionCheck, { kind: 'ready' }>;
-  /** Throws `UnderstudyError` if a demotion would be refused. Does not contact the source. */
+  /** Throws `UnderstudyError` if this cluster cannot become a standby of the cluster at `standbyOf`. Does not contact that cluster. */
   checkDemotion(standbyOf: string): void;
   /** Whether `add-replica` creates a member on this machine, or an operator starts it on another. */
   readonly newMembers: 'here' | 'elsewhere';
-  /** The user's existing server, if this is a single-machine cluster that adopted one. */
+  /** The user's pre-existing PostgreSQL server, if this single-machine cluster was created around it by `understudy adopt`. */
   readonly adopted?: { readonly member: MemberId; readonly dataDirectory: string } | null;
   readonly tour: TourController;
   /** The bearer token that operations require. */
   readonly token: string;
   /** Returns a connection URL. The role `router` connects through the proxy, and the others directly to a server. */
   url(role: 'router' | 'primary' | 'replica'): string;
-  /**
-   * Like `url`, but omits the password if it has been changed since. The role `agent` connects to the primary with
-   * Understudy's own login.
-   */
+  /** Like `url`, but omits the stored password if the superuser's password has been changed on the server. The role `agent` connects to the primary with Understudy's own login. */
   currentUrl(role: UrlRole): Promise<string>;
   /** Returns the current resource usage, possibly from a short-lived cache. */
   load(): Promise<ClusterLoad>;
-  /** Describes, one sentence each, what exists only on the current primary and would be lost by a switchover. */
+  /** Describes the data that exists only on the current primary and would be lost by a change of primary, one sentence per item. */
   losses(): Promise<readonly string[]>;
 }
 

@@ -83,10 +83,7 @@ function satisfies(
   }
 }
 
-/**
- * True if the member is the elected and confirmed primary. While a primary waits for its replicas, the verdict is
- * `no-primary` and it must not receive writes.
- */
+/** True if the member is the primary and accepts writes. A newly promoted primary does not accept them until enough standbys have caught up. Until then, the cluster's overall health (`verdict`) is `no-primary`. */
 function isOpenPrimary(status: StatusDocument, member: MemberStatus): boolean {
   return status.verdict !== 'no-primary' && member.role === 'primary' && member.id === status.primary;
 }

@@ -11,10 +11,7 @@ import { refuseCrossSite, requireToken } from './security.ts';
 /** Request bodies hold only a name and a few numbers. */
 const BODY_LIMIT_BYTES = 16 * 1024;
 
-/**
- * How long to wait for an operation if the request has no timeout. Adding a replica copies all data, and a restart goes
- * through every server.
- */
+/** How long to wait for an operation if the request sets no timeout. The long timeout is for operations that copy all data or go through every server. */
 const DEFAULT_TIMEOUT_MS = { operation: 30_000, long: 600_000 } as const;
 
 const LONG_OPERATIONS: ReadonlySet<OperationRequest['kind']> = new Set([
@@ -51,7 +48,7 @@ const timeoutMs = z.number().int().min(1).max(TIMEOUT_MS_MAX).optional();
 const plainBody = z.strictObject({ timeoutMs });
 const flag = z.boolean().optional();
 
-/** `member` resolves a name to an existing member, and returns null if no name was given. */
+/** Converts a validated body into a request. `resolveMember` checks that a name is an existing member, and returns null if no name was given. `id` is the route's `:id` parameter. */
 type RequestBuilder<T> = (
   body: T,
   member: (id: string | null | undefined) => MemberId | null,
@@ -161,10 +158,7 @@ export function addOperationRoutes(app: Hono, facade: ClusterFacade): void {
   }
 }
 
-/**
- * Builds a restart request for one member, all members, or those with pending settings. Throws `bad-request` if both
- * `id` and `all` are given.
- */
+/** Builds a restart request for one member, for all members, or (by default) for those with settings that are pending a restart. Throws `bad-request` if both `id` and `all` are given. */
 export function buildRestartRequest(id: MemberId | null, all: boolean): RestartRequest {
   if (id !== null && all) throw new UnderstudyError('bad-request', { why: 'name a member, or say all' });
   return { kind: 'restart', which: id !== null ? { kind: 'member', id } : { kind: all ? 'all' : 'pending' } };

@@ -36,10 +36,7 @@ export function planOperation(facade: PlanSources, request: OperationRequest): P
   }
 }
 
-/**
- * True if the operation makes another member the primary, so that anything that exists only on the current primary is
- * lost.
- */
+/** True if the operation makes another member the primary. Unreplicated data on the current primary is then lost, so the caller adds warnings to the plan. */
 export function changesPrimary(
   facade: Pick<ClusterFacade, 'restartSteps' | 'status'>,
   request: OperationRequest,
@@ -336,10 +333,7 @@ function eligibleReplicas(status: StatusDocument): readonly MemberStatus[] {
   );
 }
 
-/**
- * Predicts the target of a switchover that names none. All replicas have the same WAL by then, so priority decides,
- * then the name. Mirrors `chooseSwitchoverTarget` in core.
- */
+/** Predicts the target of a switchover if the operator named none. The old primary shuts down cleanly and sends all its WAL first, so lag does not matter: the highest priority wins, then the lowest name. If commits wait for standbys, only members of the cohort (the synchronous standbys) qualify. Mirrors `chooseSwitchoverTarget` in core. */
 function chooseSwitchoverTarget(status: StatusDocument, specs: ClusterState['members']): MemberStatus | null {
   const eligible = eligibleReplicas(status).filter(
     ({ id, inCohort }) => specs[id]?.nofailover !== true && (inCohort || status.durability.acks === 0),
@@ -348,10 +342,7 @@ function chooseSwitchoverTarget(status: StatusDocument, specs: ClusterState['mem
   return eligible.toSorted((a, b) => priority(b) - priority(a) || (a.id < b.id ? -1 : 1))[0] ?? null;
 }
 
-/**
- * Predicts the winner of an election as well as the status allows: cohort members first, then the smallest lag, then
- * the name.
- */
+/** Predicts the winner of an election from the status document: synchronous standbys first, then the smallest lag, then the lowest name. The actual election may choose differently. */
 function chooseFailoverTarget(candidates: readonly MemberStatus[]): MemberStatus | null {
   const rank = (member: MemberStatus): number => (member.inCohort ? 0 : 1);
   const lag = (member: MemberStatus): number => member.lagBytes ?? Number.MAX_SAFE_INTEGER;

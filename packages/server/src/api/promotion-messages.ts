@@ -1,4 +1,4 @@
-// The messages that explain the consequences of promoting a standby cluster.
+// The messages that explain the consequences of promoting a standby cluster. The source is the cluster that it replicates from.
 
 import { formatDuration } from '@understudy/core/cluster';
 import type { PromotionCheck, SourceLag } from '@understudy/core/failover';

@@ -1,4 +1,4 @@
-// Zod schemas for the requests and responses of the HTTP API. The OpenAPI document is generated from them.
+// Zod schemas for the requests and responses of the HTTP API. The OpenAPI document is generated from them. The fields are documented on the TypeScript types that the schemas are declared with.
 
 import {
   APPLY_DELAY_MS_MAX,
@@ -330,6 +330,7 @@ export const PLANNABLE_OPERATIONS: readonly [OperationRequest['kind'], ...Operat
   'shutdown',
 ];
 
+/** The query parameters of GET /plan, the dry run of an operation. */
 export interface PlanQuery {
   readonly kind: OperationRequest['kind'];
   readonly member?: string | undefined;
@@ -337,7 +338,9 @@ export interface PlanQuery {
   readonly all?: 'true' | 'false' | undefined;
   readonly to?: string | undefined;
   readonly applyDelayMs?: number | undefined;
+  /** For `add-replica`: the member that the new replica streams from. */
   readonly follows?: string | undefined;
+  /** For `promote`: promote even if the source cluster still accepts writes, which causes split brain. */
   readonly split?: 'true' | 'false' | undefined;
   readonly standbyOf?: string | undefined;
 }

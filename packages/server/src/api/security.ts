@@ -12,11 +12,9 @@ export function isLoopback(host: string): boolean {
 }
 
 /**
- * Rejects requests with a foreign Host header while the API listens on loopback.
+ * While the API listens on loopback, rejects requests whose Host header is not a loopback name.
  *
- * Another site could resolve its own name to 127.0.0.1 and read the responses as same-origin (DNS rebinding), but the
- * Host header would still carry that name. A request without the header is allowed: HTTP/1.0 health checks omit it, and
- * browsers cannot.
+ * Another site could resolve its own name to 127.0.0.1 and read the responses as same-origin (DNS rebinding), but the Host header would still carry that site's name. A request without the header is allowed, because HTTP/1.0 health checks omit it and browsers always send it.
  */
 export function refuseForeignHosts(listenHost: string): MiddlewareHandler {
   return async (c, next) => {
@@ -55,7 +53,7 @@ function parseOriginHost(origin: string): string | null {
   }
 }
 
-/** Requires the bearer token. It is read for each request because it may have been rotated. */
+/** Requires the bearer token. The expected token is read again for each request, because it may have been rotated. */
 export function requireToken(holder: { readonly token: string }): MiddlewareHandler {
   return async (c, next) => {
     const presented = /^Bearer (.+)$/i.exec(c.req.header('authorization') ?? '')?.[1];

@@ -23,7 +23,7 @@ export interface ApiServer {
   close(): Promise<void>;
 }
 
-/** Time that responses in progress get when the server closes. Event streams never end by themselves. */
+/** How long `close` waits for responses in progress before it destroys their connections. A limit is needed because event streams never end by themselves. */
 const CLOSE_GRACE_MS = 500;
 
 /** Starts listening, with HTTPS if `tls` is given. Throws `port-taken`. */

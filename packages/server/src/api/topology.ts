@@ -1,4 +1,4 @@
-// GET /topology, the long-polling endpoint through which in-process routers follow the cluster.
+// GET /topology, the long-polling endpoint from which routers that are embedded in applications learn the current primary and replicas.
 
 import { formatLsn } from '@understudy/core/cluster';
 import type { Topology } from '@understudy/core/routing';

@@ -15,15 +15,19 @@ export type { RoutedStatement, StatementSample } from '@understudy/core/routing'
 export interface StatusDocument {
   readonly schema: 1;
   readonly cluster: string;
+  /** The cluster's overall health. */
   readonly verdict: 'healthy' | 'degraded' | 'no-primary';
   /** A one-sentence, human-readable summary. */
   readonly summary: string;
+  /** The election term, which increases with each change of primary. */
   readonly term: number;
   readonly primary: MemberId | null;
   readonly paused: boolean;
   readonly durability: {
     readonly mode: 'quorum' | 'async';
+    /** Number of standbys that must acknowledge each commit. */
     readonly acks: number;
+    /** The synchronous standbys. */
     readonly cohort: readonly MemberId[];
     /** True if a commit that is acknowledged now survives the loss of the primary. */
     readonly protected: boolean;
@@ -78,13 +82,14 @@ export interface MemberLoad {
   readonly walBytes: number;
   readonly sessions: number;
   readonly sessionsLimit: number;
+  /** Number of sessions that are waiting for a lock. */
   readonly blocked: number;
   readonly longestTransactionMs: number;
-  /** The highest value among all databases. */
+  /** The highest transaction ID age among the member's databases. */
   readonly transactionIdAge: number;
 }
 
-/** The replication state of a standby cluster. */
+/** The replication state of a standby cluster, which replicates from another cluster (the source). */
 export interface StandbyStatus {
   /** Addresses of the source's servers. */
   readonly source: string;
@@ -97,7 +102,7 @@ export interface StandbyStatus {
   /** How far the leader's replay is behind the last observed position of the source. Null if unknown. */
   readonly lagBytes: number | null;
   readonly lagMs: number | null;
-  /** Time since a server of the source was last observed. Null if no reporting member has observed one. */
+  /** Time since any member last reached a server of the source. Null if no member reports having reached one. */
   readonly sourceSeenMs: number | null;
   /** Commit time of the last transaction that the leader replayed, by the source's wall clock. */
   readonly lastCommitAtMs: number | null;
@@ -136,6 +141,7 @@ export interface MemberStatus {
   readonly cascade?: { readonly upstream: MemberId; readonly from: MemberId | null } | undefined;
   /** Present on the member of a standby cluster that streams from the source. The other members stream from it. */
   readonly standbyLeader?: true | undefined;
+  /** True if the member is one of the synchronous standbys. */
   readonly inCohort: boolean;
   /** Progress of a running clone. `totalBytes` is null if the primary has not reported a size. */
   readonly copied?: { readonly bytes: number; readonly totalBytes: number | null } | undefined;
@@ -182,7 +188,7 @@ export interface EventsResponse {
   readonly events: readonly ClusterEvent[];
 }
 
-/** GET /history: how each term began, oldest first. */
+/** GET /history: one record per term, describing the election of its primary, oldest first. */
 export interface HistoryResponse {
   readonly terms: readonly TermRecord[];
 }
@@ -228,7 +234,7 @@ export interface PlanResponse {
   readonly steps: readonly string[];
   /** Null if the operation is allowed. */
   readonly refusal: ErrorBody | null;
-  /** The steps that describe something being lost or left behind. Absent if there are none. */
+  /** The entries of `steps` that warn about data that a change of primary would lose or leave behind. Absent if there are none. */
   readonly losses?: readonly string[] | undefined;
 }
 

@@ -6,7 +6,7 @@ import type { ClusterLoad } from './facade.ts';
 import type { LoadResponse, ResourceWarning, StatusDocument } from './types.ts';
 
 const DAY_MS = 86_400_000;
-/** These match docs/monitoring/alerts.yaml. */
+/** The warning thresholds. They match the alert rules in docs/monitoring/alerts.yaml. */
 const THRESHOLDS = {
   diskFree: 0.1,
   sessions: 0.9,

@@ -49,6 +49,7 @@ export interface BackupRecord {
   readonly startLsn: string;
   readonly endLsn: string;
   readonly endedAtMs: number;
+  /** The ID of the member that the backup was taken from. */
   readonly from: string;
   /** For an incremental backup, the ID of the full backup that it is based on. */
   readonly basedOn?: string;
@@ -79,10 +80,7 @@ export class Archive {
     this.owner = owner;
   }
 
-  /**
-   * Plans the recovery to a target. Partial WAL objects that are merged during the listing can be missed under both
-   * their old and new names, so a plan that ends at a gap is retried with a new listing.
-   */
+  /** Plans the recovery to a target. The archiver may merge partial WAL segments while they are being listed, and the listing can then miss both the old objects and the merged one. A plan that ends at a gap in the WAL is therefore retried with a new listing. */
   async plan(target: RecoveryTarget): Promise<RecoveryPlanResult> {
     for (let tries = 1; ; tries += 1) {
       const result = planRecovery(await this.listing(), target);
@@ -97,11 +95,9 @@ export class Archive {
   }
 
   /**
-   * Opens this cluster's archive, and creates it if there is none and `mayCreate` is true. Creation is not always
-   * allowed because an unmounted disk looks like an empty one, and anything written there would be missing later.
+   * Opens this cluster's archive, and creates it if there is none and `mayCreate` is true. Creation is not always allowed, because the mount point of an unmounted disk looks like an empty location. Anything written there would be hidden once the disk is mounted again.
    *
-   * @throws `archive-foreign` if the archive belongs to another cluster, and `archive-unreachable` if it has
-   *   disappeared.
+   * @throws `archive-foreign` if the archive belongs to another cluster, and `archive-unreachable` if it has disappeared.
    */
   static async claim(storage: ArchiveStorage, owner: ArchiveOwner, mayCreate: boolean): Promise<Archive> {
     if (!(await storage.read(OWNER_FILE))) {
@@ -121,11 +117,7 @@ export class Archive {
     return content === null ? null : positionFromJson(readJson<PositionJson>(POSITION_FILE, content));
   }
 
-  /**
-   * Records how far the archive is complete, after checking that it still exists. If its disk was unmounted, the
-   * preceding writes may have gone into the empty mount point. This throws `archive-unreachable` then, and the WAL is
-   * archived again when the disk is back.
-   */
+  /** Records how far the archive is complete, after checking that the archive still exists. If its disk was unmounted, the preceding writes may have gone into the empty mount point. In that case this method throws `archive-unreachable`, so that the same WAL is archived again when the disk is back. */
   async setPosition(position: ArchivedPosition): Promise<void> {
     if ((await this.storage.read(OWNER_FILE)) === null) throw archiveMissingError(this.storage);
     await this.storage.replace(POSITION_FILE, toJson(positionToJson(position)));
@@ -143,11 +135,7 @@ export class Archive {
     return await decompress(name, await this.#readRequired(name));
   }
 
-  /**
-   * Returns a full-size segment as PostgreSQL expects it, padded with zeros. If the listed parts have been merged
-   * since, the segment is listed again; the new objects cover at least the same range. Throws `archive-missing` if they
-   * cannot be found.
-   */
+  /** Assembles a full-size WAL segment from its parts (the archive objects that each hold a range of it), padded with zeros as PostgreSQL expects. If the parts have been merged since they were listed, the segment is listed again; the new objects cover at least the same range. Throws `archive-missing` if they cannot be found. */
   async readSegment({ startLsn, parts }: SegmentSource): Promise<Buffer> {
     const { timeline, endLsn } = parts.at(-1)!;
     for (let tries = 1, found = parts; ; tries += 1) {

@@ -21,10 +21,7 @@ const SLOTS_INTERVAL_MS = 10_000;
 const IDLE_POSITION_INTERVAL_MS = 5000;
 const MIN_BACKOFF_MS = 250;
 const MAX_BACKOFF_MS = 10_000;
-/**
- * A storage failure raises an alarm after this time. A server that delivers no WAL gets longer, because it causes
- * events of its own.
- */
+/** A storage failure raises an alarm after the first of these times. A failure of the server gets the longer time, because the agent already reports it. */
 const STORAGE_ALARM_AFTER_MS = 20_000;
 const SERVER_ALARM_AFTER_MS = 300_000;
 const SERVER_TIMEOUT_MS = 5000;
@@ -135,10 +132,7 @@ export class Archiver {
     }
   }
 
-  /**
-   * Restarts archiving at the server's current position after the next WAL was removed. The following WAL is only
-   * usable with a new base backup, which thereby becomes due.
-   */
+  /** Resumes archiving at the server's current position, after the server has removed WAL that was not archived yet. WAL after the gap is only usable with a new base backup, so the scheduler will take one. */
   async #restartAfterGap(
     archive: Archive,
     { timeline, lsn, history }: Awaited<ReturnType<typeof queryWalInfo>>,
@@ -199,11 +193,7 @@ export class Archiver {
     }
   }
 
-  /**
-   * Advances the slots of the local servers. An unreachable server retains its WAL a while longer. So does a server on
-   * another timeline than the archive, because the same LSN refers to different WAL there, which may not be archived
-   * yet (after a restore, the archive's LSN is ahead).
-   */
+  /** Advances the archive slots of the local servers to the archived position. An unreachable server is skipped, and retains its WAL a while longer. A server on a different timeline than the archive is skipped too: the same LSN refers to different WAL there, which may not be archived yet. This happens after a point-in-time restore, when the archive's LSN is ahead of the server's. */
   async #advanceSlots({ timeline, lsn }: ArchivedPosition): Promise<void> {
     const { primary, replicas } = this.#servers;
     const servers = (primary ? [primary, ...replicas] : replicas).filter(({ isLocal }) => isLocal);

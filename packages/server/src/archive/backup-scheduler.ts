@@ -106,13 +106,13 @@ export class BackupScheduler {
     const isDue =
       isIncrementalSuspect ||
       isBackupDue(this.#records.map(toArchivedBackup), position, this.#options.backupIntervalMs, Date.now());
-    // Clean up before a backup to free space for it, and afterwards because it makes older backups expire.
+    // Clean up before a backup to free space for it. Clean up again afterwards, because the new backup may allow older ones to expire.
     if (isDue || performance.now() - this.#cleanedAtMs >= CLEANUP_INTERVAL_MS) await this.#cleanUp(archive);
     if (isDue) {
       await this.#takeBackup(archive, position, servers);
       await this.#cleanUp(archive);
     }
-    // Do not verify in the same run as a backup, because a new cluster is busy enough.
+    // Do not run a test restore directly after a backup. The first backup is taken when the cluster is new, and the machine is already busy then.
     const isVerifyDue =
       Date.now() - (this.#verifiedAtMs ?? 0) >= this.#options.verifyIntervalMs &&
       performance.now() >= this.#nextVerifyAtMs;
@@ -139,11 +139,7 @@ export class BackupScheduler {
     }
   }
 
-  /**
-   * Takes a backup from a replica, which has less load. Falls back to the primary if there is no replica or its backup
-   * ends before the archived WAL begins. Falls back to a full backup if an incremental one is refused, as it is by a
-   * server that was cloned or rewound since the last full backup.
-   */
+  /** Takes a backup from a replica, to spare the primary. Falls back to the primary if there is no replica, or if the replica's backup fails or ends before the archived WAL begins. Falls back to a full backup if an incremental one fails, as it does on a server that was cloned or rewound since the last full backup. */
   async #takeBackup(
     archive: Archive,
     position: ArchivedPosition,

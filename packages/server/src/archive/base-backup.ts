@@ -23,10 +23,9 @@ const CHUNK_BYTES = 16 * 1024 * 1024;
 const MAX_PENDING_CHUNKS = 4;
 
 /**
- * Takes a base backup of a running primary or replica, including the WAL that it needs, and verifies it against
- * PostgreSQL's manifest while streaming. After an error, the partial backup is removed, since the archive may be full.
+ * Takes a base backup of a running primary or replica, including the WAL that it needs, and verifies it against PostgreSQL's manifest. After an error the partial backup is removed, because the error may be that the archive is full.
  *
- * @param base ID of a full backup. If the server summarizes its WAL, only the changes since that backup are sent.
+ * @param fullBackupId ID of an earlier full backup. If the server summarizes its WAL, only the changes since that backup are sent.
  * @throws `clone-unverified`, `ArchiveError`, and the errors of `withConnection`.
  */
 export async function takeBaseBackup(
@@ -57,7 +56,7 @@ export async function takeBaseBackup(
         return await finish(connection, metadata, archive, sink);
       } catch (error) {
         await sink.abandon();
-        // There is no time for this during shutdown. The next cleanup removes the objects.
+        // During shutdown there is no time to remove the partial backup, so it is left to the next cleanup.
         if (!signal.aborted) await archive.removeBackup(id).catch(() => undefined);
         throw error;
       }
@@ -119,7 +118,7 @@ export function parseManifestWalRange(manifest: Buffer): { timeline: number; sta
  */
 class ChunkSink implements BackupSink {
   bytes = 0;
-  /** The offsets at which the tablespaces' tar archives end. They precede that of the data directory. */
+  /** The offset in the stream at which each tablespace's tar archive ends. The tablespaces come first, and the data directory last. */
   readonly tablespaces: { readonly oid: string; readonly endBytes: number }[] = [];
   readonly manifest: Buffer[] = [];
   readonly #archive: Archive;

@@ -30,7 +30,7 @@ export interface ArchiverOptions {
   readonly tls: TlsFilePaths | null;
   /** Interval between base backups. */
   readonly backupIntervalMs: number;
-  /** The retention period. */
+  /** How far back in time a restore must remain possible. Older backups and WAL are removed. */
   readonly retentionMs: number;
   /** Interval between test restores. */
   readonly verifyIntervalMs: number;

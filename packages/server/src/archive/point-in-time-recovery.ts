@@ -29,9 +29,7 @@ export interface PointInTimeRestoreOptions {
   /** The lowest timeline on which the restored cluster may continue, or null for any. */
   readonly timeline: number | null;
   readonly onProgress: (bytesDone: number, bytesTotal: number) => void;
-  /**
-   * SQL to run before any client can connect. By default, the statements that turn the data into that of a new cluster.
-   */
+  /** SQL to run before any client can connect. The default is `newClusterStatements`, which prepares the restored data for use as a new cluster. */
   readonly statements?: readonly string[];
   readonly signal?: AbortSignal;
 }
@@ -51,8 +49,7 @@ export interface RecoveryOutcome {
 }
 
 /**
- * Builds a member's data directory as of the recovery target, from a base backup that is checked against its manifest
- * and from the WAL after it. The result has the passwords of the cluster that it now belongs to.
+ * Builds a member's data directory as of the recovery target. It unpacks a base backup, checks it against its manifest, and replays the WAL after it. By default, Understudy's roles in the restored data get the passwords in `spec.credentials`.
  *
  * @throws `data-directory-foreign`, `clone-unverified`, `initdb-failed`, `ArchiveError`
  */
@@ -73,7 +70,7 @@ export async function restoreToTarget(
     }
     if (options.timeline !== null && options.timeline > plan.timeline + 1)
       await reserveTimeline(account, tempPath, plan.timeline, options.timeline);
-    // A backup that was taken from a replica contains this file.
+    // A backup that was taken from a replica contains standby.signal, which would keep the server in standby mode.
     await rm(join(tempPath, 'standby.signal'), { force: true });
     await writeIsolatedSettings(spec, tempPath);
     await writeFileAtomically(account, join(tempPath, 'recovery.signal'), '');

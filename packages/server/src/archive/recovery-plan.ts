@@ -10,10 +10,7 @@ export function formatWalGap({ segments }: RecoveryPlan): string {
   return `WAL is missing in the archive after ${end}; you can only go back to moments before that, or after the next base backup`;
 }
 
-/**
- * Returns the peak disk usage of a restore in bytes: the base backup plus all WAL after it, which is kept until the
- * restored server opens.
- */
+/** Returns the peak disk usage of a restore in bytes: the base backup plus all WAL after it. The WAL stays on disk until the recovery has finished. */
 export async function estimateRestoreBytes(archive: Archive, { backup, segments }: RecoveryPlan): Promise<number> {
   const unpacked = (await archive.backups()).filter(({ id }) => id === backup.id || id === backup.basedOn);
   const bytes = unpacked.reduce((sum, record) => sum + record.bytes, 0);

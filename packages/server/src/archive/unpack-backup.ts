@@ -47,7 +47,7 @@ export async function unpackBackup(
   };
   const paths = await unpackOne(archive, record, tempPath, account, onBytes);
   if (full !== null) {
-    // Use a subdirectory, so that it is removed together with a failed restore.
+    // Unpack the full backup into a subdirectory of `tempPath`, so that it is removed along with `tempPath` if the restore fails.
     const fullBackupDirectory = join(tempPath, 'understudy_full_backup');
     await makePrivateDirectory(account, fullBackupDirectory);
     await unpackOne(archive, full, fullBackupDirectory, account, onBytes);

@@ -23,7 +23,7 @@ export interface VerifyRestoreOptions {
   readonly binaryCopies: string;
 }
 
-/** A test restore needs this multiple of its size in free space. It runs unrequested, so it must not fill the disk. */
+/** A test restore requires free disk space of this multiple of its estimated size. It runs automatically, so it must leave a margin and never fill the disk. */
 const DISK_SPACE_FACTOR = 1.5;
 
 /**

@@ -19,12 +19,9 @@ const POLL_MS = 10;
 const DIRECTORY_PREFIX = 'wal-to-replay-';
 
 /**
- * The `restore_command` script. It waits for a segment that is in the plan. For one that was already delivered it exits
- * with 1, and PostgreSQL finds it in pg_wal.
+ * The `restore_command` script. It waits until the requested segment has been downloaded, and moves it into place. It exits with 1 if the segment is not in the recovery plan, or if it was delivered before, in which case PostgreSQL finds it in pg_wal.
  *
- * PostgreSQL takes exit code 1 for the end of the WAL, whereas a code above 128 aborts the recovery. The script
- * therefore exits with 255 if the feeder has failed, if a file cannot be moved (as on a full disk), or if nothing
- * arrives for five minutes.
+ * PostgreSQL treats exit code 1 as "not in the archive", which can end the recovery early, whereas a code above 128 aborts the recovery. The script therefore exits with 255 if the feeder has failed, if a file cannot be moved (as on a full disk), or if nothing arrives for five minutes.
  */
 const RESTORE_SCRIPT = `#!/bin/sh
 dir=\${0%/*}
@@ -45,14 +42,11 @@ export class WalFeeder {
   readonly #archive: Archive;
   readonly #segments: readonly SegmentSource[];
   readonly #parent: string;
-  /**
-   * Unique to this recovery. The server of an earlier, killed recovery may still be waiting for its next segment and
-   * would otherwise take it.
-   */
+  /** The name is unique to this recovery. A PostgreSQL process left over from an earlier, killed recovery may still be waiting for a segment, and would take it from a shared directory. */
   readonly #directory: string;
   readonly #account: Account | null;
 
-  /** @param parent Directory in which segments are spooled until they are replayed. */
+  /** @param parentDirectory Directory in which segments are spooled until they are replayed. */
   constructor(archive: Archive, segments: readonly SegmentSource[], parent: string, account: Account | null) {
     this.#archive = archive;
     this.#segments = segments;
@@ -122,7 +116,7 @@ export class WalFeeder {
     let next = 0;
     const worker = async (): Promise<void> => {
       for (let i = next++; i < this.#segments.length; i = next++) {
-        // The window moves in segment order, so later segments never crowd out the one that PostgreSQL is waiting for.
+        // Wait until PostgreSQL has taken the segment that is `PREFETCH_SEGMENTS` before this one. Limiting by position, and not by the number of spooled files, ensures that the segment that PostgreSQL needs next can always be fetched.
         while (
           i >= PREFETCH_SEGMENTS &&
           !(await exists(join(this.#directory, 'taken', this.#segments[i - PREFETCH_SEGMENTS]!.name)))

@@ -118,7 +118,7 @@ async function archiveTimeline(
   } finally {
     done.abort();
     await sampling.catch(() => undefined);
-    // Save the last WAL from a server that has gone down. If that fails, the WAL is read again from the next primary.
+    // Archive the WAL that is still buffered, since the server may have gone down. If this flush fails, the same WAL is streamed again from the next primary.
     await flushAndReport().catch(() => undefined);
   }
 }

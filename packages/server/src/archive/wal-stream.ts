@@ -4,7 +4,7 @@ import { formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
 import pg from 'pg';
 import type { Connection } from '../postgres/client/connection.ts';
 
-/** Receives streamed WAL. It must copy `data` in order to keep it. */
+/** Receives streamed WAL. The `data` buffer is only valid during the call, so the sink must copy it. */
 export interface WalSink {
   write(startLsn: Lsn, data: Buffer): void;
   readonly hasCapacity: boolean;
@@ -22,14 +22,11 @@ const STATUS_INTERVAL_MS = 1000;
 const POSTGRES_EPOCH_MS = 946_684_800_000;
 
 /**
- * Streams WAL into the sink until the timeline ends or the sink is full (see "protocol-replication" in PostgreSQL's
- * documentation). The connection cannot be reused afterwards.
+ * Streams WAL into the sink until the timeline ends or the sink is full (see "protocol-replication" in PostgreSQL's documentation). The connection cannot be reused afterwards.
  *
- * WAL is acknowledged on receipt, before it is archived, because a server that shuts down waits for its streams and
- * must not wait for the archive. For that reason the stream must not use a replication slot.
+ * WAL is reported as flushed on receipt, before it is archived. A server that shuts down waits until its walsenders' WAL is confirmed, and must not be delayed by a slow archive. As a consequence, the stream must not use a replication slot: the slot would advance past WAL that is not archived yet.
  *
- * @throws `query-failed` if the server no longer has the WAL, and the errors of `withConnection` if the connection
- *   ends.
+ * @throws `query-failed` if the server no longer has the WAL, and the errors of `withConnection` if the connection ends.
  */
 export async function streamWal(
   connection: Connection,
@@ -96,7 +93,7 @@ export async function streamWal(
 const KEEPALIVE = 'k'.charCodeAt(0);
 const WAL_DATA = 'w'.charCodeAt(0);
 
-/** Builds a standby status update that reports WAL as written and flushed up to `received`, and requests no reply. */
+/** Builds a standby status update that reports WAL as written and flushed up to `receivedLsn`, and requests no reply. */
 function statusMessage(received: Lsn): Buffer {
   const message = Buffer.alloc(34);
   message.write('r', 0, 'latin1');

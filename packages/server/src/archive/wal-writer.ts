@@ -1,4 +1,4 @@
-// Buffers streamed WAL into segments and uploads them to the archive.
+// Buffers streamed WAL into segments and uploads them to the archive. A segment that is not full yet is uploaded in parts (objects that each hold a byte range of it), which are deleted once the whole segment is archived.
 
 import { planPartialSegment, type WalObject } from '@understudy/core/archive';
 import type { Lsn } from '@understudy/core/cluster';

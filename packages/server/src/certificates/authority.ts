@@ -20,10 +20,7 @@ import {
 const ALGORITHM = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' } as const;
 const DAY_MS = 86_400_000;
 const AUTHORITY_DAYS = 3650;
-/**
- * The router's certificate is stored beside the CA's key and would be compromised together with it, so a shorter
- * validity would only cause an outage at expiry.
- */
+/** The router's certificate is valid for as long as the CA. Its key is stored beside the CA's key, so an attacker who obtains one obtains both. A shorter validity would add no security, and would risk an outage at expiry. */
 const ROUTER_DAYS = AUTHORITY_DAYS;
 /** Short enough that renewal stays routine, and long enough that a renewal can be a few months late. */
 const MACHINE_DAYS = 397;

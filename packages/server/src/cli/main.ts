@@ -56,7 +56,7 @@ function usageError(error: CommanderError, argv: readonly string[], program: Com
   return new UnderstudyError('bad-usage', { why, help: `understudy ${command ? `${command.name()} ` : ''}--help` });
 }
 
-/** Arguments after -- belong to another program. */
+/** True if --json was given. Arguments after -- belong to another program and are ignored. */
 function wantsJson(argv: readonly string[]): boolean {
   const end = argv.indexOf('--');
   return (end === -1 ? argv : argv.slice(0, end)).includes('--json');
@@ -64,7 +64,7 @@ function wantsJson(argv: readonly string[]): boolean {
 
 /** Runs this process's command line and exits. */
 export async function main(): Promise<never> {
-  // `understudy events | head` is not an error.
+  // Exit successfully on EPIPE, which only means that the reader closed the pipe, as in `understudy events | head`.
   process.stdout.on('error', error =>
     process.exit((error as NodeJS.ErrnoException).code === 'EPIPE' ? EXIT_CODES.ok : EXIT_CODES.error),
   );

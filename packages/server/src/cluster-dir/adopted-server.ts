@@ -1,5 +1,4 @@
-// Records which member of a single-machine cluster is the user's own adopted server, and protects that server from
-// commands that delete or replace data.
+// Records which member of a single-machine cluster is an adopted server: a PostgreSQL server that the user already ran before `understudy adopt` built the cluster around it. Also protects that server from commands that delete or replace data. A release (`understudy release`) hands the server back to the user.
 
 import { existsSync, readFileSync } from 'node:fs';
 import { type MemberId, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
@@ -8,7 +7,7 @@ import { isAdopted } from '../postgres/config/adoption-record.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { type ClusterPaths, memberDirectory } from './paths.ts';
 
-/** The user's own server, around which `adopt` built a single-machine cluster. */
+/** The user's existing server, around which `adopt` built a single-machine cluster. */
 export interface AdoptedServer {
   readonly member: MemberId;
   readonly dataDirectory: string;
@@ -18,10 +17,7 @@ export interface AdoptedServer {
 
 const schema = z.object({ member: z.string(), dataDirectory: z.string(), settings: z.record(z.string(), z.string()) });
 
-/**
- * Returns null if Understudy created all servers of this cluster. The file remains after a release. Throws
- * `state-corrupt`.
- */
+/** Reads the record of the adopted server, which remains on disk after a release. Returns null if Understudy created all servers of this cluster. Throws `state-corrupt`. */
 export function readAdoptedServer({ adopted: path }: ClusterPaths): AdoptedServer | null {
   if (!existsSync(path)) return null;
   try {
@@ -41,20 +37,14 @@ export function isServerManaged(paths: ClusterPaths, { member }: AdoptedServer):
   return isAdopted(memberDirectory(paths, member));
 }
 
-/**
- * Throws `adopted-server` if the cluster manages an adopted server. Guards commands that would replace the user's data,
- * or leave the server waiting for deleted replicas.
- */
+/** Throws `adopted-server` if the cluster manages an adopted server. Called by commands that would replace the user's data, or that would delete the replicas while the server's commits still wait for their acknowledgement. */
 export function protectAdoptedServer(paths: ClusterPaths, command: string): void {
   const server = readAdoptedServer(paths);
   if (server !== null && isServerManaged(paths, server))
     throw new UnderstudyError('adopted-server', { command, id: server.member, path: server.dataDirectory });
 }
 
-/**
- * A cluster cannot start before its adoption is complete, or after its release. Throws `adoption-unfinished` or
- * `server-returned`.
- */
+/** Checks that a cluster with an adopted server may start. Throws `adoption-unfinished` if the adoption is incomplete, and `server-returned` if the server has been released. */
 export function requireCompleteAdoption(paths: ClusterPaths): void {
   const server = readAdoptedServer(paths);
   if (server === null) return;

@@ -5,19 +5,12 @@ import { dirname } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { type Account, canAccess } from '../postgres/os/account.ts';
 
-/**
- * The entries of a directory that only Understudy uses: data directories as `understudy init` names them, the binaries,
- * and a file system's lost+found.
- */
+/** Matches the entries that a directory may contain and still count as Understudy's: the data directories that `understudy init` names (e1, n1, p1, …), `bin` and the file system's lost+found. */
 const MANAGED_ENTRY = /^([enp]\d+|bin|lost\+found)$/;
 /** Execute permission for all: the directory can be traversed but not listed. */
 const TRAVERSE_BITS = 0o111;
 
-/**
- * Lets PostgreSQL's account traverse to the cluster directory `root`; etcd may have created the parent directory with
- * private permissions. Returns the directories whose mode was changed. Throws `data-unreachable` if a directory that
- * Understudy does not own blocks the path.
- */
+/** Gives PostgreSQL's account execute permission on the path to the cluster directory `root`. This is needed when etcd has created the parent directory with private permissions. Returns the directories whose mode was changed. Throws `data-unreachable` if the path is blocked by a directory that is not Understudy's. */
 export async function ensureTraversable(account: Account | null, root: string): Promise<readonly string[]> {
   if (account === null) return [];
   const opened: string[] = [];

@@ -52,7 +52,7 @@ export function inspectDirectory(paths: ClusterPaths): DirectoryContent {
   } catch (error) {
     throw new UnderstudyError('not-our-directory', { path: paths.root }, { cause: error });
   }
-  // These two are created before the lock is taken and the marker is written.
+  // `log` and `run` are created before the lock is taken and the marker is written, so a directory that has only these two is still new.
   if (entries.every(name => name === 'log' || name === 'run')) return { kind: 'new' };
   if (entries.includes('PG_VERSION')) throw new UnderstudyError('plain-data-directory', { path: paths.root });
   if (!existsSync(paths.marker)) throw new UnderstudyError('not-our-directory', { path: paths.root });

@@ -1,5 +1,4 @@
-// The file through which `understudy switch` communicates with an import that follows its source server. The import has
-// no API yet, so the command removes or renames the file to request the switch.
+// The follow file, through which `understudy switch` signals a running import. The import replicates from (follows) its source server until the user requests the switch, that is, the cutover to the new cluster. The import has no API yet, so the command makes that request by removing or renaming the file.
 
 import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import type { FollowCommand } from '../postgres/datadir/follow-source.ts';
@@ -18,10 +17,7 @@ export function readFollowRequest(paths: FollowFilePaths): FollowCommand {
   return existsSync(forcedSwitchPath(paths)) ? 'force-switch' : 'switch';
 }
 
-/**
- * Records the followed server and why the last switch was refused. The write is atomic, because `switch` polls this
- * file.
- */
+/** Writes the source server's name and the reason why the last switch was refused. The write is atomic, because `understudy switch` polls this file. */
 export function writeFollowFile({ following }: FollowFilePaths, server: string, why: string): void {
   writeFileSync(`${following}.new`, `${server}\n${why}\n`, { mode: 0o600 });
   renameSync(`${following}.new`, following);
@@ -37,7 +33,7 @@ export function requestSwitch(paths: FollowFilePaths, request: Exclude<FollowCom
   else renameSync(paths.following, forcedSwitchPath(paths));
 }
 
-/** Removes both files once the import no longer follows. */
+/** Removes the follow file and its renamed form, once the import has stopped replicating. */
 export function removeFollowFiles(paths: FollowFilePaths): void {
   rmSync(paths.following, { force: true });
   rmSync(forcedSwitchPath(paths), { force: true });

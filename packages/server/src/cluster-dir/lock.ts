@@ -31,12 +31,9 @@ export function lockDirectory(path: string): DirectoryLock {
 }
 
 /**
- * Takes over the lock of a dead holder. Several processes may find the same stale lock, so each first tries to create a
- * claim file named after the dead holder, which only one can do. If a claimant died midway, its claim is claimed in
- * turn.
+ * Takes over the lock of a dead holder. Several processes may find the same stale lock, so each first tries to create a claim file named after the dead holder, which only one of them can do. If the creator of a claim file has died as well, the procedure repeats with a claim file named after that process.
  *
- * The winner then reads the lock again and replaces it only if it is still the stale one, which proves that no other
- * process took over first.
+ * The winner then reads the lock file again and replaces it only if its content is unchanged, which shows that no other process took over first.
  */
 function takeOverStaleLock(path: string, tempPath: string): boolean {
   const stale = readOrNull(path);
@@ -111,10 +108,7 @@ function readOrNull(path: string): string | null {
   }
 }
 
-/**
- * Reads fields 3 (state) and 22 (start time in ticks) of /proc/PID/stat; see proc_pid_stat(5). The command name before
- * them may contain any character. Returns null if the file cannot be read, as on systems without /proc.
- */
+/** Reads fields 3 (state) and 22 (start time in ticks) of /proc/PID/stat; see proc_pid_stat(5). Field 2, the command name, may contain any character, so parsing starts after its closing parenthesis. Returns null if the file cannot be read, as on systems without /proc. */
 function readProcStat(pid: number): { state: string; startTicks: string } | null {
   const stat = readOrNull(`/proc/${pid}/stat`);
   if (stat === null) return null;

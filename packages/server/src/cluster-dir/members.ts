@@ -7,7 +7,7 @@ export type NewMemberOptions = Pick<MemberSpec, 'applyDelayMs' | 'follows'>;
 
 const DEFAULT_MEMBER_OPTIONS: NewMemberOptions = { applyDelayMs: 0, follows: null };
 
-/** A delayed replica exists to recover from mistakes, so it serves reads only if configured to. */
+/** Returns a new member's share of reads. A delayed replica exists to recover from mistakes, so by default it serves no reads. */
 export function defaultReadWeight(applyDelayMs: number): number {
   return applyDelayMs > 0 ? 0 : 100;
 }

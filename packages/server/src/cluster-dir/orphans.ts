@@ -11,10 +11,7 @@ import { clusterPaths } from './paths.ts';
 
 const POLL_MS = 20;
 
-/**
- * Stops this cluster's orphaned servers with a fast shutdown and one timeout for all. Returns the number of postmasters
- * found. A server that does not stop in time is adopted by the next `up`.
- */
+/** Requests a fast shutdown of this cluster's orphaned servers and waits up to `timeoutMs` in total. Returns the number of postmasters found. A server that does not stop in time keeps running, and the next `up` takes control of it. */
 export async function stopOrphans(directory: string, timeoutMs = 30_000): Promise<number> {
   const { members } = clusterPaths(directory);
   return existsSync(members)
@@ -25,12 +22,12 @@ export async function stopOrphans(directory: string, timeoutMs = 30_000): Promis
     : 0;
 }
 
-/** Like `stopOrphans`, for the members in the given directories. */
+/** Like `stopOrphanedServers`, but only for the members in the given directories. */
 export async function stopServers(memberDirectories: readonly string[], timeoutMs: number): Promise<number> {
   const postmasters: number[] = [];
   for (const directory of memberDirectories) {
     const paths = { ...memberPaths(directory), dataDirectory: await resolveDataDirectory(directory) };
-    // An import that follows its source runs a server in the unfinished data directory.
+    // An import that replicates from its source runs a server in the staging directory, so that directory is checked too.
     const processes = (
       await Promise.all([paths.dataDirectory, stagingDirectoryPath(paths)].map(listServerProcesses))
     ).flat();

@@ -9,20 +9,20 @@ export const BINARY_COPY_DIRECTORY = '/var/lib/understudy/bin';
 /** The paths within one cluster's directory. */
 export interface ClusterPaths {
   readonly root: string;
-  /** Identifies the directory as Understudy's, and records the binaries and ports used. */
+  /** The marker file, which identifies the directory as Understudy's and records the binaries and ports used. */
   readonly marker: string;
   readonly state: string;
   readonly secrets: string;
-  /** Exists if the cluster was built around an adopted server. */
+  /** Exists if the cluster was built around a server that the user already ran (`understudy adopt`). */
   readonly adopted: string;
   readonly events: string;
   readonly run: string;
-  /** Holds what a command needs to reach the running supervisor. Has mode 0600 because it contains the token. */
+  /** The file with the running supervisor's address and API token, which CLI commands read. Has mode 0600. */
   readonly runtime: string;
   readonly lock: string;
-  /** Exists while a new cluster's data is being copied or restored, and names its origin. */
+  /** Exists while a new cluster's data is being copied or restored. Contains the name of the data's source. */
   readonly copyMarker: string;
-  /** Exists while an import follows its source server (see follow-file.ts). */
+  /** Exists while an import replicates from its source server (see follow-file.ts). */
   readonly following: string;
   /** The lock held by a running `restore` command. */
   readonly restoreLock: string;
@@ -32,13 +32,11 @@ export interface ClusterPaths {
   readonly restartRequest: string;
   readonly log: string;
   readonly members: string;
-  /** Holds the data from before each restore. */
+  /** The directory to which each restore moves the data that it replaces. */
   readonly preRestore: string;
-  /**
-   * Where restored data is staged before it replaces the members' data. Backups are test-restored in
-   * `restoreVerification`.
-   */
+  /** Where restored data is staged before it replaces the members' data. */
   readonly restoreStaging: string;
+  /** Where backups are restored as a test. */
   readonly restoreVerification: string;
   /** The generated certificate authority and the router's certificate, with their keys. */
   readonly tls: string;

@@ -6,7 +6,7 @@ import { UnderstudyError } from '@understudy/core/cluster';
 /** How many ports above the requested one are tried. */
 const MAX_PORT_SEARCH = 200;
 
-/** A requested port. If it is in use, an explicit port is an error, while a default moves to the next free one. */
+/** A requested port. If the port is in use, that is an error when the user chose it (`explicit`). Otherwise the next free port is used. */
 export interface PortRequest {
   readonly port: number;
   readonly explicit: boolean;

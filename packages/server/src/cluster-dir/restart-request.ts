@@ -1,12 +1,11 @@
-// The file through which `restore` asks the supervisor to restart the cluster after stopping it. The restart happens in
-// the same process, so it keeps its options, environment and service manager.
+// The file through which `restore` asks the supervisor to restart the cluster after stopping it. The supervisor restarts the cluster without exiting, so its options and environment are preserved and a service manager sees no exit.
 
 import { existsSync, rmSync, writeFileSync } from 'node:fs';
 import { sleep } from '../waiting.ts';
 import { findLockHolder } from './lock.ts';
 import type { ClusterPaths } from './paths.ts';
 
-/** Ample, since swapping the data only takes a few renames. */
+/** How long to wait for the restore to swap the data. This is ample, because the swap takes only a few renames. */
 const SWAP_TIMEOUT_MS = 60_000;
 const POLL_MS = 20;
 
@@ -22,10 +21,7 @@ export function clearRestartRequest({ restartRequest }: Paths): void {
   rmSync(restartRequest, { force: true });
 }
 
-/**
- * Returns true if the cluster that has just stopped should restart. In that case it first waits for the restore to
- * release the data.
- */
+/** Returns true if the cluster that has just stopped should restart. If a restart was requested, first waits until the `restore` command has released its lock. */
 export async function waitForRequestedRestart(paths: Paths, signal: AbortSignal): Promise<boolean> {
   if (!existsSync(paths.restartRequest)) return false;
   const end = performance.now() + SWAP_TIMEOUT_MS;

@@ -22,7 +22,7 @@ export interface ClusterSecrets {
 /** Matches role names that need no quoting in SQL, pg_hba.conf or a URL. */
 export const ROLE_NAME_PATTERN: RegExp = /^[a-z_][a-z0-9_]{0,62}$/;
 
-/** The content of a secrets file, which may have been rotated. */
+/** The content of a secrets file. Each rotation adds a generation: a new set of passwords and a new token. */
 export interface SecretGenerations {
   /** The generation number of `newest`, which equals the number of rotations. */
   readonly generation: number;
@@ -50,10 +50,7 @@ function generatePassword(): string {
   return randomBytes(18).toString('base64url').replaceAll('-', 'x').replaceAll('_', 'y');
 }
 
-/**
- * Creates the secrets file. `roles` supplies the passwords of the cluster whose data this one will have; the token is
- * always new.
- */
+/** Creates the secrets file. If the cluster starts with another cluster's data, `existingPasswords` supplies the passwords that the roles have in that data. The token is always new. */
 export function createSecrets(
   path: string,
   superuserRole: string = SUPERUSER,
@@ -76,10 +73,7 @@ export function createSecrets(
   return secrets;
 }
 
-/**
- * Adds a new generation to the file. `own` keeps the superuser's password, which applications may be using. Throws
- * `state-corrupt`.
- */
+/** Adds a new generation to the file. The scope `except-superuser` leaves the superuser's password unchanged, because applications may be using it. Throws `state-corrupt`. */
 export function rotateSecrets(path: string, which: 'own' | 'all' = 'own'): void {
   const { generation, newest, earlier } = readSecretGenerations(path);
   const superuser = which === 'all' ? generatePassword() : newest.superuser;

@@ -32,10 +32,7 @@ export function keepStateCopy(paths: ClusterPaths, store: EtcdStore, log: Logger
   });
 }
 
-/**
- * Reads the member's copy of the state and its promised term. An unreadable copy counts as missing, since other members
- * have their own. Throws `state-corrupt` if the promise file is unreadable.
- */
+/** Reads the member's copy of the cluster state and its promised term (the highest election term that the member has accepted). An unreadable copy counts as missing, since the other members have copies too. Throws `state-corrupt` if the file with the promised term is unreadable. */
 export function readPersistedState(paths: ClusterPaths, id: MemberId): PersistedMemberState {
   const promisedTerm = new PromiseFile(memberDirectory(paths, id)).term;
   try {

@@ -17,10 +17,7 @@ export interface ReplacementMember {
   readonly directory: string;
 }
 
-/**
- * Moves all member directories and a copy of the state to `backupDirectory`, and moves `next` into their place. The
- * cluster directory must be locked. Until `commitSwap`, `rollBackSwap` can undo this, even after a crash.
- */
+/** Moves all member directories and a copy of the state to `backupDirectory`, and moves `replacement` into their place. The cluster directory must be locked. Until `commitDataSwap` is called, `rollBackDataSwap` can undo this, even after a crash. */
 export function beginSwap(
   { swapMarker, members, state }: SwapPaths,
   next: ReplacementMember,
@@ -37,7 +34,7 @@ export function beginSwap(
 /** Makes the swap permanent. */
 export async function commitSwap({ swapMarker }: Pick<ClusterPaths, 'swapMarker'>): Promise<void> {
   rmSync(swapMarker);
-  // If the marker reappeared after a power failure, the rollback would discard everything written since.
+  // Make the removal durable. If the marker reappeared after a power failure, the next start would roll the swap back and discard everything written since.
   await syncDirectory(join(swapMarker, '..'));
 }
 

@@ -78,7 +78,7 @@ async function ensureGeneratedCertificate(
 ): Promise<CertificateWithKey> {
   const { createAuthority, issueCertificate, getSubjectAltNames } = await import('../certificates/authority.ts');
   if (!existsSync(directory)) mkdirSync(directory, { recursive: true });
-  // Clients need to copy the authority's certificate. The keys next to it have mode 0600.
+  // The directory is world-readable, because clients need to copy the CA certificate from it. The private keys in it have mode 0600.
   chmodSync(directory, 0o755);
   const authority = await loadOrCreate(
     directory,

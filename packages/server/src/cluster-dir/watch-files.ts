@@ -1,6 +1,6 @@
 // Polls files that may be replaced while in use, such as certificates and secrets, and applies their new content.
 
-/** The same interval at which PostgreSQL's own certificate is checked. */
+/** The default interval, which is also the interval at which the PostgreSQL server's certificate files are checked. */
 const POLL_INTERVAL_MS = 10_000;
 
 /** Callbacks for reading and applying a set of watched files. */
@@ -9,7 +9,7 @@ export interface WatchedFiles<Content extends object> {
   read(): Content;
   /** Puts new content into use. If that is not possible, it must throw and change nothing. */
   apply(content: Content): void | Promise<void>;
-  /** Called once for each distinct reason why changed files are not in use. They are retried at every poll. */
+  /** Called when reading or applying the files fails, unless the previous poll failed with the same message. Every poll tries again. */
   warn(why: string): void;
   readonly intervalMs?: number;
 }

@@ -38,7 +38,7 @@ export function listAddresses({ etcd, members, proxies }: ClusterLayout): readon
 }
 
 function etcdFile(layout: ClusterLayout, address: string, name: string): string {
-  // etcd can only listen on IP addresses, and a machine's own name may resolve to loopback.
+  // etcd can only listen on IP addresses. A host name may resolve to loopback on the machine itself, so for a host name etcd listens on all interfaces.
   const listenHost = isIP(address) === 0 ? '0.0.0.0' : address;
   const tlsConfig = {
     'cert-file': 'machine.crt',
@@ -56,9 +56,7 @@ function etcdFile(layout: ClusterLayout, address: string, name: string): string 
     'initial-cluster': layout.etcd.map((each, i) => `e${i + 1}=https://${formatHostPort(each, 2380)}`).join(','),
     'initial-cluster-state': 'new',
     'initial-cluster-token': `understudy-${layout.cluster}`,
-    // If the lost machine also ran etcd's leader, a failover must wait for etcd's election, so the timeouts are short.
-    // A spurious election is harmless, because losing the store demotes no primary. Machines with 10 ms or more of
-    // latency between them need higher values.
+    // If a failed machine ran both the primary and etcd's leader, the failover must wait for etcd to elect a new leader, so etcd's timeouts are short. A spurious etcd election is harmless, because a primary is not demoted when etcd is unavailable. Machines with 10 ms or more of latency between them need higher values.
     'heartbeat-interval': 100,
     'election-timeout': 500,
     'pre-vote': true,

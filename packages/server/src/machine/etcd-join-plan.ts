@@ -12,14 +12,15 @@ export interface LocalEtcdNode {
 /**
  * What the node must do to join.
  *
- * - `stay`: nothing. The node is already a member, or all nodes bootstrap together from their files.
- * - `enter`: the other nodes are updated first. `remove` is the node being replaced: this node's previous incarnation,
- *   whose data is lost, or a node with the same name on another machine.
+ * - `no-change`: nothing. The node is already a member, or all nodes bootstrap together from their files.
+ * - `join-existing`: the node joins a running etcd cluster. First `nodeToRemove`, if any, is removed from the
+ *   membership: either this node's old entry, whose data is lost, or a node with the same name on another machine.
+ *   Then this node is added, if `mustAdd` is true.
  */
 export type EtcdJoinPlan =
   | { readonly kind: 'stay' }
   | { readonly kind: 'enter'; readonly remove: EtcdMember | null; readonly add: boolean }
-  /** A node with the same name exists on another machine and may come back. */
+  /** A node with the same name is registered for another machine, which may come back. */
   | { readonly kind: 'taken'; readonly by: EtcdMember };
 
 /**

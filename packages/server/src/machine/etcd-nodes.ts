@@ -8,10 +8,7 @@ import { callEtcd, type EtcdMember, listEtcdMembers } from '../store/etcd/nodes.
 import { type EtcdJoinPlan, formatInitialCluster, planEtcdJoin } from './etcd-join-plan.ts';
 import type { EtcdNode, Machine } from './files.ts';
 
-/**
- * A node that was just removed may have been the leader. The others refuse changes until they have elected a new one
- * and have been connected for a while (etcd's strict-reconfig-check).
- */
+/** How long a membership change is retried. A node that was just removed may have been the leader. The other nodes then refuse changes until they have elected a new leader and have been connected for a while (etcd's strict-reconfig-check). */
 const CHANGE_TIMEOUT_MS = 30_000;
 const RETRY_MS = 500;
 
@@ -64,11 +61,7 @@ interface MembershipChange {
   readonly isDone: (members: readonly EtcdMember[]) => boolean;
 }
 
-/**
- * Retries a membership change until it is applied or times out. An attempt whose response was lost may have succeeded
- * and make the next one fail with any error, so the membership is checked after each failure. Throws
- * `store-unreachable`.
- */
+/** Retries a membership change until it is applied or times out. An attempt whose response was lost may still have succeeded, in which case the next attempt fails with an unpredictable error. The membership is therefore checked after each failure. Throws `store-unreachable`. */
 async function applyChange(
   endpoints: readonly string[],
   tls: EtcdTls,

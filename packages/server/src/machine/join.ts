@@ -66,10 +66,7 @@ export async function planJoin(machine: Machine, mayReplace: boolean): Promise<J
   };
 }
 
-/**
- * Makes the secret files readable only by root, however they were copied, and creates the parent of the data
- * directories so that PostgreSQL's account can traverse it.
- */
+/** Returns the steps that make the secret files readable only by their owner (copying may have loosened their mode), and that create the parent of the data directories with a mode that lets PostgreSQL's account traverse it. */
 function fileSteps({ directory, node }: Machine): readonly MachineStep[] {
   const exposed = ['machine.key', 'secrets.json']
     .map(name => join(directory, name))

@@ -11,10 +11,7 @@ import { type ClusterLayout, generateConfigFiles, listAddresses } from './config
 
 export interface PreparedMachines {
   readonly addresses: readonly string[];
-  /**
-   * Files that an operator edited and that were therefore kept. The generated version is next to each, with the suffix
-   * `.new`.
-   */
+  /** Files that an operator edited and that were therefore not overwritten. The generated version is next to each, with the suffix `.new`. */
   readonly kept: readonly string[];
 }
 
@@ -68,10 +65,7 @@ export async function prepareMachines(
 
 const layoutPath = (directory: string): string => join(directory, 'ca', 'layout.json');
 
-/**
- * Returns the layout that this directory was last generated for, or null. It supplies the defaults, because a member
- * with a different cluster name or data directory would start an empty cluster.
- */
+/** Returns the layout that this directory was last generated for, or null. A later `init` takes its defaults from that layout, because a member whose cluster name or data directory changed by accident would start an empty cluster. */
 export function readLastLayout(directory: string): ClusterLayout | null {
   return existsSync(layoutPath(directory))
     ? (JSON.parse(readFileSync(layoutPath(directory), 'utf8')) as ClusterLayout)
@@ -102,7 +96,7 @@ class GeneratedFiles {
     else this.#hashes[name] = sha256(text);
   }
 
-  /** Saves the hashes and returns the names of the edited files that were kept. */
+  /** Saves the hashes and returns the names of the edited files that were not overwritten. */
   finish(): readonly string[] {
     writeFileSync(this.#record, `${JSON.stringify(this.#hashes, null, 2)}\n`);
     return this.#kept;

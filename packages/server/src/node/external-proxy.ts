@@ -40,11 +40,7 @@ export interface ExternalProxyConfig {
   readonly file: string | null;
 }
 
-/**
- * Runs the proxy until it is stopped. It discovers the primary and the replicas by querying the servers, keeps no state
- * and changes nothing on them. Throws UnderstudyError; `router-refused`, `no-user-secrets`, `different-clusters` and
- * `server-too-old` concern the servers.
- */
+/** Runs the proxy until it is stopped. The proxy discovers the primary and the replicas by querying the servers. It stores no state and changes nothing on the servers. Throws UnderstudyError, with the code `router-refused`, `no-user-secrets`, `different-clusters` or `server-too-old` if the servers are unsuitable. */
 export async function runExternalProxy(
   config: ExternalProxyConfig,
   { stop, info }: Pick<ServiceContext, 'stop' | 'info'>,

@@ -1,4 +1,4 @@
-// Tracks the secrets of a running member or proxy during secret rotation.
+// Tracks the secrets of a running member or proxy during secret rotation. Each rotation adds a generation (a new set of passwords and a new API token) to the secrets file.
 
 import {
   type ClusterSecrets,
@@ -66,8 +66,7 @@ export class MachineSecrets {
     const unwatchFile = watchFiles(this.#file, {
       read: () => {
         const file = readSecretGenerations(this.#path);
-        // An older file, or that of another cluster, would lock this machine out. On the primary it would lock out all
-        // the others.
+        // Reject a file that lacks the secrets in use, such as an outdated file or that of another cluster. With it, this machine could not log in to the other members. On the primary's machine, the roles would get its passwords, and no other machine could log in.
         if (![file.newest, ...file.earlier].some(({ replication }) => replication === this.current.replication))
           throw new Error(`${this.#path} does not follow from the secrets that are in use`);
         return file;

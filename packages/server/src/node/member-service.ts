@@ -1,5 +1,6 @@
-// The long-running service behind `understudy member`: one member of a multi-machine cluster, with its agent, its
-// archiver and the HTTP API. It is the counterpart of the single-machine supervisor, with the cluster state in etcd.
+// The long-running service behind `understudy member`: one member of a multi-machine cluster, with its agent, its archiver and the HTTP API. It is the counterpart of the single-machine supervisor, with the cluster state in etcd.
+//
+// The service also exits when the cluster is released (`understudy release`), that is, when Understudy stops managing the servers and leaves them running.
 
 import { rmSync } from 'node:fs';
 import {
@@ -52,10 +53,7 @@ const SHUTDOWN_TIMEOUT_MS = 20_000;
 /** How long the switchover at shutdown may take before the primary is stopped anyway. */
 const SWITCHOVER_TIMEOUT_MS = 15_000;
 
-/**
- * A released member keeps its API up for at most this long while the other members are released, plus a short grace
- * period.
- */
+/** A released member serves its API for at most this long, plus a short grace period, while it waits for the other members to be released. */
 const RELEASE_WAIT_MS = 60_000;
 const RELEASE_POLL_MS = 50;
 const RELEASE_GRACE_MS = 200;
@@ -90,10 +88,7 @@ export interface MemberServiceDeps {
   readonly check: (settings: Settings) => Promise<void>;
 }
 
-/**
- * Runs one member: the agent process with its PostgreSQL server, and the HTTP API. Everything about other machines
- * arrives through the store.
- */
+/** Runs one member: the agent process with its PostgreSQL server, and the HTTP API. The service learns about other machines only through the store. */
 export class MemberService {
   readonly #config: ServiceSettings;
   readonly #context: ServiceContext;
@@ -106,7 +101,7 @@ export class MemberService {
   #member: MemberProcess | null = null;
   /** Null if the cluster has no archive. */
   #archiver: ArchiverProcess | null = null;
-  /** The ID of the switchover for which the agent was last notified that all routers have drained. */
+  /** The ID of the last switchover for which the agent was notified that all routers have drained (have no open transaction on the primary). */
   #drainedIntentId: string | null = null;
   #isReleased = false;
   /** Makes `run` shut down and return. */
@@ -200,7 +195,7 @@ export class MemberService {
     return initialStandbyState(this.#config.settings).standby?.source ?? null;
   }
 
-  /** The configuration file may still name a source after the cluster was promoted. The setting is then ignored. */
+  /** The configuration file of a former standby cluster may still name the server that it replicated from (`standby.of`). After the promotion that setting is ignored, and this method logs a message about it. */
   #warnIfSourceIgnored({ standby, rule }: ClusterState): void {
     if (this.#configuredSource === null || standby || rule === null) return;
     this.#context.info(
@@ -220,11 +215,7 @@ export class MemberService {
     await sleep(RELEASE_GRACE_MS, this.#context.stop);
   }
 
-  /**
-   * A primary that is stopped deliberately switches over first, so that clients see a short pause instead of an
-   * election. The agents decide whether a replica is eligible (with async durability no replica is a synchronous
-   * standby). If none is, the primary just stops.
-   */
+  /** If this member is the primary, switches over before the shutdown, so that clients see a short pause instead of a failover. Any running replica is reason enough to try, because with async durability none is a synchronous standby; the agents decide whether one is eligible. If none is, the primary just stops. */
   async #switchOverIfPrimary(): Promise<void> {
     const { primary, members } = this.#status();
     const hasSuccessor = members.some(({ role, state }) => role === 'replica' && state === 'running');
@@ -260,9 +251,7 @@ export class MemberService {
       this.#events.appendRemote(notice.content as EventDraft);
   }
 
-  /**
-   * Notifies the agent once every router has drained for the current switchover, or at once if there are no routers.
-   */
+  /** Notifies the agent once every router has drained for the current switchover (the intent in the cluster state), or at once if there are no routers. */
   #forwardDrained(state: ClusterState): void {
     const intent = findDrainingIntent(state);
     if (intent === null || intent.id === this.#drainedIntentId || !this.#routers.haveDrained(intent.id)) return;
@@ -348,17 +337,14 @@ export class MemberService {
     });
   }
 
-  /**
-   * Starts the archiver once the cluster has an archive, which any member's file may configure, and sends it the
-   * current servers.
-   */
+  /** Starts the archiver once the cluster state names an archive, and sends the archiver the current servers. The archive may appear at any time, because any member's configuration file can add it. */
   #updateArchiver(): void {
     if (this.#member !== null) this.#archiver ??= this.#startArchiver();
     const { state } = this.#deps.store.current;
     this.#archiver?.setServers({ ...selectArchivedServers(state, this.#view.reports(), this.#config.name), state });
   }
 
-  /** The host name under which clients reach the API. A wildcard address would not match its certificate. */
+  /** The host name under which clients reach the API. If the API listens on a wildcard address, the member's host name is used, because the wildcard would not match the API's certificate. */
   get #apiHost(): string {
     const { host, httpHost } = this.#config.settings;
     return isWildcard(httpHost) ? host : httpHost;
@@ -406,7 +392,7 @@ export class MemberService {
     });
   }
 
-  /** Statements are routed on other machines, so a member traces only changes of the primary. */
+  /** Starts tracing if the environment configures it, and returns a function that stops it. A member traces only changes of the primary, because statements are routed by the proxies. */
   async #startTracing(): Promise<() => Promise<void>> {
     const settings = readTraceSettings(process.env);
     if (settings === null) return async () => undefined;
@@ -428,7 +414,7 @@ export class MemberService {
     return this.#view.status({
       agentPids: new Map(pid === null ? [] : [[name, pid]]),
       router: this.#routers.status,
-      // Routers come and go with their machines, and clients can use the remaining ones.
+      // A missing router is not a fault in a multi-machine cluster, because clients can use the remaining routers.
       isRouterDown: false,
       endpoints: {
         router: this.#operator.url('router'),

@@ -62,10 +62,7 @@ function currentStep({ operation, server }: MemberReport): ProgressStep | null {
   return null;
 }
 
-/**
- * A step has failed if no operation is running any more and there is still no data directory or, after a start, no
- * running server.
- */
+/** Returns true if the step ended without its result: no operation is running, and the member has no data directory or, after the `start` step, no running server. */
 function hasStepFailed(step: ProgressStep, { operation, server }: MemberReport): boolean {
   return operation === null && (server.kind === 'absent' || (server.kind === 'stopped' && step === 'start'));
 }

@@ -23,10 +23,7 @@ import { ROUTERS_TOPIC, type RouterReport } from './router-registry.ts';
 import { RouterReloader } from './router-reloader.ts';
 import { type ActivatedSocket, withSocketAddress } from './socket-activation.ts';
 
-/**
- * How often the router publishes its report. The store's response also confirms that the router's view of the cluster
- * is current.
- */
+/** How often the router publishes its report. Each response from the store also confirms that the router's copy of the cluster state is current. */
 const REPORT_INTERVAL_MS = 250;
 
 export interface ProxyServiceContext extends ServiceContext {
@@ -139,7 +136,7 @@ async function serve(
     info('Stopping…');
   } finally {
     stopWatching();
-    // Keep confirming the view while clients drain, so that they can finish their work.
+    // Publishing continues while clients drain. Otherwise the router's copy of the cluster state would expire, and the clients could not finish their work.
     const reportTimer = setInterval(() => void publishReport(), REPORT_INTERVAL_MS);
     await proxy.stop(settings.proxy.drainTimeoutMs).finally(() => clearInterval(reportTimer));
   }

@@ -1,4 +1,4 @@
-// Tracks the routers of a multi-machine cluster from the reports that they publish through the store.
+// Tracks the routers of a multi-machine cluster from the reports that they publish as notices (short-lived messages that the store delivers to all machines).
 
 import { addTraffic, type RouterTraffic } from '@understudy/core/routing';
 import type { RouterStatus } from '../api/types.ts';
@@ -9,14 +9,14 @@ export const ROUTERS_TOPIC = 'routers';
 /** The notice topic under which each machine shares its events with the logs of all members. */
 export const EVENTS_TOPIC = 'news';
 
-/** A router's report, published periodically and whenever it has drained. */
+/** A router's report, published periodically and whenever the router has drained for a switchover. */
 export interface RouterReport {
   readonly host: string;
   readonly port: number;
-  /** The ID of the switchover for which no client has an open transaction on the primary any more. */
+  /** The ID of the last switchover for which this router has drained, meaning that none of its clients had an open transaction on the primary any more. Null if there was none. */
   readonly drained: string | null;
   readonly status: RouterStatus;
-  /** The router's newest generation of secrets. Absent in reports from earlier releases. */
+  /** The number of the newest generation of secrets in the router's secrets file. Absent in reports from earlier versions of Understudy. */
   readonly secretsGeneration?: number;
 }
 

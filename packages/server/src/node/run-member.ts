@@ -105,10 +105,7 @@ async function connectToStore(
   }
 }
 
-/**
- * A member without data would clone the primary. Refuse if its port is in use, since the server there may have been
- * meant for adoption. Throws `port-taken`.
- */
+/** Throws `port-taken` if the member has no data yet and its port is in use. Such a member would clone the primary, but the user may have meant it to adopt the server that already runs on that port. */
 async function requireFreePort(
   paths: ClusterPaths,
   { name, settings: { host, memberPort: port } }: ServiceSettings,

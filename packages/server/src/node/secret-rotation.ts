@@ -1,6 +1,4 @@
-// Coordinates the rotation of secrets. The operator copies a new secrets file to every machine; each machine announces
-// its newest generation through the store, and the primary's service switches the cluster over once all have it. The
-// secrets themselves never pass through the store.
+// Coordinates the rotation of secrets. Each rotation creates a generation: a numbered set of passwords and an API token. The operator copies the new secrets file to every machine, and each machine announces its newest generation number through the store. Once all machines have the new generation, the primary's service activates it for the cluster. The secrets themselves never pass through the store.
 
 import type { ClusterState, EventDraft, MemberId } from '@understudy/core/cluster';
 import type { EtcdStore } from '../store/etcd/store.ts';
@@ -16,10 +14,7 @@ const ROUND_MS = 1000;
 /** The newest generation of secrets that each member or router has. */
 type GenerationsByName = ReadonlyMap<string, number>;
 
-/**
- * Returns the newest generation that any machine has, with the names of those that lack it, or null if it is already in
- * use. Unreachable members count too, because they would otherwise be locked out when they return.
- */
+/** Returns the newest generation that any machine has, and the names of the machines that do not have it yet. Returns null if that generation is already in use. Unreachable members must have it too, because they would otherwise be unable to log in when they return. */
 export function findPendingRotation(
   { members, secretsGeneration = 0 }: Pick<ClusterState, 'members' | 'secretsGeneration'>,
   memberGenerations: GenerationsByName,
@@ -39,10 +34,7 @@ interface RotationDeps {
   readonly onEvent: (event: EventDraft) => void;
 }
 
-/**
- * Runs until `end` is aborted. Announces this member's new secrets and, on the primary, activates them once all
- * machines have them.
- */
+/** Runs until `signal` is aborted. Announces this member's newest generation and, on the primary, activates it once all machines have it. */
 export async function runSecretRotation(
   { self, store, secrets, routers, onEvent }: RotationDeps,
   end: AbortSignal,
@@ -53,12 +45,12 @@ export async function runSecretRotation(
   });
   let lastMessage = '';
   const round = async (): Promise<void> => {
-    // Announce in every round, because a notice expires with its lease.
+    // Repeat the announcement at every poll, because it is deleted when its etcd lease expires.
     if (secrets.generation > (store.current.state.secretsGeneration ?? 0))
       await store.notify(SECRETS_TOPIC, self, secrets.generation);
     const { revision, state } = store.current;
     const next = findPendingRotation(state, held, routers.secretsGenerations);
-    // While the cluster is paused, no agent would set the roles' new passwords.
+    // Only the primary's service activates a generation. It does not do so while the cluster is paused, because a paused agent would not set the roles' new passwords.
     if (next === null || state.rule?.primary !== self || state.paused) return;
     if (next.lacking.length > 0) {
       const message = `New secrets (generation ${next.generation}) are waiting: copy secrets.json to the machines of ${next.lacking.join(', ')}.`;

@@ -108,7 +108,7 @@ export function evaluateServerChecks(
   const unreachable = why('unreachable');
   if (passwords !== null) return { kind: 'ready', secrets: { kind: 'users', passwords }, unreachable };
   const kinds = responding.map(({ secrets }) => secrets);
-  // One server with the function is enough: a replica that lacks it will replay its creation soon.
+  // The function needs to exist on only one server, because a replica that does not have it yet will soon replay its creation.
   const kind = kinds.find(secrets => secrets === 'function') ?? kinds.find(secrets => secrets === 'catalog');
   if (!kind) throw new UnderstudyError('no-user-secrets', { role });
   return { kind: 'ready', secrets: { kind }, unreachable };

@@ -42,11 +42,7 @@ export function takeActivatedSocket(env: Record<string, string | undefined>, pid
   }
 }
 
-/**
- * Returns the settings with the socket's port. The host stays the address under which other machines know this one,
- * unless it is loopback while the socket accepts remote clients: the socket's address is then used, so that TLS is
- * enabled.
- */
+/** Returns the settings with the socket's port. The configured host is normally left unchanged, because other machines use it to reach this one. If it is a loopback address but the socket accepts remote clients, the socket's address replaces it, since TLS is by default enabled only for non-loopback hosts. */
 export function withSocketAddress(settings: Settings, socket: ActivatedSocket | null): Settings {
   if (socket === null) return settings;
   const host = isLoopback(settings.host) && !isLoopback(socket.host) ? socket.host : settings.host;

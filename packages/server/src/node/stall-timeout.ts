@@ -6,13 +6,10 @@ import type { MemberStatus, StatusDocument } from '../api/types.ts';
 /** How long to wait for a cluster that is not healthy and makes no progress. */
 export const STALL_TIMEOUT_MS = 120_000;
 
-/** A member's startup stage and its progress within that stage. Later stages have higher numbers. */
+/** A member's startup stage and its progress within that stage. For both numbers, higher means further along. */
 type MemberProgress = readonly [stage: number, done: number];
 
-/**
- * Detects that a starting cluster has stalled. A clone or a recovery may take any time as long as it advances. Progress
- * is measured against each member's furthest point, so a server in a crash loop makes none.
- */
+/** Detects that a starting cluster has stalled. A clone or a recovery may take any time as long as it advances. Only an advance beyond a member's previous maximum counts, so a server in a crash loop does not reset the timeout. */
 export class StallTimeout {
   readonly #timeoutMs: number;
   readonly #furthest = new Map<MemberId, MemberProgress>();
@@ -36,7 +33,7 @@ export class StallTimeout {
   }
 }
 
-/** Creates the error for a stalled cluster, which keeps running. `status` is null if the supervisor did not respond. */
+/** Creates the error that reports a stalled cluster. The cluster itself keeps running. `status` is null if the supervisor did not respond. */
 export function createNotHealthyError(status: StatusDocument | null, waitedMs: number): UnderstudyError {
   const summary = status?.summary ?? 'its supervisor does not answer.';
   return new UnderstudyError('not-healthy-yet', { waited: formatDuration(waitedMs), summary });
@@ -53,7 +50,7 @@ function measureProgress({ state, role, inCohort, copied, replaying, lagBytes }:
     case 'rewinding':
       return [2, 0];
     case 'starting':
-      // WAL file names increase with the position; their first eight digits are the timeline.
+      // Progress is the segment number of the WAL file being replayed. The first eight digits of the file name are the timeline and are skipped.
       return [3, Number.parseInt(replaying?.slice(8) ?? '0', 16)];
     case 'running':
       return role === 'primary' || inCohort ? [5, 0] : [4, -(lagBytes ?? Number.MAX_SAFE_INTEGER)];

@@ -41,22 +41,15 @@ import { createNotHealthyError, STALL_TIMEOUT_MS, StallTimeout } from './stall-t
 
 /** How long PostgreSQL gets to shut down cleanly when the cluster stops. */
 const SHUTDOWN_TIMEOUT_MS = 20_000;
-/**
- * In a new cluster only the first member starts, until it reports or this time has passed. The others have nothing to
- * do before then.
- */
+/** In a new cluster the first member starts alone, because the others have nothing to do until it is up. They start when it has published a report, or after this time. */
 const FIRST_MEMBER_HEAD_START_MS = 2000;
 
-/** How often the waiting command is sent the reason for waiting. */
+/** How often the command that waits for a healthy cluster is sent a progress event with the current status. */
 const WAIT_REPORT_INTERVAL_MS = 5000;
-/**
- * The agents' intervals in idle mode. The supervisor sees an agent's exit directly, so nothing depends on heartbeats
- * alone. With these values a primary that hangs while idle is still replaced within three seconds (G5). No failover
- * waits for a replica's interval, because a new term or an overdue primary wakes the replica.
- */
+/** The agents' polling intervals while the cluster is idle. They can be long, because the supervisor notices an agent's exit directly, without waiting for missed heartbeats. With these values a primary that hangs while idle is still replaced within three seconds (guarantee G5). A replica's interval does not delay a failover, because its agent wakes early when an election begins or the primary's report is overdue. */
 const IDLE_INTERVAL_MS = { primary: 1000, replica: 2000 };
 
-/** After a release, the API stays up this long to send the response to the release request. */
+/** After a release (`understudy release`, which hands an adopted server back to the user), the API stays up this long so that it can respond to the request. */
 const RELEASE_GRACE_MS = 1000;
 
 const monotonicMs = (): number => performance.now();
@@ -262,13 +255,13 @@ export class Supervisor {
   async #stopMembers(): Promise<void> {
     const { store, paths } = this.#cluster;
     if (store.current.state.released?.done.length) {
-      // The server was returned to the user and must keep running.
+      // The adopted server was released to the user and must keep running, so only the agents are killed.
       await Promise.all([...[...this.#members.values()].map(member => member.abandon()), ...this.#removals.values()]);
       return;
     }
     const primary = store.current.state.rule?.primary;
     const primaryProcess = primary === undefined ? undefined : this.#members.get(primary);
-    // Otherwise the agents would fail over from a primary that is slow to stop.
+    // Stop the agents' decisions first. Otherwise they would start a failover if the primary is slow to stop.
     for (const member of this.#members.values()) member.retire();
     await primaryProcess?.stop(SHUTDOWN_TIMEOUT_MS);
     await Promise.all(
@@ -277,7 +270,7 @@ export class Supervisor {
         .map(member => member.stop(SHUTDOWN_TIMEOUT_MS)),
     );
     await Promise.all(this.#removals.values());
-    // Stop any server whose agent was down just now, or was killed after its timeout.
+    // Stop any server that is still running because its agent was down during the shutdown or was killed after the timeout.
     await stopOrphans(paths.root, SHUTDOWN_TIMEOUT_MS);
   }
 
@@ -383,8 +376,7 @@ export class Supervisor {
       proxy: buildProxyOptions(settings, ports.router, secrets.router, tls, null),
       failover: settings.failover,
       viewTtlMs: null,
-      // An adopted server's pg_hba.conf usually requires `peer` for Unix sockets, which would lock out the router's
-      // clients.
+      // With an adopted server the router connects by TCP. The user's pg_hba.conf usually requires `peer` authentication on Unix sockets, which would reject the connections that the router opens for its clients.
       membersDirectory: this.#adopted === null ? paths.members : null,
       listenFd: null,
       store,

@@ -36,7 +36,7 @@ export class ConnectionUrls {
     return `postgres://${secrets.superuserRole}:${encodeURIComponent(secrets.superuser)}@${formatHostPort(address.host, address.port)}/postgres`;
   }
 
-  /** Like `url`, but omits the password if a DBA has changed it. Throws `no-such-role`. */
+  /** Like `superuserUrl`, but omits the password if a DBA has changed it. For the role `agent`, returns the URL with which the agent logs in to the primary. Throws `no-such-role`. */
   async currentUrl(role: UrlRole): Promise<string> {
     if (role === 'agent') {
       const { user, password } = agentLogin(this.#deps.secrets());
@@ -47,7 +47,7 @@ export class ConnectionUrls {
     return (await this.#isSuperuserPasswordUnchanged()) ? url : url.replace(/^(postgres:\/\/[^:]*):[^@]*@/, '$1@');
   }
 
-  /** Returns null if no primary is running. */
+  /** Returns the address and the superuser login of the primary, or null if no primary is running. */
   primaryEndpoint(): Endpoint | null {
     const primary = this.#deps.status().members.find(m => m.role === 'primary' && m.state === 'running');
     return primary ? this.memberEndpoint(primary) : null;

@@ -9,7 +9,7 @@ import type { EventLog } from '../status/event-log.ts';
 import type { CachedStore } from '../store/cached-store.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
 
-/** How often a state update is attempted when it loses the compare-and-swap. */
+/** The maximum number of attempts at a state update whose compare-and-swap conflicts with other writers. */
 export const MAX_UPDATE_ATTEMPTS = 20;
 const POLL_MS = 20;
 
@@ -44,10 +44,7 @@ export class OperationContext {
     return this.#deps.status();
   }
 
-  /**
-   * Applies `next` to the current state and stores the result, retrying on conflict. Does nothing if `next` returns its
-   * argument. Throws `store-unreachable`, `timed-out` after too many conflicts, and any error from `next`.
-   */
+  /** Applies `update` to the current state and stores the result, retrying on conflict. Does nothing if `update` returns its argument. Throws `store-unreachable`, `timed-out` after too many conflicts, and any error from `update`. */
   async updateState(next: (state: ClusterState) => ClusterState, reason: string): Promise<void> {
     const { store, events } = this.#deps;
     for (let attempt = 0; attempt < MAX_UPDATE_ATTEMPTS; attempt++) {
@@ -66,7 +63,7 @@ export class OperationContext {
     throw new UnderstudyError('timed-out', { what: 'A change of the state', limitMs: 0 });
   }
 
-  /** Polls until the condition holds. After `limitMs`, calls `onTimeout` and throws `timed-out`. */
+  /** Polls until the condition is true. After `timeoutMs`, calls `onTimeout` and throws `timed-out`, with `description` in the message. */
   async waitUntil(
     condition: () => boolean,
     what: string,

@@ -12,11 +12,7 @@ import { EventLog } from '../status/event-log.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
 import { findDemotionBlocker } from './standby-operations.ts';
 
-/**
- * Makes a stopped cluster a standby of the source, so that its former primary never accepts a write under its old term
- * again. The source must be reachable, as for a running cluster. Returns a message for the user. Throws
- * `demotion-refused`, `source-unusable`, `already-running` or `no-cluster`.
- */
+/** Makes a stopped cluster a standby of the source (the cluster that it will replicate from). Because the cluster need not be started for this, its former primary has no chance to accept another write. The source must be reachable, as when a running cluster is demoted. Returns a message for the user. Throws `demotion-refused`, `source-unusable`, `already-running` or `no-cluster`. */
 export async function demoteDirectory(directory: string, standbyOf: string): Promise<string> {
   const source = parseSourceOption(standbyOf);
   const paths = clusterPaths(directory);

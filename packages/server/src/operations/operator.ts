@@ -53,7 +53,7 @@ export interface OperatorDeps extends OperationContextDeps {
   readonly directory: string;
   /** This machine's certificate, for servers on other machines. Null if those connections are not encrypted. */
   readonly machineTls: TlsFilePaths | null;
-  /** Access to certificates and etcd, for load reports. */
+  /** Access to the certificate files and to etcd's status, which are reported together with the servers' load. */
   readonly dependencies: InfrastructureProbes;
   /** Returns the address that clients connect to. */
   readonly router: () => { readonly host: string; readonly port: number };
@@ -63,7 +63,7 @@ export interface OperatorDeps extends OperationContextDeps {
   readonly watchStatements: (listener: (sample: StatementSample) => void) => () => void;
 }
 
-/** Executes an operator's requests. Each is written to the store, carried out by the agents and awaited here. */
+/** Executes an administrator's requests. A request is typically written to the cluster state, and this class then waits for the agents to carry it out. */
 export class Operator implements ClusterFacade {
   readonly tour: Tour;
   readonly adopted: AdoptedServer | null;
@@ -225,10 +225,7 @@ export class Operator implements ClusterFacade {
     if (why !== null) throw new UnderstudyError('demotion-refused', { why });
   }
 
-  /**
-   * Checks the source from this machine. The standby leader's machine may reach more servers, but an incompatibility is
-   * visible from anywhere.
-   */
+  /** Checks from this machine that the source (the cluster to replicate from) is reachable and compatible. The standby leader, which is the member that will connect to the source, may be able to reach more of its servers, but any reachable server reveals an incompatibility. */
   async #checkSource(source: SourceSpec, slot: string): Promise<void> {
     const { secrets, settings, machineTls, major } = this.#deps;
     const { systemId } = this.state();
@@ -236,7 +233,7 @@ export class Operator implements ClusterFacade {
     await checkSourceCluster(source, { password, tls: machineTls, needs: { systemId, major, limits: null, slot } });
   }
 
-  /** Refuses operations that need a primary, since a standby cluster has none. */
+  /** Throws `standby-cluster` if the operation needs a primary but this is a standby cluster, which has none. */
   #refuseInStandby({ kind }: OperationRequest): void {
     const { standby } = this.state();
     if (standby && OPERATIONS_REQUIRING_PRIMARY.has(kind))
@@ -262,7 +259,7 @@ export class Operator implements ClusterFacade {
   }
 }
 
-/** Returns the state without the pause. Also cancels a release that no member has carried out yet. */
+/** Returns the state with the pause lifted. Also cancels a pending `understudy release`, provided that no member has been released yet. */
 function resumed(state: ClusterState): ClusterState {
   return { ...state, paused: null, released: state.released?.done.length === 0 ? undefined : state.released };
 }

@@ -1,5 +1,4 @@
-// Implements `switchover` and `failover`: writes the operator's intent to the store and waits for the agents to carry
-// it out.
+// Implements `switchover` and `failover`: writes an intent (the operator's pending request) into the cluster state and waits for the agents to carry it out. Each new primary is elected in a new, higher-numbered term.
 
 import { randomUUID } from 'node:crypto';
 import { type ClusterEvent, type ClusterState, type OperatorIntent, UnderstudyError } from '@understudy/core/cluster';
@@ -20,7 +19,7 @@ export class PrimaryChanger {
   readonly #primary: () => Endpoint | null;
   readonly #unlogged: UnloggedTableKeeper;
 
-  /** `primary` returns the superuser endpoint of the running primary, or null if there is none. */
+  /** `primaryEndpoint` returns the superuser endpoint of the running primary, or null if there is none. */
   constructor(context: OperationContext, events: EventLog, primary: () => Endpoint | null) {
     this.#context = context;
     this.#events = events;
@@ -58,8 +57,7 @@ export class PrimaryChanger {
       },
       `An operator asked for a ${request.kind}${request.to ? ` to ${request.to}` : ''}.`,
     );
-    // The intent's removal from the state does not show the outcome. That is in an event, which the acting agent sends
-    // a moment later.
+    // The intent is removed from the state whether it succeeded or was refused. The outcome is reported in an event, which the agent that handled the intent sends a moment later.
     let outcome: ClusterEvent | undefined;
     const hasNewTerm = ({ intent, rule }: ClusterState): boolean => intent?.id !== id && (rule?.term ?? 0) > fromTerm;
     await context.waitUntil(
@@ -86,10 +84,7 @@ export class PrimaryChanger {
       .findLast(event => isOutcome(event) && event.inputs['intent'] === intentId);
   }
 
-  /**
-   * Runs a checkpoint while clients are still served, which shortens the shutdown checkpoint that they must wait for.
-   * Errors are ignored: this only saves time, and the switchover reports its own problems.
-   */
+  /** Runs a checkpoint while the primary still serves clients. This shortens the shutdown checkpoint, during which clients must wait. Errors are ignored, because the checkpoint is only an optimization and the switchover reports any real problem. */
   async checkpointPrimary(): Promise<void> {
     const endpoint = this.#primary();
     if (endpoint === null || this.#context.state.paused) return;
@@ -98,7 +93,7 @@ export class PrimaryChanger {
     );
   }
 
-  /** Withdraws a timed-out intent, unless its election has already begun. */
+  /** Removes an intent that has timed out from the state, unless the election of a new primary has already begun. */
   async withdrawIntent(id: string): Promise<void> {
     await this.#context.updateState(state => {
       const begun = state.proposal !== null && state.proposal.term > (state.rule?.term ?? 0);

@@ -8,10 +8,7 @@ import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import type { OperationContext } from './context.ts';
 import { removeReplica } from './replica-operations.ts';
 
-/**
- * Returns the error that prevents a release in this state, or null. `keptMember` is the only member that will remain,
- * or null if all remain.
- */
+/** Returns the error that prevents a release in this state, or null. `remainingMember` is the adopted server if all other members will be removed, and null if all members will remain. */
 export function findReleaseError(
   context: OperationContext,
   state: ClusterState,
@@ -26,10 +23,7 @@ export function findReleaseError(
   return why === null ? null : new UnderstudyError('release-refused', { why });
 }
 
-/**
- * Turns every member into a plain server. If a release is already in progress, waits for the remaining members. Throws
- * the refusal, or `timed-out`.
- */
+/** Turns every member into a plain PostgreSQL server. If a release is already in progress, waits for the remaining members. Throws the error from `findClusterReleaseError`, or `timed-out`. */
 export async function releaseMembers(context: OperationContext, timeoutMs: number): Promise<OperationResult> {
   await context.updateState(state => {
     if (state.released) return state;
@@ -49,10 +43,7 @@ export async function releaseMembers(context: OperationContext, timeoutMs: numbe
   );
 }
 
-/**
- * Returns an adopted server to the user. The replicas are removed first: nothing would restart them, and their slots
- * would fill the server's disk. Throws like `releaseMembers`.
- */
+/** Hands an adopted server (one that the user ran before the cluster was built around it) back to the user. The replicas are removed first. Without Understudy they would not be restarted, and their replication slots would retain WAL until the server's disk is full. Throws like `releaseAllMembers`. */
 export async function releaseAdoptedServer(
   context: OperationContext,
   paths: ClusterPaths,

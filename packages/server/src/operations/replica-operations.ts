@@ -87,7 +87,7 @@ export async function removeReplica(
 ): Promise<OperationResult> {
   await context.updateState(state => {
     const spec = requireMember(state, id);
-    // A standby leader can be removed: another member succeeds it, and it then leaves like any replica.
+    // The primary cannot be removed, but the leader of a standby cluster (the member that replicates from the other cluster) can. Another member takes over as leader, and the old leader then leaves like any replica.
     const hasSuccessor =
       state.standby && Object.values(state.members).some(each => each.id !== id && each.lifecycle === 'member');
     if (state.rule?.primary === id && !hasSuccessor) throw new UnderstudyError('remove-primary', { id });

@@ -1,4 +1,4 @@
-// Implements `restart` and `upgrade`: restarts the servers one at a time, the primary last and after a switchover.
+// Implements `restart` and `upgrade`: restarts the servers one at a time. The primary goes last, and is restarted by a switchover where possible. The scope of a restart is the set of servers that it covers.
 
 import { randomUUID } from 'node:crypto';
 import { setTimeout } from 'node:timers/promises';
@@ -68,19 +68,13 @@ export class RollingRestart {
       });
   }
 
-  /**
-   * Gives all agents time to report newly installed binaries. Otherwise the primary could be restarted before replicas
-   * that also need it, or no server at all.
-   */
+  /** Gives all agents time to report newly installed binaries. Without those reports, the upgrade could restart the primary before replicas that also need the upgrade, or could find nothing to restart. */
   async #waitForVersionReports(request: RestartRequest): Promise<void> {
     await setTimeout(INSTALLED_VERSION_REPORT_DELAY_MS);
     this.#requirePossible(request);
   }
 
-  /**
-   * Records a restart of all servers in the store, because its remaining work could not be derived otherwise after an
-   * interruption.
-   */
+  /** Returns the restart's scope. For a restart of all servers, also stores each server's current start time in the cluster state. After an interruption, a server that still has its stored start time is known not to have been restarted yet. */
   async #beginScope(request: RestartRequest): Promise<RestartScope> {
     const context = this.#context;
     const scope = resolveScope(request, context.state, context.reports);
@@ -144,10 +138,7 @@ export class RollingRestart {
     );
   }
 
-  /**
-   * Asks the member's agent, through the store, to restart its server, and waits for the outcome. If an election
-   * intervenes, the next step decides how to continue.
-   */
+  /** Writes a restart intent (a pending request) for the member's agent into the cluster state, and waits for the outcome. A refusal is ignored if a new primary was elected in the meantime, because the next step is computed from the new state. */
   async #restart(member: MemberId, limitMs: number): Promise<void> {
     const context = this.#context;
     const startedAtMs = context.reports.get(member)?.startedAtMs ?? null;

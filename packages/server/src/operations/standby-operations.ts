@@ -1,4 +1,4 @@
-// Implements `promote` and `demote`, which turn a standby cluster into a writable one and back.
+// Implements `promote` and `demote`, which turn a standby cluster into a writable one and back. A standby cluster replicates from another cluster, called its source.
 
 import {
   type ClusterState,
@@ -22,10 +22,7 @@ import { formatPromotionWarnings, formatSourceGap } from '../api/promotion-messa
 import type { StatusDocument } from '../api/types.ts';
 import type { OperationContext } from './context.ts';
 
-/**
- * Proving that no WAL is missing may need an observation of the source and a restartpoint, and WAL may still be in
- * transit.
- */
+/** How long to wait for the promotion check to reach a result. To verify that no WAL is missing, the agents may have to query the source, run a restartpoint and receive WAL that is still in transit. */
 const CHECK_TIMEOUT_MS = 15_000;
 
 type ReadyToPromote = Extract<PromotionCheck, { kind: 'ready' }>;
@@ -42,10 +39,7 @@ export function requirePromotion(state: ClusterState, reports: LiveReports, opti
   throw new UnderstudyError('promotion-refused', { why: verdict.why.replace(/\.$/, ''), remedy });
 }
 
-/**
- * Promotes a standby cluster so that it accepts writes. First waits for proof that no WAL is missing, unless the
- * operator has waived it.
- */
+/** Promotes a standby cluster so that it accepts writes. First waits until the cluster is verified to have all of the source's WAL, unless the operator has waived that check. */
 export async function promote(
   context: OperationContext,
   options: PromotionOptions,
@@ -62,7 +56,7 @@ export async function promote(
       (kind === 'refused' && hasObservedSourceSince(state, before, reports, performance.now() - requestedAtMs))
     );
   };
-  // After a timeout, requirePromotion below reports the reason.
+  // A timeout is ignored here, because `requirePromotable` below throws with the actual reason.
   await context.waitUntil(isDecided, 'A verdict', Math.min(timeoutMs, CHECK_TIMEOUT_MS)).catch(() => undefined);
   const { gap, loss } = requirePromotion(context.state, context.reports, options);
   const details = [

@@ -13,10 +13,7 @@ import {
 import type { EventLog } from '../status/event-log.ts';
 import type { OperationContext } from './context.ts';
 
-/**
- * After the tables were written to the WAL, wait (up to a timeout) until a replica is within this lag. The switchover
- * would refuse a replica that is far behind.
- */
+/** Making the tables LOGGED writes them to the WAL. The switchover is delayed (up to a timeout) until a replica's lag is below this value, because it would refuse a replica that is far behind. */
 const CAUGHT_UP_BYTES = 1024 ** 2;
 const CATCH_UP_TIMEOUT_MS = 30_000;
 
@@ -29,7 +26,7 @@ export class UnloggedTableKeeper {
   readonly #events: EventLog;
   readonly #primary: () => Endpoint | null;
 
-  /** `primary` returns the superuser endpoint of the running primary, or null if there is none. */
+  /** `primaryEndpoint` returns the superuser endpoint of the running primary, or null if there is none. */
   constructor(context: OperationContext, events: EventLog, primary: () => Endpoint | null) {
     this.#context = context;
     this.#events = events;

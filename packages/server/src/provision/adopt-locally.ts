@@ -49,7 +49,7 @@ import {
 } from './prepare-cluster.ts';
 
 const MEMBER = 'n1';
-/** A new role, so that the server's own superuser keeps its password and its rules in pg_hba.conf. */
+/** Understudy creates a superuser role of its own, so that the password and the pg_hba.conf rules of the server's existing superuser stay unchanged. */
 const SUPERUSER_ROLE = 'understudy';
 const NO_SECRETS = { superuser: '', superuserRole: SUPERUSER_ROLE, replication: '', router: '' };
 const TOTAL_SIZE_SQL = 'SELECT sum(pg_catalog.pg_database_size(oid)) AS bytes FROM pg_catalog.pg_database';

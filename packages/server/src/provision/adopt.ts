@@ -63,11 +63,7 @@ export interface AdoptionReport {
   readonly outcome: 'adopted' | 'possible' | 'refused';
 }
 
-/**
- * Inspects a running external server and, unless this is a dry run or a check refuses, makes it this machine's member.
- * The server is not restarted and no data is copied. Calling it again resumes an interrupted adoption. Throws
- * UnderstudyError.
- */
+/** Inspects a running server that Understudy does not manage yet and, unless this is a dry run or a check fails, makes it this machine's member. The server is not restarted and no data is copied. Calling this again resumes an interrupted adoption. Throws UnderstudyError. */
 export async function adopt(config: ServiceSettings, request: AdoptRequest): Promise<AdoptionReport> {
   const paths = clusterPaths(config.settings.data);
   const secrets = readSecrets(config.secrets);
@@ -158,8 +154,7 @@ class Adoption {
         onProgress: this.#request.onProgress,
       };
       if (found.replication.kind === 'replica') await adoptReplica(context, state!);
-      // If the cluster already exists, do not reset the settings that the primary's agent has made since: commit
-      // acknowledgements depend on them.
+      // If the cluster already exists, this is a repeated adoption and the primary's agent may have configured synchronous replication since. Adopting the primary again would reset that configuration, and commits would no longer wait for replicas.
       else if (!hasActiveCluster(state)) {
         await adoptPrimary(context);
         await this.#createCluster(state, found.systemId, found.replication.timeline);
@@ -240,7 +235,7 @@ export async function buildAdoptionTarget(
       refusal: await validateCompressionSupport(provider, account, found.settings),
     },
     directory,
-    // The member's directory will be owned by the account, so only the directories above it need checking.
+    // The member's directory will be owned by PostgreSQL's account, so only the directories above it need checking.
     canEnterDirectory: await canAccess(account, paths.members, 'enter'),
     hasTls: machineTls !== null,
     isDelayed: applyDelayMs > 0,
@@ -248,10 +243,7 @@ export async function buildAdoptionTarget(
   };
 }
 
-/**
- * True if the store has an unreleased cluster with a primary. The adoption checks have already verified that the
- * primary is this member.
- */
+/** Returns true if the store holds a cluster that has a primary and has not been released (`understudy release`). When a primary is being adopted, the adoption checks have already verified that such a cluster's primary is this member. */
 function hasActiveCluster(state: ClusterState | null): boolean {
   return state !== null && state.rule !== null && state.released === undefined;
 }

@@ -1,5 +1,4 @@
-// The changes that adoption makes to a running primary or replica. The configuration files are rolled back if the
-// server does not work with them.
+// The changes that `understudy adopt` makes to a running primary or replica to bring it under Understudy's management. The configuration files are rolled back if the server does not work with them.
 
 import { readFile } from 'node:fs/promises';
 import type { InspectedServer } from '@understudy/core/adoption';
@@ -92,8 +91,7 @@ export async function adoptReplica(
     if (existing) await dropSlot(primary, former);
     return true;
   };
-  // The previous walsender takes a moment to exit. A slot that stays active now belongs to another server and is not
-  // dropped.
+  // The slot stays active until the previous walsender has exited, which takes a moment. If the slot is still active at the timeout, another server is using it, and it is not dropped.
   await pollUntil(() => withConnection(primaryEndpoint, { timeoutMs: LOGIN_TIMEOUT_MS }, drop), {
     intervalMs: POLL_MS,
     timeoutMs: LOGIN_TIMEOUT_MS,
@@ -123,7 +121,7 @@ async function requireStream(
         "SELECT slot_name FROM pg_catalog.pg_stat_wal_receiver WHERE status = 'streaming'",
       );
       if (rows?.[0]?.['slot_name'] === slot) return true;
-      // The primary's agent does not know this member yet, and drops its slot if it finds it inactive.
+      // Create the slot again if necessary. This member is not in the cluster state yet, so the primary's agent drops its slot whenever it finds the slot inactive.
       await makeSlot();
       return null;
     },
@@ -161,7 +159,7 @@ async function requireLogin(endpoint: Endpoint): Promise<void> {
     });
 }
 
-/** Stops Debian from starting the server at boot, when another member may be the primary. */
+/** Disables the server's automatic start in Debian's start.conf. Only the agent may start the server, because another member may have become the primary while the machine was down. */
 export async function disableDebianStart({ startFile }: AdoptionRecord): Promise<void> {
   if (startFile === null) return;
   const text = await readFile(startFile, 'utf8');

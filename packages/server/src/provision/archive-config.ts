@@ -26,10 +26,7 @@ import type { PostgresProvider } from '../postgres/install/provider.ts';
 /** The value of `backups.to` that disables the archive. */
 const NONE = 'none';
 
-/**
- * Returns the archive for the cluster state. If the settings name none, the stored one is kept, so a later `up` without
- * the flag continues archiving.
- */
+/** Returns the archive's entry for the cluster state. If the settings name no archive, the stored entry is returned unchanged, so that archiving continues after a later `up` without the flag. */
 export function resolveArchiveSpec(
   stored: ArchiveSpec | undefined,
   { backups: { to } }: Settings,
@@ -50,10 +47,7 @@ export async function markArchiveBegun(store: Store, { to }: ArchiveStatus): Pro
     await store.change(revision, { ...state, archive: { ...archive, begun: true } });
 }
 
-/**
- * Prevents a cluster from writing into another cluster's archive. Unreachable storage is left for the archiver to
- * report. Throws `archive-foreign`.
- */
+/** Throws `archive-foreign` if the archive belongs to another cluster. If the storage is unreachable, the check passes, and the archiver reports the problem later. */
 export async function requireOwnArchive(archive: ArchiveSpec | undefined): Promise<void> {
   if (!archive?.to) return;
   const found = await openArchiveStorage(archive.to)
@@ -100,10 +94,7 @@ interface ArchiverResources {
   readonly tls: TlsFilePaths | null;
 }
 
-/**
- * Returns the primary, once its term is established, and the streaming replicas. Delayed replicas are excluded, so that
- * no base backup is taken from them. `localMember` is this machine's member, or null if all members are local.
- */
+/** Returns the servers that the archiver may read from: the primary, once it is established (enough synchronous standbys have flushed its promotion point), and the streaming replicas. Delayed replicas are excluded, so that no base backup is taken from them. `localMember` is this machine's member, or null if all members are local. */
 export function selectArchivedServers(
   { rule, members, released }: ClusterState,
   reports: ReadonlyMap<MemberId, MemberReport>,

@@ -24,7 +24,7 @@ const HEARTBEAT_MS = 10_000;
 /** The settings that select the binaries. */
 type BinarySettings = Pick<Settings, 'provider' | 'binDir' | 'postgresMajor'>;
 
-/** The default for conda-forge. The embedded provider has its own. */
+/** The default major version for conda-forge. The embedded provider has a separate default. */
 const DEFAULT_MAJOR = 18;
 
 /** Returns the settings of the binaries that created the cluster's data. */
@@ -71,10 +71,7 @@ export async function findInstallation(
   }
 }
 
-/**
- * If `findInstallation` would first have to install PostgreSQL from conda-forge, returns the version and the installer
- * (null if none is found). Otherwise returns null.
- */
+/** If PostgreSQL would first have to be installed from conda-forge, returns the major version and the installer program (null if none is found). Otherwise returns null. */
 export function findMissingCondaInstall(
   { provider, postgresMajor }: BinarySettings,
   account: Account | null,

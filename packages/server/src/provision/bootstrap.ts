@@ -37,7 +37,7 @@ export function planBootstrap(
   stop: AbortSignal,
 ): BootstrapPlan {
   const { name, restore, settings } = config;
-  // A former member must not create a new cluster: that would lose data that only the other members have.
+  // A member that has a promised term (it took part in an election) or a copy of the state belonged to a cluster before. It must not create a new cluster, because that would lose data that only the other members have.
   const { copy, promisedTerm } = readPersistedState(resources.paths, name);
   if (promisedTerm > 0 || (copy?.rule && existsSync(resources.agent.directory)))
     return {
@@ -51,7 +51,7 @@ export function planBootstrap(
       ...createInitialState(settings.cluster, [], durabilityFromSettings(settings)),
       ...initialStandbyState(settings),
     };
-    // Once the state has a system identifier, no member runs initdb.
+    // Restored data already has a system identifier. Recording it in the state prevents any member from running initdb.
     const systemId = restore && (await restoreData(config, restore, resources, onProgress, stop));
     return withMember(
       { ...empty, id: randomUUID(), systemId, secretsGeneration: readSecretGenerations(config.secrets).generation },

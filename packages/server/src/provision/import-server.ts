@@ -1,5 +1,4 @@
-// Imports a running external server into a new cluster (`up --from postgres://…`): inspects it, chooses a physical or
-// logical copy, and reports progress.
+// Imports a running external server into a new cluster (`up --from postgres://…`): inspects the server, chooses a physical or logical copy, and reports progress. An import can also follow its source, which means that it keeps replicating after the copy until the user runs `understudy switch`.
 
 import { formatBytes, formatSourceAddress, UnderstudyError } from '@understudy/core/cluster';
 import {
@@ -29,7 +28,7 @@ export interface ImportSource extends ExternalServerInfo {
   readonly endpoint: Endpoint;
   /** The address for messages, such as `127.0.0.1:5432`. */
   readonly title: string;
-  /** Present for a logical copy: why a physical copy is not possible, and the directory of pg_dump. */
+  /** Present only for a logical copy. Holds the reason why a physical copy is not possible, and the directory of pg_dump. */
   readonly logical?: { readonly because: string; readonly dumpPrograms: string };
 }
 
@@ -143,11 +142,11 @@ export async function importServer(spec: ServerSpec, server: ImportSource, conte
     return importLogically(spec, endpoint, { ...common, dumpPrograms: logical.dumpPrograms, onBytes, onNote });
   };
   report('begin');
-  // Keep reporting progress to the waiting command, even during a long fsync.
+  // Report progress periodically, so that the waiting command sees activity even during a long fsync.
   const heartbeat = setInterval(() => report('progress'), HEARTBEAT_MS);
   try {
     const sessionsLeft = await withImportErrors(title, copy);
-    // A logical copy builds its indexes on this machine, so collations cannot differ.
+    // A logical copy rebuilds its indexes on this machine, so different collation rules cannot corrupt them.
     const collationWarning = logical ? null : describeCollationRisk(server, await libcVersion());
     report('done', {
       message: [describeImportResult(title, sessionsLeft), collationWarning].filter(text => text !== null).join('. '),
@@ -161,10 +160,7 @@ export async function importServer(spec: ServerSpec, server: ImportSource, conte
   }
 }
 
-/**
- * Describes the finished import. `sessionsLeft` is the number of sessions still connected to the source, or null if it
- * was not followed.
- */
+/** Describes the finished import. `remainingSessions` is the number of sessions still connected to the source at the switch, or null if the import did not follow the source. */
 export function describeImportResult(title: string, sessionsLeft: number | null): string {
   if (sessionsLeft === null) return `${title} is copied. What is written there from now on is not in this cluster`;
   const everything = `everything that was written to ${title} is here`;

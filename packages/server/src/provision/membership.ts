@@ -49,7 +49,7 @@ export function buildMemberSpec({
  */
 export function withMember(state: ClusterState, spec: MemberSpec): ClusterState {
   const existing = state.members[spec.id];
-  // Preserve any fields that a later release has stored for this member.
+  // Preserve any fields that a newer version of Understudy has stored for this member.
   const next = { ...existing, ...spec, lifecycle: existing?.lifecycle ?? spec.lifecycle };
   if (existing && JSON.stringify(existing) === JSON.stringify(next)) return state;
   if (!existing && Object.keys(state.members).length > REPLICAS_MAX)
@@ -57,7 +57,7 @@ export function withMember(state: ClusterState, spec: MemberSpec): ClusterState 
   return { ...state, members: { ...state.members, [spec.id]: next } };
 }
 
-/** Returns the state with the source of a standby cluster updated. Any other cluster's state is returned unchanged. */
+/** Returns the state with a standby cluster's source (the cluster that it replicates from) updated. The state of any other cluster is returned unchanged. */
 export function withStandbySource(state: ClusterState, source: SourceSpec | null): ClusterState {
   const { standby } = state;
   if (!standby || source === null || JSON.stringify(standby.source) === JSON.stringify(source)) return state;

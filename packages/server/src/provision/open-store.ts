@@ -14,10 +14,7 @@ export type BootstrapPlan =
   | { readonly kind: 'begin'; readonly state: () => Promise<ClusterState> }
   | { readonly kind: 'wait'; readonly why: string };
 
-/**
- * Opens the store, retrying because a machine may boot before etcd does. `onWait` is called with the reason for waiting
- * whenever that reason changes. Returns null if `stop` is aborted first.
- */
+/** Opens the store, retrying because a machine may boot before etcd does. `onWait` is called with the reason for waiting whenever that reason changes. Returns null if `signal` is aborted first. */
 export async function waitForStore(
   config: Pick<ServiceSettings, 'etcd' | 'etcdTls'>,
   bootstrap: BootstrapPlan,

@@ -25,7 +25,7 @@ import { PostgresError } from '../postgres/os/errors.ts';
 import { sleep } from '../waiting.ts';
 import { type ImportSource, importServer, inspectImportSource } from './import-server.ts';
 
-/** A running cluster archives everything within this time, even when it is idle. */
+/** How long to wait for recent WAL to be archived. A running cluster archives its WAL within this time, even when it is idle. */
 const ARCHIVE_WAIT_MS = 15_000;
 const POLL_INTERVAL_MS = 500;
 
@@ -33,7 +33,7 @@ const POLL_INTERVAL_MS = 500;
 export type DataOrigin =
   /** A directory written by `backup create`. */
   | { readonly kind: 'backup'; readonly directory: string }
-  /** A running external server, as it is now or, if followed, as it is when `switch` is run. */
+  /** A running external server. The data is copied once or, with `followsSource`, replicated until `understudy switch` is run. */
   | { readonly kind: 'server'; readonly endpoint: Endpoint; readonly isFollowed: boolean }
   /** A recovery target in an archive, which is a directory or `s3://bucket/prefix`. */
   | { readonly kind: 'archive'; readonly from: string; readonly target: RecoveryTarget };
@@ -82,7 +82,7 @@ export async function resolveOrigin(origin: DataOrigin): Promise<ResolvedOrigin>
   });
 }
 
-/** Plans the recovery. If the target is only seconds old, waits for a running cluster to archive it. */
+/** Plans the recovery. If the target is only seconds old and lies beyond the end of the archive, waits for the running cluster to archive the missing WAL. */
 async function planWhenArchived(archive: Archive, target: RecoveryTarget): Promise<RecoveryPlanResult> {
   for (const end = performance.now() + ARCHIVE_WAIT_MS; ; ) {
     const result = await archive.plan(target);

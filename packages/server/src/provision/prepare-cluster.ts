@@ -66,11 +66,7 @@ export interface PrepareOptions {
   readonly signal?: AbortSignal;
 }
 
-/**
- * Resumes an existing cluster or creates the files of a new one. For a new cluster all checks run before the first
- * write, so invalid input changes nothing. Existing state is read only under the lock, because another supervisor could
- * still change it before. If there is an origin, the first member's data is created from it. Throws UnderstudyError.
- */
+/** Resumes an existing cluster or creates the files of a new one. For a new cluster all checks run before the first write, so invalid input changes nothing. An existing cluster's state is read only after the lock is taken, because until then another supervisor could change it. If `options.origin` names a backup, server or archive, the first member's data is created from it. Throws UnderstudyError. */
 export async function prepareCluster(
   loaded: LoadedSettings,
   directory: string,
@@ -143,7 +139,7 @@ async function createOrResume(
     throw new UnderstudyError('state-corrupt', { path: paths.state, why: 'it is missing' });
   const existing = created ? null : { store: EmbeddedStore.open(paths.state), secrets: readSecrets(paths.secrets) };
   const ports = await chooseClusterPorts(loaded, marker);
-  // From here on, a start without this origin would create an empty cluster. The marker prevents that.
+  // If the copy is interrupted, a later start without an origin would silently create an empty cluster. The copy marker makes such a start fail instead.
   if (created && origin !== null) writeFileDurably(paths.copyMarker, `${formatOrigin(origin)}\n`);
   writeMarker(paths, {
     schema: 1,
@@ -219,10 +215,7 @@ export async function requireValidPostgresSettings(
   if (why !== null) throw new UnderstudyError('bad-config', { path: file ?? 'of `postgres`', why: `postgres: ${why}` });
 }
 
-/**
- * Chooses the ports of the router and the API: as configured, else as last time, else the next free ones. Throws
- * `port-taken`.
- */
+/** Chooses the ports of the router and the API. An explicitly configured port must be free. Otherwise the port of the previous run, or the default, is used if it is free, and the next free port if not. Throws `port-taken`. */
 export async function chooseClusterPorts(
   { settings, sources }: LoadedSettings,
   marker: DirectoryMarker | null,

@@ -1,8 +1,6 @@
-// Implements `restore --before 'drop table …'`: searches the archived WAL for the transaction that dropped a table, and
-// stages the data from just before it.
+// Implements `restore --before 'drop table …'`: searches the archived WAL for the transaction that dropped a table, and stages the data from just before that transaction.
 //
-// WAL names only the files that a transaction removed. Each candidate is therefore restored in turn, newest first, and
-// the restored catalog shows whether the files belonged to the table.
+// The WAL records which relation files a transaction removed, but not the names of their tables. Every transaction that removed files is therefore a candidate. The data from just before each candidate is restored in turn, newest first, and the restored catalog shows whether the files belonged to the table.
 
 import type { RelationDrop } from '@understudy/core/archive';
 import { UnderstudyError } from '@understudy/core/cluster';
@@ -21,7 +19,7 @@ import {
   stageRestore,
 } from './restore.ts';
 
-/** Limited, because each candidate needs a full restore to learn the table's name. */
+/** The number of candidates is limited, because each one needs a full restore. */
 const MAX_CANDIDATES = 5;
 const QUERY_TIMEOUT_MS = 5000;
 
@@ -115,11 +113,7 @@ async function findDroppedTable(
   return found === undefined ? null : { database, oid: Number.parseInt(found, 10) };
 }
 
-/**
- * Returns true if the running cluster still has the table, which means that it was truncated or rewritten, not dropped.
- * Candidates are examined newest first, so it cannot have been dropped later. If the cluster is unreachable, returns
- * false and the candidate counts as the drop.
- */
+/** Returns true if the running cluster still has a table with this OID. The candidate transaction then replaced the table's files (by TRUNCATE or a rewrite) and did not drop the table. A later drop cannot distort the result, because candidates are examined newest first and the search would have stopped there. If the cluster is unreachable, returns false, so the candidate counts as the drop. */
 async function tableStillExists(
   { state }: RestorePlan,
   { credentials }: ServerSpec,

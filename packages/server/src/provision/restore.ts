@@ -1,8 +1,6 @@
 // In-place point-in-time restore of a single-machine cluster.
 //
-// `planRestore` chooses the base backup and the WAL. `stageRestore` recovers the data next to the cluster, which keeps
-// running. After the user has confirmed and the cluster has stopped, `swapInRestore` replaces the members' data and
-// keeps the previous data. The restored cluster continues on a timeline that has never been used.
+// `planRestore` chooses the base backup and the WAL. `stageRestore` recovers the data into a staging directory while the cluster keeps running. After the user has confirmed and the cluster has stopped, `swapInRestoredData` replaces the members' data and sets the previous data aside. The restored cluster continues on a timeline that has never been used.
 
 import { copyFileSync, existsSync, readdirSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
@@ -29,10 +27,7 @@ import { EmbeddedStore } from '../store/embedded.ts';
 import { binarySettingsFromMarker, findInstallation } from './binaries.ts';
 import { type ResolvedOrigin, resolveOrigin, restoreFromOrigin } from './origin.ts';
 
-/**
- * The number of timelines skipped before the restored data's timeline, reserved for failovers of the running cluster
- * while the restore is staged.
- */
+/** The restored data's timeline is this much higher than the newest existing one. The numbers in between are left for failovers of the running cluster while the restore is staged. */
 const TIMELINE_GAP = 10;
 
 /** A plan for restoring a cluster to a recovery target in its archive. */
@@ -46,7 +41,7 @@ export interface RestorePlan {
 export interface StagedRestore {
   readonly spec: ServerSpec;
   readonly recovered: RecoveryOutcome;
-  /** The amount of archived WAL after the recovery target. */
+  /** The amount of archived WAL after the recovery target. The restore discards the changes in it. */
   readonly undoneBytes: number;
 }
 
@@ -91,11 +86,7 @@ export interface StageRestoreOptions {
   readonly signal: AbortSignal;
 }
 
-/**
- * Recovers the data next to the cluster, which keeps running. Roles keep their passwords as of the target, except for
- * Understudy's own. The caller must hold the lock of `lockRestore`. Throws UnderstudyError, and removes the staged data
- * in that case.
- */
+/** Recovers the data into the staging directory while the cluster keeps running. The user's roles get the passwords that they had at the recovery target, and Understudy's roles get the current ones. The caller must hold the lock from `acquireRestoreLock`. On failure, removes the staged data and throws UnderstudyError. */
 export async function stageRestore(
   plan: RestorePlan,
   { settings, progress, signal }: StageRestoreOptions,
@@ -106,7 +97,7 @@ export async function stageRestore(
   const programs = await findInstallation(marker === null ? settings : binarySettingsFromMarker(marker));
   requireMajorVersion(paths, programs.provider.version.major, programs.provider.version.text);
   await removeStagedRestore(paths);
-  // Check the space first, because the running cluster writes to the same disk.
+  // Check the free space first, because filling the disk would also disrupt the running cluster.
   requireDiskSpace(paths.root, 1, await estimateRestoreBytes(origin.archive, origin.plan));
   const directory = stagingDirectory(plan);
   ensureDirectory(directory);
@@ -148,13 +139,10 @@ export function lockRestore({ restoreLock, root }: ClusterPaths): DirectoryLock 
   }
 }
 
-/**
- * Tries the writes that the swap needs while the cluster is still running, because disks are often full when a restore
- * is needed. Throws `set-back-failed`.
- */
+/** Tests, before the cluster is stopped, that the writes which the swap needs will succeed. Disks are often full when a restore is needed. Throws `set-back-failed`. */
 export async function preflightSwap({ paths, origin }: RestorePlan, { recovered }: StagedRestore): Promise<void> {
   await withRestoreErrors(paths, async () => {
-    // This record is harmless if the swap never happens, because the cluster stays on an earlier timeline.
+    // Recording the restore's timeline in the archive is harmless if the swap never happens, because the cluster then stays on a lower timeline.
     await origin.archive.recordRestore({ timeline: recovered.timeline, atMs: Date.now() });
     const trial = join(paths.preRestore, 'trial');
     ensureDirectory(trial);
@@ -164,11 +152,9 @@ export async function preflightSwap({ paths, origin }: RestorePlan, { recovered 
 }
 
 /**
- * Replaces the current data with the staged data, and returns the directory in which the current data is kept. The
- * cluster must be stopped. It restarts in its first term, and the other members clone the restored one.
+ * Replaces the current data with the staged data, and returns the directory to which the current data was moved. The cluster must be stopped. Its state is reset, so it next starts like a new cluster in which one member already has data, and the other members clone that member.
  *
- * Throws `already-running`, `set-back-failed`, or `set-back-overtaken` if the cluster has used up the reserved
- * timelines. Nothing is changed in those cases.
+ * Throws `already-running`, `set-back-failed`, or `set-back-overtaken` if the running cluster has reached the restored data's timeline. Nothing is changed in those cases.
  */
 export async function swapInRestore(plan: RestorePlan, { recovered, spec }: StagedRestore): Promise<string> {
   const { paths, origin } = plan;
@@ -182,8 +168,7 @@ export async function swapInRestore(plan: RestorePlan, { recovered, spec }: Stag
     const kept = join(paths.preRestore, new Date(atMs).toISOString().replaceAll(/[-:]|[.]\d+/g, ''));
     return await withRestoreErrors(paths, async () => {
       await origin.archive.recordRestore({ timeline: recovered.timeline, atMs });
-      // Keep the current configuration files: the restore must not change who may connect, and the base backup may come
-      // from a replica.
+      // Use the primary's current configuration files instead of those in the base backup. The restore must not change who may connect, and the base backup may have been taken from a replica.
       const { dataDirectory } = memberPaths(memberDirectory(paths, primaryOrFirstMember(state).id));
       await copySettingsFiles(spec.account, dataDirectory, spec.paths.dataDirectory);
       beginSwap(paths, { id: primaryOrFirstMember(plan.state).id, directory: stagingDirectory(plan) }, kept);

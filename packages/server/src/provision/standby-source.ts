@@ -1,4 +1,4 @@
-// Reads the settings that describe a standby cluster's source, and checks that the source is reachable and compatible.
+// Reads the settings that describe a standby cluster's source (the cluster that it replicates from), and checks that the source is reachable and compatible.
 
 import { readFileSync } from 'node:fs';
 import {
@@ -24,10 +24,7 @@ import type { DataOrigin } from './origin.ts';
 
 const CHECK_TIMEOUT_MS = 5000;
 
-/**
- * Returns the source that a new standby cluster follows, and the secrets of the roles in its data. Both are null for an
- * ordinary cluster. Throws `bad-option` or `state-corrupt`.
- */
+/** Returns the source of a new standby cluster and the source's secrets, which the standby needs because it replicates the source's roles. Both are null for an ordinary cluster. Throws `bad-option` or `state-corrupt`. */
 export function readStandbySettings({ standby }: Settings): {
   readonly source: SourceSpec | null;
   readonly secrets: ClusterSecrets | null;
@@ -136,11 +133,7 @@ export async function checkSourceCluster(
     throw new UnderstudyError('source-unusable', { why: `${formatSourceAddress(reported)}: ${reported.why}` });
 }
 
-/**
- * Applies `standby.of` to an existing cluster, where it can only update the source's addresses. A promoted cluster may
- * still have the setting in its file and is never demoted by it. Throws `not-a-standby` if a flag sets it for such a
- * cluster.
- */
+/** Applies the `standby.of` setting to an existing cluster and returns the new `standby` field of its state. For a standby cluster, the setting updates the source's addresses. It never demotes a writable cluster, because it may just be left over in the file from before a promotion. Throws `not-a-standby` if it is given as a flag for a writable cluster. */
 export function updateStandbySpec(
   { standby }: ClusterState,
   settings: Settings,

@@ -1,4 +1,4 @@
-// The IPC messages between a proxy and its supervisor. Worker threads exchange the same messages with their hub.
+// The IPC messages between a proxy and its supervisor. Worker threads exchange the same messages with their hub (the proxy's main thread).
 
 import type { EventDraft, FailoverConfig } from '@understudy/core/cluster';
 import type { StatementSample } from '@understudy/core/routing';
@@ -29,7 +29,7 @@ export type ProxyStartMessage = {
 
 export type MessageToProxy =
   | ProxyStartMessage
-  /** New options for a running proxy. The listen address, the number of workers and the router's role do not change. */
+  /** New options for a running proxy. The listen address, the number of workers and the PostgreSQL role that the router logs in as do not change. */
   | { readonly kind: 'reload'; readonly options: ProxyOptions }
   /**
    * All store updates up to `atNs` have been delivered. The time is on this machine's monotonic clock
@@ -46,7 +46,7 @@ export type MessageFromProxy =
   | { readonly kind: 'stats'; readonly stats: ProxyStats }
   | { readonly kind: 'statements'; readonly sample: StatementSample }
   | { readonly kind: 'event'; readonly event: EventDraft }
-  /** No client has a transaction open on the primary any longer, so this switchover can proceed. */
+  /** No client has a transaction open on the primary any longer, so the switchover request with this ID can proceed. */
   | { readonly kind: 'drained'; readonly intentId: string }
   | { readonly kind: 'failed'; readonly message: string }
   /** The proxy keeps running with its previous options. */

@@ -37,6 +37,7 @@ export interface ProxyOptions extends RouterOptions {
   readonly failureDelayMs: number;
   /** How long a cached verifier is used while no server is reachable. */
   readonly secretTtlMs: number;
+  /** Maximum number of cached verifiers. */
   readonly maxSecrets: number;
 }
 

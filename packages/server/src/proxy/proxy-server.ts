@@ -159,6 +159,7 @@ export class ProxyServer {
     return busy;
   }
 
+  /** Returns this worker's statistics. A lane is a backend connection on which reads of many clients are multiplexed. A hold is a wait of a request for a primary to become available. */
   stats(): ProxyStats {
     const running = this.#running;
     const context = running?.router.context;
@@ -262,7 +263,7 @@ export class ProxyServer {
       socket,
       user: running.router.users.resolve(identity, parameters.get('database') ?? identity.user, fixedParameters, login),
       settings,
-      // The effects of a login trigger exist on only one connection, so the session stays on the primary.
+      // A login trigger may set session state, which then exists only on the backend connection where the trigger ran. All of this session's statements are therefore routed to the primary.
       routerSettings: login.hasLoginTrigger
         ? { ...requested.routerSettings, route: 'primary' }
         : requested.routerSettings,

@@ -5,6 +5,7 @@ import type { RouterTraffic } from '@understudy/core/routing';
 /** Counters since the proxy started, and current gauges. */
 export interface ProxyStats extends RouterTraffic {
   readonly clients: number;
+  /** Number of requests that are currently waiting for a primary to become available. */
   readonly held: number;
   readonly writes: number;
   /** Reads by the member that served them, including the primary. */

@@ -21,10 +21,7 @@ export interface SettingsInput {
 
 export interface LoadedSettings {
   readonly settings: Settings;
-  /**
-   * The source of each explicitly set key; absent keys have their default. For example, an explicit port that is in use
-   * is an error, while a default port moves to the next free one.
-   */
+  /** The source of each explicitly set key; keys that have their default are absent. The difference can matter: an explicitly set port that is in use is an error, while a default port is replaced by the next free one. */
   readonly sources: ReadonlyMap<string, SettingSource>;
   readonly configPath: string | null;
 }
@@ -106,7 +103,7 @@ function knownKeys(): ReadonlySet<string> {
 
 /** Returns the flag of a setting: `httpPort` becomes --http-port, and `tls.cert` becomes --tls-cert. */
 export function flagName(key: string): string {
-  // The key cannot be `postgres`, which in a file is the group of PostgreSQL's own settings.
+  // The flag is --postgres, but the setting is named `postgresMajor`, because in a file `postgres` is the group of PostgreSQL's own settings.
   if (key === 'postgresMajor') return '--postgres';
   return `--${key.replaceAll('.', '-').replaceAll(/[A-Z]/g, letter => `-${letter.toLowerCase()}`)}`;
 }

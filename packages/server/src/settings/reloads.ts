@@ -9,7 +9,7 @@ const DEBOUNCE_MS = 200;
 /** The trigger of a reload: the file changed, or the process received SIGHUP. */
 export type ReloadCause = 'file' | 'signal';
 
-/** Calls `reload` on SIGHUP and whenever the configuration file (if any) changes, until `end` is aborted. */
+/** Calls `reload` on SIGHUP and whenever the configuration file (if any) changes, until `signal` is aborted. SIGHUP is not handled if stdin is a terminal. */
 export function watchForReload(path: string | null, end: AbortSignal, reload: (cause: ReloadCause) => void): void {
   let timer: NodeJS.Timeout | undefined;
   const onFile = (name: string | null): void => {
@@ -32,10 +32,7 @@ export function watchForReload(path: string | null, end: AbortSignal, reload: (c
   );
 }
 
-/**
- * Watches the directory, because a file that is replaced gets a new inode. Returns null if the system has no watches
- * left; SIGHUP still works then.
- */
+/** Watches the file's directory instead of the file, because a watch on a file ends when an editor replaces it with a new inode. Returns null if the system has no watches left; SIGHUP still works then. */
 function watchFolder(folder: string, onFile: (name: string | null) => void): FSWatcher | null {
   try {
     const watcher = watch(folder, { persistent: false }, (_event, name) => onFile(name));

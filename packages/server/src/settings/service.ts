@@ -12,7 +12,7 @@ import type { EtcdStoreOptions } from '../store/etcd/store.ts';
 import { settingsFromEnvironment } from './environment.ts';
 import { readConfigFile, readReferencedFile } from './file.ts';
 
-/** An etcd node gets the lease duration divided by this number to respond before the next node is tried. */
+/** The timeout of a request to one etcd node is `failover.leaseMs` divided by this number. After that time the next node is tried. */
 const ATTEMPTS_PER_LEASE = 2;
 
 const path = z.string('must be a path').min(1, 'must not be empty');
@@ -65,7 +65,7 @@ export interface TlsFiles {
   readonly key: string;
 }
 
-/** The PEM files for connecting to etcd. Without a client certificate, etcd uses a password or no authentication. */
+/** The PEM files for connecting to etcd. `cert` and `key` are null if etcd uses password authentication or none. */
 export interface EtcdTlsFiles {
   readonly ca: string;
   readonly cert: string | null;
@@ -87,12 +87,13 @@ export interface ServiceSettings {
   readonly machineTls: TlsFiles | null;
   /** TLS for the API: `machine` uses the certificate of `machineTls`, and `off` is plain HTTP. */
   readonly httpTls: 'off' | 'machine';
-  /** A router that cannot confirm its view of the cluster for this long stops serving `strong` reads. */
+  /** A router stops serving `strong` reads if the store has not confirmed the router's copy of the cluster state for this long. */
   readonly viewTtlMs: number;
   readonly priority: number;
   readonly nofailover: boolean;
   readonly nosync: boolean;
   readonly applyDelayMs: number;
+  /** The member that this cascading replica streams from. Null to stream from the primary. */
   readonly follows: string | null;
   readonly zone: string | null;
   readonly readWeight: number;

@@ -34,7 +34,7 @@ export class ClusterView {
     sampleLag(this.#lag, this.#store.current.state.rule, report, atMs);
   }
 
-  /** Marks the member's last report as no longer backed by a running agent. */
+  /** Records that the member's agent has exited, so that its last report no longer counts as current. */
   recordAgentExit(id: MemberId): void {
     const entry = this.#latest.get(id);
     if (entry) this.#latest.set(id, { ...entry, agentEnded: true });
@@ -57,7 +57,7 @@ export class ClusterView {
     return new Map(recent.map(([id, { report }]) => [id, report]));
   }
 
-  /** The topology shows only that a switchover is draining, not its deadline, which each router tracks itself. */
+  /** Builds the topology for display. A pending operator request (the intent) is passed with a dummy deadline, because only the routers use the deadline of a drain, and each tracks it itself. */
   topology(): Topology {
     const { state } = this.#store.current;
     return buildTopology(state, this.reports(), state.intent ? { intentId: state.intent.id, untilMs: 0 } : null);

@@ -24,7 +24,7 @@ export class EventLog {
   /** True if the file may end in a partial line, after a crash or a full disk. */
   #endsMidLine: boolean;
 
-  /** `share` receives every local event, to forward it to the logs of other machines. */
+  /** `broadcast` receives every local event, to forward it to the logs of other machines. */
   constructor(path: string, share: (event: EventDraft) => void = () => undefined) {
     this.#share = share;
     const text = readOrEmpty(path);
@@ -39,7 +39,7 @@ export class EventLog {
     return this.appendRemote(draft);
   }
 
-  /** Appends an event without sharing it. Used for events that come from other machines. */
+  /** Appends an event without broadcasting it. Called directly for events that come from other machines. */
   appendRemote(draft: EventDraft): ClusterEvent {
     const event: ClusterEvent = { id: this.#nextId++, ...draft };
     this.#ring.push(event);
@@ -55,6 +55,7 @@ export class EventLog {
       this.append(event);
   }
 
+  /** Returns the events whose ID is greater than `id`, oldest first. If there are more than `limit`, returns the newest ones. */
   after(id: number, limit: number): readonly ClusterEvent[] {
     const later = this.#ring.filter(event => event.id > id);
     return later.slice(Math.max(0, later.length - limit));

@@ -10,7 +10,7 @@ import type { Endpoint } from '../postgres/client/connection.ts';
 import { readServerLoad, type ServerLoad } from '../postgres/instance/server-load.ts';
 import type { EtcdNodeStatus } from '../store/etcd/nodes.ts';
 
-/** Concurrent scrapers share one result, because computing a database's size reads from disk. */
+/** Requests within this time share one measurement, because computing the size of a database reads from disk. */
 const CACHE_TTL_MS = 10_000;
 
 /** Access to what a cluster depends on besides its PostgreSQL servers. */
@@ -66,7 +66,7 @@ export class ClusterLoadCache {
   }
 }
 
-/** Returns null if the file is missing or is not a certificate. The code that uses the file reports that. */
+/** Returns null if the file is missing or is not a certificate. Such errors are reported by the code that loads the certificate. */
 async function readCertificateExpiry(path: string): Promise<CertificateExpiry | null> {
   try {
     return { file: basename(path), endsAtMs: Date.parse(new X509Certificate(await readFile(path)).validTo) };

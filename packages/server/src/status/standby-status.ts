@@ -1,4 +1,4 @@
-// The parts of the status document that are specific to a standby cluster: its source, its lag and its verdict.
+// The parts of the status document that are specific to a standby cluster: its source, its lag and its overall health (the `verdict` field). The source is the cluster that it replicates from, and its leader is the member that connects to the source.
 
 import {
   formatSourceAddress,
@@ -74,10 +74,7 @@ export function computeStandbyVerdict(
   return members.every(member => isRunningReplica(member) && streams(member)) ? 'healthy' : 'degraded';
 }
 
-/**
- * Returns true if all members run and the leader only lacks its source. Waiting longer would not help, and the operator
- * may need to promote the cluster.
- */
+/** Returns true if all members are running and the only problem is that the leader cannot reach the source. A command that waits for a healthy cluster stops waiting then, because the source may be lost and the operator may need to promote the cluster. */
 export function isStandbyWithoutSource({ standby, members, alarms }: StatusDocument): boolean {
   if (!standby || standby.streamsFrom !== null || !alarms.some(({ code }) => code === 'source-unreachable'))
     return false;
@@ -108,10 +105,7 @@ export function formatStandbySummary(
   return `Standby of ${source}: ${leader} is the standby leader and ${state}${lag}; writes go to the source${problems}.`;
 }
 
-/**
- * Samples the newest WAL position, of the primary or of a standby cluster's source, so that lag can be expressed as
- * time.
- */
+/** If the report is from the primary or the standby leader, records the newest WAL position (of the primary, or of a standby cluster's source) with its time. These samples allow a lag in bytes to be expressed in milliseconds. */
 export function sampleLag(
   clock: LagTracker,
   rule: ReplicationRule | null,

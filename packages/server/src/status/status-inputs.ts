@@ -45,10 +45,7 @@ export interface StatusInputs {
   readonly storeContact: { readonly member: MemberId; readonly sinceContactMs: number } | null;
 }
 
-/**
- * Returns the lag of a position as of the time of the member's report, so that later writes on the primary do not count
- * against it.
- */
+/** Returns how many milliseconds `position` was behind the primary when `reporter` sent its latest report. Writes on the primary after that report therefore do not count as lag. */
 export function lagMs(inputs: StatusInputs, reporter: MemberId, position: Lsn): number {
   return inputs.lag.lagMs(position, inputs.nowMs - (inputs.reports.get(reporter)?.ageMs ?? 0));
 }

@@ -1,5 +1,6 @@
-// Computes the status document of `understudy status` and the API from the cluster state and the members' reports. All
-// functions are pure.
+// Computes the status document of `understudy status` and the API from the cluster state and the members' reports. All functions are pure.
+//
+// The document's `verdict` is the cluster's overall health. The state's `rule` records the current primary, its election term and its cohort (the synchronous standbys).
 
 import {
   type ClusterState,
@@ -67,10 +68,7 @@ function memberAlarms({ reports }: StatusInputs, member: MemberId): StatusDocume
   ];
 }
 
-/**
- * True if this member has lost contact with etcd. Its information about other members is then stale, and it cannot take
- * part in an election.
- */
+/** Returns true if this member has lost contact with etcd. The member's information about the others is then stale, and it cannot take part in an election. */
 function hasLostStore({ storeContact, unreachableMs: limitMs }: StatusInputs): boolean {
   return storeContact !== null && storeContact.sinceContactMs > limitMs;
 }
@@ -92,10 +90,7 @@ function computeVerdict(inputs: StatusInputs, members: readonly MemberStatus[]):
   return complete && (!wantsProtection || (state.rule?.acks ?? 0) > 0) ? 'healthy' : 'degraded';
 }
 
-/**
- * A replica that is not a synchronous standby must at least be streaming, because a running server may not be receiving
- * any WAL.
- */
+/** Returns true if the member is running and doing its job. A replica that should be a synchronous standby must be in the cohort. Any other replica must be streaming (or be a delayed replica that is waiting to replay), because a running server may not be receiving any WAL. */
 function isMemberHealthy({ state, reports }: StatusInputs, member: MemberStatus): boolean {
   if (reports.get(member.id)?.report.diskFullForMs !== undefined) return false;
   if (member.role === 'primary') return member.state === 'running';
@@ -190,7 +185,7 @@ function startupProgress({ operation, server }: MemberReport): Pick<MemberStatus
   return server.kind === 'starting' && server.replaying !== undefined ? { replaying: server.replaying } : {};
 }
 
-/** Returns the running version, and what a restart would change. */
+/** Returns the running version and what a restart would change: the installed version and the settings that are pending a restart. */
 function restartStatus(
   report: MemberReport | undefined,
 ): Pick<MemberStatus, 'version' | 'installedVersion' | 'pendingRestart'> {

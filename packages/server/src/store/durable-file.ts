@@ -1,4 +1,4 @@
-// Crash-safe replacement of small files, such as the cluster state and a member's promise.
+// Crash-safe replacement of small files, such as the cluster state and the file that holds a member's election term.
 
 import { closeSync, fsyncSync, openSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
@@ -25,14 +25,12 @@ export function writeFileDurably(path: string, content: string, mode = 0o600): v
   }
 }
 
-/**
- * Creates the file with O_EXCL, because PostgreSQL's system account may be able to plant a symbolic link at that path.
- */
+/** Creates the file with O_EXCL, which does not follow symbolic links. PostgreSQL's system account may be able to write to the directory, and could otherwise redirect this write to another file. */
 function writeTempFile(tempPath: string, content: string, mode: number): void {
   rmSync(tempPath, { force: true, recursive: true });
   const fd = openSync(tempPath, 'wx', mode);
   try {
-    // On a full disk, `writeSync` would write only part of the data without failing.
+    // `writeFileSync` writes everything or throws. A single `writeSync` could write only part of the data on a full disk, without failing.
     writeFileSync(fd, content);
     fsyncSync(fd);
   } finally {

@@ -18,10 +18,7 @@ export function serveStore(store: Store, link: IpcLink): () => void {
   return stopWatching;
 }
 
-/**
- * Forwards updates with one batch in flight at a time. For a process that does not read, because it is stopped or too
- * busy, only the latest state and one report per member are buffered.
- */
+/** Forwards updates to the other process, with one batch in flight at a time. If that process stops reading, because it is suspended or too busy, only the latest state and the latest report of each member are buffered. */
 class UpdateForwarder implements StoreListener {
   readonly #link: IpcLink;
   readonly #reports = new Map<MemberId, MemberReport>();

@@ -11,10 +11,7 @@ import { buildFailoverSpans, buildSampleSpans, type TraceIdGenerator } from './s
 export interface TraceOptions {
   readonly settings: TraceSettings;
   readonly version: string;
-  /**
-   * The local member in a multi-machine cluster, where only the new primary exports a failover's trace. Null on a
-   * single machine.
-   */
+  /** The ID of the local member in a multi-machine cluster. Every machine sees each failover, so only the machine of the new primary exports its trace. Null in a single-machine cluster. */
   readonly member: MemberId | null;
   readonly warn: (message: string) => void;
 }

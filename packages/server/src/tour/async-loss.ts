@@ -5,10 +5,7 @@ import { memberUrl, withClient } from './connections.ts';
 import { TrackedWriter, type WriterResult, whileWriting } from './tracked-writer.ts';
 
 const TIMEOUT_MS = 120_000;
-/**
- * The number of acknowledged writes to wait for in each phase: before the WAL stops, after it stops, and on the new
- * primary.
- */
+/** The number of acknowledged writes to wait for in each phase: before the primary stops sending WAL, after it stops, and on the new primary. */
 const WRITES = 20;
 
 /**
@@ -66,7 +63,7 @@ async function isolateAndKill(
   for (const pid of senders) signal(pid, 'SIGSTOP');
   try {
     await action();
-    // Kill the postmaster first, because it would restart the server if one of its children were killed.
+    // Kill the postmaster first. If a walsender were killed first, the postmaster would treat that as a crash and restart the server.
     for (const pid of [...(postmasterPid === null ? [] : [postmasterPid]), ...senders]) signal(pid, 'SIGKILL');
   } finally {
     for (const pid of senders) signal(pid, 'SIGCONT');

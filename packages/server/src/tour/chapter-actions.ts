@@ -117,7 +117,7 @@ async function lag({ facade, report }: ChapterContext): Promise<void> {
   await withReplayDelay(facade, replica.id, async () => {
     const lagging = await withClient(facade.url('router'), async client => {
       const comments = `insert into ${TOUR_SCHEMA}.comments(post, words) select 1, repeat('x', 500) from generate_series`;
-      // Only commit records are delayed, so the first commit holds back the many rows behind it.
+      // recovery_min_apply_delay delays only commit records. Commit one row first, so that replay pauses at that commit and the WAL of the bulk insert queues up behind it.
       await client.query(`${comments}(1, 1)`);
       await client.query(`${comments}(1, ${BULK_ROWS})`);
       return waitFor('a replica that lags', RECOVERY_TIMEOUT_MS, async () => {
@@ -246,7 +246,7 @@ function reportPhases({ facade, report }: ChapterContext, term: number): void {
 async function comeBack({ facade, report }: ChapterContext): Promise<void> {
   const { history } = facade.state();
   const leader = history.at(-1)?.primary;
-  // A repeated election leaves several terms with the same primary.
+  // The history has one record per term (one election). The current primary may have been re-elected, so search back to the last term that had a different primary.
   const beforeLeader = history.findLastIndex(({ primary }) => primary !== leader);
   const former = history[beforeLeader]?.primary;
   const last = history[beforeLeader + 1];

@@ -13,7 +13,7 @@ export interface ChapterContext {
   report(label: string, value: string): void;
 }
 
-/** Polls until `probe` returns a value other than null. Throws `timed-out`. */
+/** Polls until `probe` returns a value other than null. Throws `timed-out` after `limitMs`, with `what` as the description of the awaited condition. */
 export async function waitFor<T>(what: string, limitMs: number, probe: () => Promise<T | null> | T | null): Promise<T> {
   const end = performance.now() + limitMs;
   for (;;) {

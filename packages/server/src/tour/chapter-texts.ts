@@ -4,7 +4,9 @@
 export interface ChapterText {
   readonly id: ChapterId;
   readonly title: string;
+  /** The concept that the chapter teaches. */
   readonly idea: string;
+  /** Describes what the chapter does to the cluster. */
   readonly doing: string;
   readonly question: string;
   /** The possible answers to the question. */

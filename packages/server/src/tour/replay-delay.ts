@@ -18,7 +18,7 @@ export async function withReplayDelay(facade: ClusterFacade, id: string, action:
     try {
       await setDelay(client);
       const keeper = keepDelay(client, () => isOver);
-      // The error is rethrown below, after `action` has finished.
+      // Prevent an unhandled rejection while `action` runs. An error of the loop is still thrown below, once `action` has finished.
       keeper.catch(() => undefined);
       await action().finally(() => {
         isOver = true;
@@ -36,10 +36,7 @@ async function setDelay(client: pg.Client): Promise<void> {
   await client.query('select pg_reload_conf()');
 }
 
-/**
- * Sets the delay again whenever it disappears. The member's agent removes unknown overrides (`removeOverrides`) within
- * seconds, which on a slow machine is before the chapter has observed anything.
- */
+/** Sets the delay again whenever it disappears. The member's agent resets this ALTER SYSTEM setting within seconds (`removeOverrides`), and on a slow machine that can happen before the chapter has observed any lag. */
 async function keepDelay(client: pg.Client, isOver: () => boolean): Promise<void> {
   while (!isOver()) {
     await pause(POLL_INTERVAL_MS);

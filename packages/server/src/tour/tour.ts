@@ -9,7 +9,7 @@ import { BlogWorkload } from './blog-workload.ts';
 import { CHAPTER_ACTIONS } from './chapter-actions.ts';
 import { CHAPTER_IDS, CHAPTER_TEXTS, type ChapterId } from './chapter-texts.ts';
 
-/** A chapter reports about a dozen results. The limit keeps a faulty one from exhausting memory. */
+/** A chapter reports about a dozen measurements. The limit keeps a faulty chapter from exhausting memory. */
 const MAX_FINDINGS = 100;
 
 interface ChapterRun {
@@ -21,7 +21,7 @@ interface ChapterRun {
 /** The guided tour of a running cluster: a small real workload, and chapters that the user plays one at a time. */
 export class Tour implements TourController {
   readonly #facade: ClusterFacade;
-  /** Chapters kill processes by PID, so the tour needs all members on this machine. */
+  /** `here` if all members run on this machine. The tour requires that, because chapters kill processes by PID. */
   readonly #placement: 'here' | 'elsewhere';
   readonly #runs = new Map<ChapterId, ChapterRun>();
   #state: TourDocument['state'] = 'off';

@@ -11,7 +11,7 @@ const RECONNECT_MS = 20;
 
 export interface WriterResult {
   readonly acknowledged: number;
-  /** Writes that were acknowledged but are missing. */
+  /** Writes that were acknowledged but are missing on the current primary. */
   readonly lost: number;
   /** Statements that failed. The client cannot know their outcome, so they count as neither acknowledged nor lost. */
   readonly errors: number;

@@ -8,10 +8,7 @@ import { queryLastRoute, withClient } from './connections.ts';
 
 const READERS = 8;
 const READS_PER_WRITE = 100;
-/**
- * The warm-up is a count rather than a duration. On a busy machine, logins and cold caches would otherwise distort the
- * first measurement.
- */
+/** The number of reads that each client runs before the measurement starts. A fixed warm-up time could be too short on a busy machine, and logins and cold caches would then distort the first measurement. */
 const WARM_UP_READS = 100;
 const MEASURED_MS = 1000;
 
@@ -67,7 +64,7 @@ async function measureCrowd(url: string, route: 'primary' | 'auto'): Promise<Tal
     await client.query(WRITE);
     for (let reads = 1; performance.now() < untilMs; reads++) {
       await client.query(READ);
-      // Ask for the route, because the router's counters arrive in batches and include the blog's other readers.
+      // Ask the router which server ran this read. The router's counters cannot be used, because they are reported in batches and include the blog's other readers.
       const [member = ''] = (await queryLastRoute(client)).split(':');
       if (reads === WARM_UP_READS && --coldClients === 0) untilMs = performance.now() + MEASURED_MS;
       if (coldClients > 0 || performance.now() > untilMs) continue;

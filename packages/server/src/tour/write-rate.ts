@@ -6,10 +6,7 @@ import { waitFor } from './chapter-context.ts';
 import { TrackedWriter, whileWriting } from './tracked-writer.ts';
 
 export const WRITER_COUNT = 4;
-/**
- * New connections and a cold cache are slower. After the warm-up the best sample counts, since other load on the
- * machine can only lower the rate.
- */
+/** Writes are slower on new connections and with a cold cache, so the measurement starts after this warm-up. The best of several samples is then used, because other load on the machine can only lower the rate. */
 const WARM_UP_MS = 2000;
 const SAMPLES = 4;
 const MEASURED_MS = 1000;

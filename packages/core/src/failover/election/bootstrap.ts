@@ -1,5 +1,4 @@
-// Bootstraps a new cluster, which has no replication rule yet. One member claims the task in the store, runs initdb
-// (unless it already has data), and records itself as the first primary. The other members then clone it.
+// Bootstraps a new cluster, whose state has no `rule` (the record of the primary and its synchronous standbys) yet. One member claims the task by proposing a term (an election number) in the store, runs initdb unless it already has data, and records itself as the first primary. The other members then clone it.
 
 import type { ClusterState, MemberId, MemberReport, ReplicationRule } from '../../cluster/index.ts';
 import type { Decision } from '../model/action.ts';
@@ -16,10 +15,7 @@ import {
   updateClusterState,
 } from '../model/view-queries.ts';
 
-/**
- * Returns this member's next bootstrap step. Does nothing if the view is stale, because two members could then create
- * data directories that can never replicate from each other.
- */
+/** Returns this member's next bootstrap step. Does nothing if the agent has not synchronized with the store recently: acting on an outdated state, two members could both run initdb, and their data directories could never replicate from each other. */
 export function bootstrapCluster(view: AgentView, nowMs: number): readonly Decision[] {
   const report = getOwnReport(view);
   const { state } = view;

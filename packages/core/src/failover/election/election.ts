@@ -1,29 +1,20 @@
-// The election of a new primary. It guarantees that the winner has every acknowledged commit, and that the old primary
-// can acknowledge no more.
+// The election of a new primary. It guarantees that the winner has every acknowledged commit, and that the old primary can acknowledge no more. As in Raft, each election starts a new numbered term. Its result is the term's rule: the primary, its timeline, and its cohort (the synchronous standbys), of which `acks` must flush each commit.
 //
-// There is no coordinator, and members exchange no messages. Each agent reads the cluster state and the members'
-// reports from the store, and any agent may take the next step:
+// There is no coordinator, and members exchange no messages. Each agent reads the cluster state and the members' reports from the store, and any agent may take the next step:
 //
 // 1. Propose. A member that suspects the primary raises the term by compare-and-swap (`triggers.ts`).
-// 2. Promise. Every member that sees the new term durably promises to reject WAL from older terms. The old primary, if
-//    it sees the term, is fenced (`fencing.ts`).
+// 2. Promise. Every member that sees the new term durably promises to reject WAL from older terms. The old primary is
+//    fenced (killed) by its agent, if that agent sees the term (`fencing.ts`).
 // 3. Vote. Each member stops streaming and reports where its WAL ends. That report is its vote (`votes.ts`). Unlike in
 //    Raft, a vote names no candidate.
-// 4. Elect. Once the voters form a quorum, the voter with the most advanced WAL wins. An agent writes the new rule
-//    (primary, cohort and timeline) by compare-and-swap, so a term has at most one winner.
-// 5. Establish. The winner is promoted. Routers use it only after `acks` members of its cohort have flushed the
-//    promotion point (`primary/running-primary.ts`).
+// 4. Elect. Once the voters form a quorum, the voter with the most advanced WAL wins. An agent writes the new rule by
+//    compare-and-swap, so a term has at most one winner.
+// 5. Establish. The winner is promoted. The term is established, and routers use the new primary, only after `acks`
+//    members of its cohort have flushed the WAL up to the promotion (`primary/running-primary.ts`).
 //
-// Safety follows from quorum intersection. A commit is acknowledged once `acks` members of the cohort (the synchronous
-// standbys) have flushed it, and a quorum is either the old primary itself or `cohort.length - acks + 1` members of the
-// cohort. With a cohort of {B, C} and `acks` 1, for example, both B and C must vote. So at least one voter has each
-// acknowledged commit, and too few replicas remain for the old primary to get another acknowledgement, even if it is
-// partitioned and still running. Until a term is established its cohort may lack older commits, so the next election
-// must also have a quorum under the preceding rules (`hasElectionQuorum`).
+// Safety follows from quorum intersection. A quorum is either the old primary itself or `cohort.length - acks + 1` members of the cohort. With a cohort of {B, C} and `acks` 1, for example, both B and C must vote. At least one voter therefore has each acknowledged commit, and too few replicas remain for the old primary to get another acknowledgement, even if it is partitioned and still running. Until a term is established its cohort may lack older commits, so the next election must also have a quorum under the preceding rules (`hasElectionQuorum`).
 //
-// This argument does not depend on clocks; timeouts only decide when an election starts and how long it waits for more
-// votes. The exception is an election without a quorum, which `async` durability or `--accept-data-loss` allows. It
-// waits for the old primary's lease to expire, and records how much WAL was lost.
+// This argument does not depend on clocks; timeouts only decide when an election starts and how long it waits for more votes. The exception is an election without a quorum, which `async` durability or `--accept-data-loss` allows. Such an election waits for the old primary's lease to expire, and records how much WAL was lost.
 
 import type {
   ClusterState,
@@ -64,10 +55,7 @@ export function participateInElection(view: AgentView, rule: ReplicationRule, no
   return [...concludeElection(view, rule, nowMs), ...prepareVote(view, rule, nowMs)];
 }
 
-/**
- * Brings the local server into a state in which it can vote: an isolated replica whose end of WAL is certain. The
- * member's next report then serves as its vote.
- */
+/** Brings the local server into a state in which it can vote: a replica that is isolated (has no upstream) and knows where its WAL ends. The member's next report then serves as its vote. */
 function prepareVote(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
   const server = getOwnReport(view)?.server;
   const term = getHighestTerm(view.state);
@@ -88,9 +76,7 @@ function prepareVote(view: AgentView, rule: ReplicationRule, nowMs: number): rea
       ),
     ];
   if (server?.kind !== 'stopped' || !isRepairDue(view, nowMs)) return [];
-  // Delay the start in two cases. A cleanly stopped server has already voted, and starting it would withdraw that vote
-  // for a while. A crashed primary whose replicas can elect without it would only compete with them for CPU, and its
-  // agent would be too busy to conclude the election that it proposed.
+  // Delay the start in two cases. A cleanly stopped server already counts as a vote, and would not count while it is starting. And if this is the crashed primary and its replicas can elect without it, its crash recovery would compete with them for CPU, and would keep this agent too busy to conclude the election.
   const isBeingReplaced =
     rule.primary === view.self && !isStalledTermRetry(view) && canReplacePrimary(view, rule, nowMs);
   const canDelayStart = (server.cleanShutdown && !server.crashed) || isBeingReplaced;
@@ -123,16 +109,12 @@ function concludeElection(view: AgentView, rule: ReplicationRule, nowMs: number)
   if (outcome.kind === 'barred') return [raiseAlarm('only-nofailover-holds-data', { member: outcome.id, term })];
   const missing = Object.keys(view.state.members).filter(id => !votes.some(vote => vote.id === id));
   const inputs = { term, missing: missing.join(', ') };
-  // A member that is merely slow or still starting may have the newest commits, so do not suggest accepting data loss.
+  // Suggest accepting data loss only if a missing member seems to be gone for good. A member that is merely slow or still starting may yet vote with the newest commits.
   if (!missing.some(id => isMemberLost(view, id))) return [raiseAlarm('election-waits', inputs)];
   return [raiseAlarm(rule.acks === 0 ? 'needs-accept-data-loss' : 'election-needs-members', inputs)];
 }
 
-/**
- * Returns true if the election should wait although it has a winner. It waits briefly for live replicas that have not
- * voted, because they will form the new cohort. It waits longer for a primary that stepped down only to get a different
- * cohort, because its recent WAL would be discarded under another primary.
- */
+/** Returns true if the election should wait although it has a winner. It waits briefly for live replicas that have not voted, because only voters join the new cohort at once. It waits longer for a primary that stepped down only to get a different cohort: if another member won, that primary's most recent WAL would be discarded. */
 function shouldWaitForMoreVotes(
   view: AgentView,
   rule: ReplicationRule,
@@ -157,10 +139,7 @@ function shouldWaitForMoreVotes(
   );
 }
 
-/**
- * Elections do not wait for a member that can do neither, such as a delayed replica, which may not know its end of WAL
- * until it has replayed everything.
- */
+/** Elections do not wait for a member that can be neither the primary nor a synchronous standby. A delayed replica, for example, may not know where its WAL ends until it has replayed all of it. */
 function canLeadOrAcknowledge(spec: MemberSpec | undefined): boolean {
   return canBecomePrimary(spec) || canJoinCohort(spec);
 }
@@ -190,8 +169,9 @@ type ElectionOutcome =
   | { readonly kind: 'none' };
 
 /**
- * Chooses the voter with the most advanced WAL from a set of voters that forms a quorum. The old primary (unless its
- * term merely stalled) and unelectable members are left out if the others form a quorum without them.
+ * Chooses the voter with the most advanced WAL from a set of voters that forms a quorum. Unelectable members are left out of the set if the other voters form a quorum without them. So is the old primary, unless the election only retries a term that could not be established.
+ *
+ * The outcome is `unelectable` if there is a quorum, but no winner because the most advanced WAL is on a member that may not be promoted.
  */
 function chooseWinner(view: AgentView, rule: ReplicationRule, votes: readonly Vote[], nowMs: number): ElectionOutcome {
   const electable = votes.filter(vote => canBecomePrimary(view.state.members[vote.id]));
@@ -228,11 +208,7 @@ function breakTie(view: AgentView, best: readonly Vote[]): Vote | null {
   return best.toSorted((a, b) => rank(b.id) - rank(a.id) || (a.id < b.id ? -1 : 1))[0] ?? null;
 }
 
-/**
- * Chooses a winner without a quorum, if the loss is within the limit of `async` durability or an operator has accepted
- * it. Unless the old primary has voted, this waits until its lease has expired and it must have fenced itself. Returns
- * null if there is no such winner yet.
- */
+/** Chooses a winner without a quorum, if the loss is within the limit of `async` durability or an operator has accepted it. Unless the old primary has voted, this waits until its lease has expired, by which time its agent must have fenced it. Returns null if there is no such winner yet. */
 function chooseWinnerWithLoss(
   view: AgentView,
   rule: ReplicationRule,
@@ -329,10 +305,7 @@ function buildNextRule(view: AgentView, rule: ReplicationRule, winner: Vote, vot
   };
 }
 
-/**
- * Returns the new term's cohort: the running voters that can follow the winner without a rewind. A member that needs a
- * rewind would delay establishing the term.
- */
+/** Returns the new term's cohort: the running voters that can follow the winner without a rewind. A member that needs a rewind would delay establishing the term. If there is no such voter and `whenAlone` is `block`, all eligible members form the cohort, so that commits wait for one of them to return. */
 function chooseInitialCohort(
   view: AgentView,
   winner: Vote,

@@ -1,5 +1,6 @@
-// The safety actions that take priority over everything else and need no agreement: promising a newly proposed term,
-// and fencing a server that must not keep running.
+// The two safety actions that take priority over everything else and need no agreement from other members. When a new term (election epoch) is proposed, the member promises it: it records on disk that it will reject WAL from primaries of older terms. And a server that must not keep running is fenced (killed).
+//
+// The `rule` in the cluster state names the current primary, and `rule.acks` is the number of replicas that must acknowledge each commit.
 
 import type { ReplicationRule } from '../../cluster/index.ts';
 import type { Decision } from '../model/action.ts';
@@ -71,7 +72,7 @@ function checkHungReplica(view: AgentView, rule: ReplicationRule, forMs: number)
   return forMs >= timeoutMs ? `This replica has not answered for ${Math.round(forMs)} ms.` : null;
 }
 
-/** A running primary is fenced unless it holds the newest term. The mere proposal of a newer term is enough. */
+/** Returns the reason to fence a running primary that is not the primary of the highest term, or null if it is. The mere proposal of a higher term is enough. */
 function checkStalePrimary(view: AgentView, rule: ReplicationRule): string | null {
   const newest = Math.max(getHighestTerm(view.state), view.local.promisedTerm);
   if (newest > rule.term) return `Term ${newest} was proposed: the primary of term ${rule.term} steps down.`;
@@ -80,17 +81,14 @@ function checkStalePrimary(view: AgentView, rule: ReplicationRule): string | nul
     : `Member ${rule.primary} leads term ${rule.term}: this primary belongs to an older term.`;
 }
 
-/** With `acks` 0, only the lease prevents split brain, so the primary is fenced when it expires. */
+/** With `acks` 0 a primary commits without any replica, so only its lease prevents split brain. Returns the reason to fence it if the lease has expired, or null. */
 function checkLeaseExpired(view: AgentView, rule: ReplicationRule, nowMs: number): string | null {
   return isLeaseValid(view, rule, nowMs)
     ? null
     : `The lease expired, and no replica acknowledges the commits of this primary (acks 0).`;
 }
 
-/**
- * Returns true if the primary needs no lease or its lease has not expired. A lease is needed only with `acks` 0 and
- * when other members exist. It counts from the time at which the renewal was sent.
- */
+/** Returns true if the primary needs no lease or its lease has not expired. A lease is needed only with `acks` 0 and when other members exist. The lease runs from the time at which its last renewal was sent to the store. */
 export function isLeaseValid(view: AgentView, rule: ReplicationRule, nowMs: number): boolean {
   if (rule.acks > 0) return true;
   const isOnlyMember = Object.keys(view.state.members).every(id => id === view.self);

@@ -1,5 +1,4 @@
-// Detects a primary that is running and reaches the store, but is partitioned from its replicas, so that its commits
-// cannot be acknowledged.
+// Detects a primary that is running and reaches the store, but is partitioned from its cohort (the synchronous standbys), so that its commits cannot be acknowledged. The `rule` in the cluster state names the primary, the cohort, and the number of acknowledgements that a commit needs (`acks`). Each replica publishes the results of its connection probes in the `sight` field of its report.
 
 import type { MemberId, PeerReachability, ReplicaServer, ReplicationRule } from '../../cluster/index.ts';
 import { lagBytes, maxLsn, parseStreamName } from '../../cluster/index.ts';
@@ -14,24 +13,19 @@ import {
   msSinceLastParticipation,
 } from '../model/view-queries.ts';
 
-/**
- * A replica that lags by more than this would delay commits for longer than the primary takes to continue without
- * replicas.
- */
+/** The most that a replica may lag to count as a synchronous standby for the next primary. With more lag, commits after a failover would wait longer for it to catch up than it takes the current primary to continue without replicas. */
 const MAX_CATCH_UP_BYTES = 16 * 1024 * 1024;
 
 export interface PrimaryPartition {
-  /** How long all of these replicas have received nothing from the primary. */
+  /** The shortest time for which any of `cutOffReplicas` has received nothing from the primary. */
   readonly silentMs: number;
   readonly replicas: readonly MemberId[];
 }
 
 /**
- * Returns the partition if too few cohort members can reach the primary to acknowledge a commit, and every possible
- * successor is reachable by enough replicas. Otherwise returns null.
+ * Returns the partition if too few cohort members can reach the primary to acknowledge a commit, and every possible successor is reachable by enough replicas. Otherwise returns null.
  *
- * Missing messages alone prove little, because a replica with a stalled disk receives none either. The replicas must
- * also have probed the primary and got no response from its machine.
+ * It is not enough that the replicas receive no messages from the primary, because a replica with a stalled disk receives none either. The replicas must also have tried to connect to the primary and got no response from its machine.
  */
 export function detectPartitionedPrimary(
   view: AgentView,
@@ -39,8 +33,7 @@ export function detectPartitionedPrimary(
   nowMs: number,
 ): PrimaryPartition | null {
   if (!rule.established || rule.acks === 0) return null;
-  // On a flapping network, do not fail over again. The primary then handles the loss of its replicas according to
-  // `whenAlone`.
+  // If a partition already caused a recent failover, the network may be flapping, so do not fail over again. The primary then handles the loss of its replicas according to `whenAlone`.
   if (didTermBeginRecently(view, nowMs, trigger => trigger === 'primary-unheard')) return null;
   const replicas = rule.cohort.filter(id => hasLostPrimary(view, rule, id, nowMs));
   // A cohort member that has not reported a partition may still be acknowledging commits.
@@ -53,8 +46,7 @@ function hasLostPrimary(view: AgentView, rule: ReplicationRule, id: MemberId, no
   const replica = getLiveReplica(view, id, nowMs);
   const sight = getReachability(view, id);
   if (replica === null || sight === null || parseStreamName(replica.followsAs ?? '')?.term !== rule.term) return false;
-  // A replica that receives nothing from the store would not vote, and the election could then only choose the same
-  // primary again.
+  // Ignore a replica that receives nothing from the store. It would not see the election and would not vote, and without its vote only the same primary could be elected again.
   if (msSinceLastParticipation(view, id) > view.config.leaseMs) return false;
   return sight.silentMs >= view.config.streamVetoMs && sight.lost.includes(rule.primary);
 }

@@ -5,10 +5,7 @@ import type { FailoverConfig, MemberId, PeerReachability } from '../../cluster/i
 import type { AgentView } from '../model/view.ts';
 import { getMemberReport, isMemberLive, msSinceLastParticipation } from '../model/view-queries.ts';
 
-/**
- * The outcome of one attempt to connect to another member's server. `refused` means that the machine is reachable but
- * no server listens. `untried` means that the attempt failed locally and shows nothing about the peer.
- */
+/** The outcome of one attempt to connect to another member's server. `refused` means that the machine is reachable but no server listens, and `lost` that there was no response at all. `local-error` means that the attempt failed on this machine and shows nothing about the peer. */
 export type PeerProbeOutcome = 'reached' | 'refused' | 'lost' | 'untried';
 
 /** A summary of the successive probes of one member. */
@@ -82,8 +79,7 @@ export function primaryReportOverdueAtMs({ state: { rule }, members, self, confi
 /**
  * Returns the members that this member should probe now: either all others or none.
  *
- * Only replicas probe, and only if commits need acknowledgements. They do so while any replica receives nothing from
- * the primary, while the primary is out of contact with the store, or while its report is overdue.
+ * Only replicas probe, and only if commits need acknowledgements. They do so while any replica receives nothing from the primary, while the primary is out of contact with the store, or while the primary's report is overdue.
  *
  * @param silentMs Time since this replica last received a message from the primary.
  */
@@ -106,8 +102,7 @@ export function selectPeersToProbe(view: AgentView, silentMs: number, nowMs: num
     others.some(missesPrimary)
   )
     return others;
-  // Probe for at most one lease. If it is the store that is down, the primary should not be probed for the whole
-  // outage.
+  // An overdue report causes probes for at most `leaseMs`. Reports also stop when the store is down, and the primary should not be probed for the whole of such an outage.
   const lateMs = nowMs - primaryReportOverdueAtMs(view);
   return lateMs >= 0 && lateMs < view.config.leaseMs ? others : [];
 }

@@ -1,5 +1,6 @@
-// Failure detection: decides when a member starts an election by raising the term. A wrong suspicion costs an
-// unnecessary failover, but never safety, which the election itself guarantees.
+// Failure detection: decides when a member starts an election, which it does by proposing the next term (election epoch). A wrong suspicion causes an unnecessary failover, but cannot lose commits, because the election itself guarantees that.
+//
+// The `rule` in the cluster state names the primary and its cohort (the synchronous standbys), of which `acks` must acknowledge each commit. A term is established once `acks` cohort members have caught up with the newly promoted primary.
 
 import type { ElectionTrigger, ReplicationRule } from '../../cluster/index.ts';
 import { parseStreamName } from '../../cluster/index.ts';
@@ -27,7 +28,7 @@ import { canReplacePrimaryWithLoss } from './election.ts';
 import { detectPartitionedPrimary } from './partitioned-primary.ts';
 import { isPrimaryUnreachable } from './unreachable-primary.ts';
 
-/** Returns the decision to propose the next term, which starts an election. */
+/** Returns the decision to propose the next term, which starts an election. `noticedMs` is how long the failure has been observed, and is for display only. */
 export function raiseTerm(view: AgentView, trigger: ElectionTrigger, noticedMs: number, reason: string): Decision {
   const term = getHighestTerm(view.state) + 1;
   const proposal = { term, by: view.self, trigger, atMs: view.wallMs, noticedMs: Math.round(noticedMs) };
@@ -38,15 +39,12 @@ export function raiseTerm(view: AgentView, trigger: ElectionTrigger, noticedMs: 
 interface PrimaryFailure {
   readonly trigger: ElectionTrigger;
   readonly noticedMs: number;
-  /** Monotonic time from which the members may act on the failure, each in its turn. */
+  /** Monotonic time from which the first member may start an election. The others follow at intervals (see `hasStaggerDelayElapsed`). */
   readonly sinceMs: number;
   readonly reason: string;
 }
 
-/**
- * Runs on every member except the primary. Raises the term if the primary is lost, or has failed without stepping down.
- * Raises an alarm instead if the primary is lost and cannot be replaced.
- */
+/** Runs on every member except the primary. Starts an election if the primary is lost, or has failed without stepping down. Raises an alarm instead if the primary is lost and cannot be replaced. */
 export function monitorPrimary(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
   const failure = detectPrimaryFailure(view, rule, nowMs);
   if (failure === null) return [];
@@ -64,14 +62,13 @@ export function monitorPrimary(view: AgentView, rule: ReplicationRule, nowMs: nu
 
 function detectPrimaryFailure(view: AgentView, rule: ReplicationRule, nowMs: number): PrimaryFailure | null {
   const { config, local } = view;
-  // With `acks` 0, only the lease stops the primary from acknowledging commits, and any report that reached the store
-  // may have renewed it.
+  // With `acks` 0, only the expiry of its lease stops the primary from acknowledging commits. Any report that reached the store may have renewed the lease, so all reports count, even those sent while the primary received no responses.
   const primarySilentMs =
     rule.acks === 0 ? msSinceLastReport(view, rule.primary) : msSinceLastParticipation(view, rule.primary);
   const leaseMs = config.leaseMs + (rule.acks === 0 ? leaseMarginMs(view) : 0);
   if (isPrimaryUnreachable(view, rule, nowMs) && canReplacePrimary(view, rule, nowMs)) {
     const reason = `The primary ${rule.primary} has been silent for ${Math.round(primarySilentMs)} ms, and no replica can connect to it.`;
-    // Skip the stagger delay: the primary still counts as live, and would take the first turn.
+    // Act at once. Members normally take turns at starting an election, but the primary still counts as live here, so the others might wait for its turn to pass.
     return { trigger: 'primary-lost', noticedMs: primarySilentMs, sinceMs: Number.NEGATIVE_INFINITY, reason };
   }
   if (primarySilentMs > leaseMs) {
@@ -87,7 +84,7 @@ function detectPrimaryFailure(view: AgentView, rule: ReplicationRule, nowMs: num
   if (!isMemberLive(view, rule.primary, nowMs)) return null;
   if (getActivePrimary(getMemberReport(view, rule.primary), rule)) return detectPartitionFailure(view, rule, nowMs);
   if (getMemberReport(view, rule.primary)?.server.kind === 'failing' && isInFailoverCooldown(view, nowMs)) return null;
-  // The primary's own agent reacts immediately. The other members step in only if it does not.
+  // The primary's agent is live, but its server is not working as the primary. That agent normally starts an election itself, so the other members step in only after a timeout.
   const sinceMs = Math.max(local.seen.leadingAtMs, local.seen.ruleAtMs, local.startedAtMs) + config.electionTimeoutMs;
   if (nowMs < sinceMs) return null;
   return {
@@ -112,12 +109,9 @@ function detectPartitionFailure(view: AgentView, rule: ReplicationRule, nowMs: n
 }
 
 /**
- * Returns a replica that vetoes the failover, or null. A live replica that recently received a message from this term's
- * primary proves that PostgreSQL is running there, even if the agent is not.
+ * Returns a replica that vetoes the failover, or null. If a live replica recently received a message from this term's primary, PostgreSQL is still running there, even if the primary's agent is not.
  *
- * Two kinds of replica cannot veto. A replica on an older timeline may be streaming from a member that was elected but
- * never promoted. And in a one-way partition, keepalives still arrive from a primary that receives nothing, so once the
- * primary has been absent for `streamVetoMs`, a replica whose probes of it are lost is ignored.
+ * Two kinds of replica cannot veto. The first is a replica on an older timeline, which may be streaming from a member that was elected but never promoted. The second is a replica that cannot connect to the primary, once the primary has been out of contact with the store for `streamVetoMs`. That is a one-way partition, in which keepalives still arrive from a primary that receives nothing.
  */
 function findVetoingReplica(view: AgentView, rule: ReplicationRule, nowMs: number): string | null {
   const isLongAbsent = rule.acks > 0 && msSinceLastParticipation(view, rule.primary) >= view.config.streamVetoMs;
@@ -132,15 +126,13 @@ function findVetoingReplica(view: AgentView, rule: ReplicationRule, nowMs: numbe
   return null;
 }
 
-/** The cap on the backoff for consecutive terms that are not established, as a multiple of the first timeout. */
+/** The timeout for establishing a term doubles with each consecutive failure, up to this multiple of the first timeout. */
 const MAX_STALL_BACKOFF_FACTOR = 16;
 
 /**
- * Raises the term if the primary has failed to establish it in time, so that the next term can have a different cohort.
- * Returns null to keep waiting.
+ * Starts a new election if the current term has not been established in time, so that the next term can have a different cohort. Returns null to keep waiting.
  *
- * If no other replica could join the cohort, the timeout doubles with each consecutive term, because every new term
- * restarts any clone that is in progress.
+ * If no other replica could join the cohort, the timeout doubles with each consecutive term, because every new term restarts any clone that is in progress. With `whenAlone: block`, no election is started in that case.
  */
 export function raiseTermIfStalled(view: AgentView, rule: ReplicationRule, nowMs: number): Decision | null {
   const waitedMs = nowMs - view.local.seen.ruleAtMs;

@@ -1,4 +1,4 @@
-// Detects a primary whose machine has gone down, so that a failover can start before its lease expires.
+// Detects a primary whose machine has gone down, so that a failover can start before its lease expires. The evidence is the replicas' connection probes, which they publish in the `sight` field of their reports.
 
 import type { MemberId, ReplicationRule } from '../../cluster/index.ts';
 import type { AgentView } from '../model/view.ts';
@@ -6,11 +6,9 @@ import { getActivePrimary, getMemberReport, isMemberLive, msSinceLastParticipati
 import { computePeerProbeTimings } from './reachability.ts';
 
 /**
- * Returns true if the primary missed a report during normal operation, and every cohort member has tried and failed to
- * connect to it. A machine that is merely overloaded does not meet this test, because its kernel still accepts
- * connections.
+ * Returns true if the primary missed a report during normal operation, and every member of its cohort (the synchronous standbys) has tried and failed to connect to it. A machine that is merely overloaded does not meet this test, because its kernel still accepts connections.
  *
- * Always false with `acks` 0, where only the lease stops the old primary from acknowledging commits.
+ * Always false if commits need no acknowledgement (`rule.acks` is 0), because only the expiry of its lease then stops the old primary from acknowledging commits.
  */
 export function isPrimaryUnreachable(view: AgentView, rule: ReplicationRule, nowMs: number): boolean {
   if (!rule.established || rule.acks === 0 || view.state.intent !== null) return false;
@@ -24,7 +22,7 @@ export function isPrimaryUnreachable(view: AgentView, rule: ReplicationRule, now
   );
 }
 
-/** Any streaming replica may still reach the primary, including one outside the cohort. */
+/** Returns true if the member is a streaming replica that has not reported a failed probe of the primary. Replicas outside the cohort count too. */
 function mayStillReachPrimary(view: AgentView, id: MemberId, primary: MemberId): boolean {
   const report = getMemberReport(view, id);
   if (report?.server.kind !== 'replica' || !report.server.receiver?.streaming) return false;
@@ -36,8 +34,7 @@ function hasFailedToReachPrimary(view: AgentView, id: MemberId, primary: MemberI
   if (report?.server.kind !== 'replica' || !report.sight) return false;
   const { lost, refused = [], reached, silentMs } = report.sight;
   if (refused.includes(primary)) return !report.server.receiver?.streaming;
-  // A partition that began before the missed report is handled in `partitioned-primary.ts`. A replica that reaches no
-  // member at all may be isolated itself.
+  // The silence must have begun at about the time of the missed report; an older partition is handled in `partitioned-primary.ts`. The replica must also reach at least one other member, or it may be the one that is isolated.
   const coincidesWithMissedReport =
     silentMs >= computePeerProbeTimings(view.config).overdueMs &&
     silentMs <= msSinceLastParticipation(view, primary) + view.config.streamVetoMs;

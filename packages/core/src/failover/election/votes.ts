@@ -1,4 +1,4 @@
-// Derives election votes from member reports, and estimates the data loss of electing a member without a quorum.
+// Derives election votes from member reports, and estimates the data loss of electing a member without a quorum. Each election has a number, its term. A member promises a term by recording on disk that it will reject WAL from the primaries of older terms.
 
 import type { MemberId, MemberReport, ReplicationRule, WalPosition } from '../../cluster/index.ts';
 import { compareWalPositions, findLastCommonLsn, lagBytes, maxLsn } from '../../cluster/index.ts';
@@ -11,10 +11,7 @@ import {
   isMemberLive,
 } from '../model/view-queries.ts';
 
-/**
- * A member's vote in an election. It states that the member no longer acknowledges commits of older terms, and that its
- * WAL ends at `end`.
- */
+/** A member's vote in an election. It states that the member no longer acknowledges commits of older terms, and that its WAL ends at `walEnd`. */
 export interface Vote {
   readonly id: MemberId;
   readonly end: WalPosition;
@@ -27,9 +24,7 @@ export interface Vote {
 /**
  * Returns the vote that a report represents, or null if it is not a vote in `term`.
  *
- * A report is a vote if the member has promised exactly this term, runs no operation that could still promote or
- * connect its server, and is an isolated replica whose end of WAL is certain. A primary that was shut down cleanly
- * votes without being started, because its last record is the shutdown checkpoint.
+ * A report is a vote if the member has promised exactly this term, runs no operation that could still promote or connect its server, and is a replica that has no upstream and knows where its WAL ends. A primary that was shut down cleanly votes without being started, because its WAL is known to end with the shutdown checkpoint.
  */
 export function extractVote(
   report: MemberReport,
@@ -79,10 +74,9 @@ export function findFurthestWalEnd(votes: readonly Vote[]): WalPosition | null {
 }
 
 /**
- * Returns how many bytes of WAL the rule's primary is known to have had beyond `end`.
+ * Returns how many bytes of WAL the old primary (`rule.primary`) is known to have had beyond `walEnd`.
  *
- * Returns null if the primary's position is unknown, if the histories cannot be compared, or if the loss is unbounded:
- * a primary that last reported during a pause keeps running without a lease.
+ * Returns null if the primary's position is unknown or the histories cannot be compared. Also returns null if the primary last reported while the cluster was paused: it is then not fenced when its lease expires, and may have written any amount since.
  */
 export function estimateLossBytes(view: AgentView, rule: ReplicationRule, end: WalPosition): number | null {
   const { server, isPaused } = getMemberReport(view, rule.primary) ?? {};

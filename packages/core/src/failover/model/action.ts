@@ -1,4 +1,4 @@
-// The output of `decide`: the actions that an agent can be asked to execute.
+// The output of `decideNextActions`: the actions that an agent can be asked to execute. Several of them carry a term (the election epoch), and `synchronousNames`, a value for synchronous_standby_names.
 
 import type { ClusterState, Lsn, MemberId, SourceSpec, WalPosition } from '../../cluster/index.ts';
 
@@ -9,16 +9,12 @@ export type AgentAction =
    * state.
    */
   | { readonly kind: 'change-store'; readonly next: ClusterState }
-  /** Persist the promise with fsync. The promise counts as a vote only once the server is also isolated. */
+  /** Record on disk, with fsync, the promise to reject WAL from the primaries of lower terms. The promise counts as a vote only once the server has also stopped streaming. */
   | { readonly kind: 'promise'; readonly term: number }
   | { readonly kind: 'initdb' }
-  /** Start the stopped server as a standby with no upstream, and with synchronous names that no replica can satisfy. */
+  /** Start the stopped server as a standby with no upstream. synchronous_standby_names is set to a value that no replica can satisfy, so that the server cannot acknowledge commits if it is promoted. */
   | { readonly kind: 'start-isolated' }
-  /**
-   * Start the stopped server as the primary of the term that it already holds, without a promotion. If its
-   * configuration has synchronous names of this term, they are kept, because a state change whose outcome this agent
-   * never learned may depend on them. Otherwise `synchronousNames` is set first.
-   */
+  /** Start the stopped server as the primary of its current term, without a promotion. If its configuration already has a synchronous_standby_names of this term, that value is left in place: this agent may have sent the store a change that relies on it, and never learned the outcome. Otherwise `synchronousNames` is set first. */
   | { readonly kind: 'start-primary'; readonly term: number; readonly synchronousNames: string }
   /** Clear primary_conninfo and wait for the walreceiver to exit. */
   | { readonly kind: 'isolate' }
@@ -31,19 +27,13 @@ export type AgentAction =
       readonly applicationName: string;
       readonly slot: string;
     }
-  /**
-   * Promote the server onto the given timeline. Synchronous names that no replica can satisfy stay in force until
-   * `synchronousNames` replaces them.
-   */
+  /** Promote the server onto the given timeline. Until `synchronousNames` is applied, synchronous_standby_names has a value that no replica can satisfy, so no commit is acknowledged. */
   | { readonly kind: 'promote'; readonly term: number; readonly timeline: number; readonly synchronousNames: string }
-  /**
-   * Change synchronous_standby_names on the running primary. When every walsender has loaded the new value, the agent
-   * records the insert LSN in `LocalAgentState.namesInForceSince`.
-   */
+  /** Change synchronous_standby_names on the running primary. When every walsender has loaded the new value, the agent records the insert LSN in `LocalAgentState.appliedSynchronousNames`. */
   | { readonly kind: 'set-synchronous-names'; readonly synchronousNames: string }
-  /** Record the primary's current insert LSN as the barrier that its cohort must flush (`LocalAgentState.open`). */
+  /** Record the primary's current insert LSN in `LocalAgentState.startupBarrier`. The synchronous standbys must flush up to that LSN before clients may use the primary. */
   | { readonly kind: 'begin-confirm'; readonly term: number }
-  /** Report to the routers that this primary's earlier commits can no longer be lost. */
+  /** Report to the routers that this primary's earlier commits can no longer be lost, so that clients may use it. */
   | { readonly kind: 'confirm'; readonly term: number }
   /** Kill the postmaster and all its children with SIGKILL. */
   | { readonly kind: 'fence' }
@@ -59,9 +49,7 @@ export type AgentAction =
       /** The end of this member's WAL. */
       readonly toLsn: Lsn;
     }
-  /**
-   * On the standby leader: ensure its slot on a server of the source, start if necessary, and stream from that server.
-   */
+  /** On the leader of a standby cluster: create its slot on a server of the source cluster if it is missing, start the local server if necessary, and stream from the source server. */
   | {
       readonly kind: 'follow-source';
       readonly host: string;
@@ -70,10 +58,7 @@ export type AgentAction =
       readonly applicationName: string;
       readonly slot: string;
     }
-  /**
-   * On the standby leader: save any WAL after the fork point, then clone the given server of the source. The existing
-   * data is kept until the clone is complete.
-   */
+  /** On the leader of a standby cluster: save any WAL after the fork point, then clone the given server of the source cluster. The existing data is kept until the clone is complete. */
   | {
       readonly kind: 'copy-source';
       readonly host: string;
@@ -88,16 +73,10 @@ export type AgentAction =
       readonly from: MemberId;
       readonly host: string;
       readonly port: number;
-      /**
-       * The primary's timeline history, if it has one. WAL of the old data directory that is not part of this history
-       * is saved first.
-       */
+      /** The primary's timeline and its history; absent on timeline 1. WAL of the old data directory that is not part of this history is saved first. */
       readonly lineage?: Omit<WalPosition, 'lsn'>;
     }
-  /**
-   * Create the physical slots in `ensure` on this member. Other managed slots are dropped only if they are listed in
-   * `drop`.
-   */
+  /** Create those physical slots in `ensure` that this member lacks, and drop the slots in `drop`. Slots in neither list are left alone. */
   | { readonly kind: 'slots'; readonly ensure: readonly string[]; readonly drop: readonly string[] }
   /** Alert the operator. An alarm is logged once, and stays active until its cause is gone. */
   | { readonly kind: 'alarm'; readonly code: string }

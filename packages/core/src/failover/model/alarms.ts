@@ -43,7 +43,7 @@ export type ServerProblemCode =
   | 'tablespace-shared'
   | 'collation-changed';
 
-/** The text of every alarm. An alarm stays active for as long as `decide` keeps returning it. */
+/** The text of every alarm. An alarm stays active for as long as `decideNextActions` keeps returning it. */
 export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
   'foreign-data': {
     sentence: 'The data directory belongs to another cluster (its system identifier differs), so it is not touched.',

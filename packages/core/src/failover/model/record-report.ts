@@ -3,7 +3,7 @@
 import type { MemberReport } from '../../cluster/index.ts';
 import type { ObservedMember } from './view.ts';
 
-/** The receiving agent's own contact with the store. */
+/** The timing of the receiving agent's connection to the store. */
 export interface StoreContact {
   readonly leaseMs: number;
   /**
@@ -16,9 +16,7 @@ export interface StoreContact {
 /**
  * Returns the updated record of a member after its report has arrived.
  *
- * A sender that has had no response from the store for a whole lease does not count as participating: in a one-way
- * partition its reports arrive, but it cannot see an election. The exception is just after this agent's own store
- * outage, which probably affected all members.
+ * In a one-way partition, a member's reports reach the store but it receives nothing back, so it cannot see an election or vote. A sender that has had no response from the store for longer than `leaseMs` therefore does not count as participating. The exception is just after the receiving agent lost the store too, because that outage probably affected all members.
  */
 export function recordMemberReport(
   previous: ObservedMember | undefined,

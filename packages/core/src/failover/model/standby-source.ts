@@ -1,5 +1,4 @@
-// What a member of a standby cluster has observed of its source cluster, and the choice of the source server to stream
-// from.
+// A standby cluster replicates another cluster, its source. This file has the types for a member's observations of the source, and chooses the source server to stream from.
 
 import {
   findLastCommonLsn,
@@ -53,11 +52,7 @@ export function isSameAddress(a: SourceAddress, b: SourceAddress): boolean {
   return a.host === b.host && a.port === b.port;
 }
 
-/**
- * Returns the LSN at which the upstream's history (`ahead`) forks off before the local end of WAL, or null if the local
- * WAL has not diverged. An upstream that is behind on the same timeline, or on an older timeline, is not a fork: it
- * only has to catch up.
- */
+/** Returns the LSN at which the upstream's history forks off before the end of the local WAL, or null if the local WAL has not diverged. An upstream that is behind on the same timeline, or on an older timeline, has not forked: it only has to catch up. */
 export function findForkPoint(end: WalPosition, ahead: WalPosition): Lsn | null {
   if (end.timeline >= ahead.timeline || isAncestor(end, ahead)) return null;
   return findLastCommonLsn(end, ahead);

@@ -1,5 +1,6 @@
-// Small queries on an agent's view that all failover logic shares (liveness, terms, eligibility, backoff), and the
-// constructors of decisions.
+// Small queries on an agent's view that all failover logic shares (liveness, eligibility, backoff), and the constructors of decisions.
+//
+// In the cluster state, `rule` names the primary of the current term (election epoch), its cohort (the synchronous standbys), and the number of acknowledgements that a commit needs (`acks`). `proposal` is the most recently proposed term, and `intent` is a pending operator request.
 
 import type {
   AckRule,
@@ -23,7 +24,7 @@ export function createDecision(action: AgentAction, reason: string, inputs: Deci
   return { action, reason, inputs };
 }
 
-/** Returns the decision to replace the cluster state with `next` by compare-and-swap. */
+/** Returns the decision to replace the cluster state with `nextState` by compare-and-swap. */
 export function updateClusterState(next: ClusterState, reason: string, inputs: Decision['inputs'] = {}): Decision {
   return createDecision({ kind: 'change-store', next }, reason, inputs);
 }
@@ -44,10 +45,7 @@ export function msSinceLastReport(view: AgentView, id: MemberId): number {
   return msSinceSeen(view, id, view.members[id]?.lastSeenAtMs);
 }
 
-/**
- * Like `msSinceLastReport`, but ignores reports from a member that receives no responses from the store. Do not use
- * this for leases: any report that reached the store may still renew one.
- */
+/** Like `msSinceLastReport`, but ignores reports that the member sent while it was receiving no responses from the store. Do not use this to decide that a lease has expired: any report that reached the store may have renewed the lease. */
 export function msSinceLastParticipation(view: AgentView, id: MemberId): number {
   return msSinceSeen(view, id, view.members[id]?.lastParticipatedAtMs ?? view.members[id]?.lastSeenAtMs);
 }
@@ -64,7 +62,7 @@ export function isMemberLive(view: AgentView, id: MemberId, nowMs: number): bool
   return member !== undefined && nowMs - member.lastSeenAtMs <= view.config.leaseMs;
 }
 
-/** A member counts as lost after this many replica timeouts without a report. */
+/** A member counts as lost after this many times `replicaTimeoutMs` without a report. */
 const MEMBER_LOST_TIMEOUTS = 3;
 
 /**
@@ -77,10 +75,7 @@ export function isMemberLost(view: AgentView, id: MemberId): boolean {
   return msSinceLastReport(view, id) >= MEMBER_LOST_TIMEOUTS * view.config.replicaTimeoutMs;
 }
 
-/**
- * Returns the margin for clock drift. Other members wait this much beyond the lease before they assume that a primary
- * with `acks` 0 has fenced itself.
- */
+/** Returns the margin for clock drift. A primary with `acks` 0 is fenced (killed) by its agent when its lease expires, and the other members wait this much longer before they assume that this has happened. */
 export function leaseMarginMs(view: AgentView): number {
   return Math.max(view.config.heartbeatMs, view.config.leaseMs / 4);
 }
@@ -161,10 +156,7 @@ export function listLiveCandidates(view: AgentView, rule: ReplicationRule, nowMs
     .sort();
 }
 
-/**
- * Returns true if an election could succeed without the current primary. A primary must never be fenced for an election
- * that cannot.
- */
+/** Returns true if an election could succeed without the current primary. Check this before starting an election, since that fences the primary. */
 export function canReplacePrimary(view: AgentView, rule: ReplicationRule, nowMs: number): boolean {
   const candidates = listLiveCandidates(view, rule, nowMs);
   return (
@@ -178,10 +170,7 @@ export function hasForeignSystemId(state: ClusterState, report: MemberReport): b
   return state.systemId !== null && report.systemId !== null && report.systemId !== state.systemId;
 }
 
-/**
- * Staggers a step that any agent may take: the first live member (or `first`) acts at `sinceMs`, and each further
- * member one heartbeat later. This only avoids needless races; compare-and-swap makes them harmless anyway.
- */
+/** Staggers a step that any agent may take, and returns true once it is this agent's turn. The first live member by name (or `firstMember`) may act at `sinceMs`, and each further member one heartbeat later. This only avoids needless races; compare-and-swap makes them harmless anyway. */
 export function hasStaggerDelayElapsed(
   view: AgentView,
   sinceMs: number,
@@ -195,7 +184,7 @@ export function hasStaggerDelayElapsed(
   return nowMs - sinceMs >= rank * view.config.heartbeatMs;
 }
 
-/** Returns true if the next repair attempt may start. Attempts use exponential backoff, capped at 30 seconds. */
+/** Returns true if the next attempt at a repair (a start, rewind or clone) may begin. Attempts use exponential backoff, capped at 30 seconds. */
 export function isRepairDue(view: AgentView, nowMs: number): boolean {
   const { attempts, lastAtMs } = view.local.repair;
   if (attempts === 0) return true;

@@ -1,4 +1,6 @@
-// The input of `decide`: everything that one agent knows about the cluster and about its own server.
+// The input of `decideNextActions`: all the data that one agent has about the cluster and about its local server.
+//
+// In the cluster state, `rule` names the primary of the current term (election epoch), its cohort (the synchronous standbys), and the number of acknowledgements that a commit needs (`acks`). `proposal` is the most recently proposed term, and `intent` is a pending operator request.
 
 import type { ClusterState, FailoverConfig, MemberId, MemberReport } from '../../cluster/index.ts';
 import type { ObservedSourceCluster } from './standby-source.ts';
@@ -6,10 +8,7 @@ import type { ObservedSourceCluster } from './standby-source.ts';
 /** A member's newest report, and when this agent received it. */
 export interface ObservedMember {
   readonly report: MemberReport;
-  /**
-   * Arrival time of the newest report on this agent's monotonic clock, plus any idle delay that it announced. For the
-   * agent's own member, the current time.
-   */
+  /** Arrival time of the newest report on this agent's monotonic clock, plus the delay until the next report if the member announced one because it is idle. For the local member, the current time. */
   readonly lastSeenAtMs: number;
   /**
    * Arrival time of the newest report that was sent while the member was receiving responses from the store. Defaults
@@ -26,13 +25,11 @@ export type RepairFailureCause = 'environment' | 'unknown';
 
 /** The state that only the member's own agent has. */
 export interface LocalAgentState {
-  /** The durable promise, as stored on the member's own disk. */
+  /** The highest term that this member has promised, as stored on its disk. It accepts no WAL from the primary of a lower term. */
   readonly promisedTerm: number;
-  /** True while the agent runs a long operation. `decide` then requests only promises and fencing. */
+  /** True while the agent runs a long operation. The only actions requested then are promising a new term and fencing (killing) the server. */
   readonly busy: boolean;
-  /**
-   * The failed attempts of the current repair, and the monotonic time at which the last one ended. Reset on success.
-   */
+  /** The failed attempts of the current repair (a start, rewind or clone), the monotonic time at which the last attempt ended, and why it failed. Reset on success. */
   readonly repair: { readonly attempts: number; readonly lastAtMs: number; readonly fault: RepairFailureCause };
   /** Monotonic time at which this agent started. Other members are not considered silent for any time before it. */
   readonly startedAtMs: number;
@@ -41,26 +38,16 @@ export interface LocalAgentState {
    * from this time.
    */
   readonly leaseSentAtMs: number;
-  /**
-   * On a primary: the LSN that its cohort must flush before clients may use it in this term. See the `begin-confirm`
-   * and `confirm` actions.
-   */
+  /** On a primary: the insert LSN recorded after it started or was promoted. Its cohort must flush up to that LSN before clients may use it in this term, and `confirmed` is set once that has happened. See the `begin-confirm` and `confirm` actions. */
   readonly open: {
     readonly term: number;
     readonly barrierLsn: bigint;
     readonly confirmed: boolean;
     readonly atWallMs: number;
   } | null;
-  /**
-   * During a cohort change: the synchronous names in force, and the LSN at which they took effect. That LSN is the
-   * barrier for the change.
-   */
+  /** During a cohort change: the value of synchronous_standby_names that all walsenders have loaded, and the LSN at which it took effect. The new cohort must flush up to that LSN before the change is completed in the store. */
   readonly namesInForceSince: { readonly names: string; readonly lsn: bigint } | null;
-  /**
-   * Monotonic times at which this agent first saw the current proposal, rule term and intent (its start time, if they
-   * already existed). `leadingAtMs` is when it last saw a report in which the rule's primary was active
-   * (`getActivePrimary`).
-   */
+  /** Monotonic times at which this agent first saw the current proposal, the term of the current rule, and the current intent. Each is the agent's start time if the item already existed then. `primaryActiveAtMs` is when the agent last saw a report in which the rule's primary was active (`getActivePrimary`). */
   readonly seen: {
     readonly proposalAtMs: number;
     readonly ruleAtMs: number;
@@ -69,16 +56,9 @@ export interface LocalAgentState {
     /** Since when the primary has been active without interruption. Absent if no interruption is known. */
     readonly leadingSinceMs?: number;
   };
-  /**
-   * On a primary: when each replica was last seen streaming in the current term and responding
-   * (pg_stat_replication.reply_time within a few heartbeats). On a replica: when its own walreceiver last streamed in
-   * the current term, under its own ID.
-   */
+  /** On a primary: when each replica was last seen streaming in the current term and responding (pg_stat_replication.reply_time within a few heartbeats). On a replica: the entry for the local member is when its walreceiver last streamed in the current term. */
   readonly streamedAtMs: Readonly<Record<MemberId, number>>;
-  /**
-   * On a cascading replica: when its upstream was last seen streaming in the current term, and since when it has
-   * followed its current source. Both are monotonic times.
-   */
+  /** On a cascading replica: when its configured upstream was last seen streaming in the current term, and since when the replica has followed the member that it follows now. Both are monotonic times. */
   readonly cascade: { readonly upstreamAtMs: number; readonly sinceMs: number };
   /**
    * The highest flush LSN that this term's primary has reported. An asynchronous failover measures its loss against it.
@@ -118,13 +98,11 @@ export interface AgentView {
   readonly members: Readonly<Record<MemberId, ObservedMember>>;
   readonly local: LocalAgentState;
   /**
-   * The monotonic time as of which `state` and `members` are known to be current: when the newest request that proves
-   * this was *sent*.
+   * The monotonic time as of which `state` and `members` are known to be current: the time at which the newest request that the store has confirmed was *sent*.
    *
-   * The silence of other members is measured up to this time, never up to now, so an agent that has lost the store
-   * declares no member dead. Losing the store does not demote a primary, except with `acks` 0.
+   * The silence of other members is measured up to this time rather than up to now, so an agent that has lost the store declares no member dead. Losing the store does not demote a primary, except with `acks` 0.
    */
   readonly storeSyncedAtMs: number;
-  /** Wall-clock time. Used only for records that are displayed. */
+  /** Wall-clock time, for the timestamps in the cluster state. Timeouts use the monotonic clock, except to estimate the age of a term that began before this agent started. */
   readonly wallMs: number;
 }

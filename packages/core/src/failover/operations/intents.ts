@@ -1,5 +1,4 @@
-// Carries out or refuses operator intents: switchover, forced failover and restart. An intent stays in the cluster
-// state until it has succeeded or an agent drops it with a reason.
+// Carries out or refuses an operator request (the `intent` in the cluster state): a switchover, a forced failover or a restart. The intent stays in the state until it has succeeded or an agent removes it with a reason. It is valid only in the term (election epoch) in which it was made.
 
 import type { MemberId, OperatorIntent, PrimaryServer, ReplicationRule } from '../../cluster/index.ts';
 import { lagBytes } from '../../cluster/index.ts';
@@ -61,7 +60,7 @@ export function handleIntent(
     case 'restart':
       return handleRestartOnPrimary(view, intent, nowMs);
     default:
-      // An intent from a newer release. Leave it for a member that supports it.
+      // An intent from a newer Understudy version. Leave it for a member that supports it.
       intent satisfies never;
       return [];
   }
@@ -109,8 +108,7 @@ function findSwitchoverBlocker(
   if (sender === undefined) return `${target} does not stream from the primary`;
   const behind = lagBytes(server.flushLsn, sender.flushLsn ?? 0n);
   if (behind > MAX_SWITCHOVER_LAG_BYTES) return `${target} is ${behind} bytes behind`;
-  // A replica that is outside the cohort only because of its zone may still take over: it receives the primary's last
-  // record during the clean shutdown.
+  // The target must normally be in the cohort (the synchronous standbys). A replica that is outside the cohort only because of its zone may still take over: it receives the primary's last record during the clean shutdown.
   const isInAckZone = filterByAckZone(view.state, rule.primary, [...rule.cohort, target]).includes(target);
   if (rule.acks > 0 && isInAckZone && !rule.cohort.includes(target)) return `${target} is not in the cohort`;
   return null;
@@ -128,10 +126,7 @@ function chooseSwitchoverTarget(
   return eligible.toSorted((a, b) => b.priority - a.priority || (a.id < b.id ? -1 : 1))[0]?.id ?? null;
 }
 
-/**
- * Starts the election after the primary has shut down for a switchover. The election ensures that the winner has the
- * primary's last record. Returns null if no switchover is pending.
- */
+/** Starts the election after the primary has shut down for a switchover, or cancels the switchover if its target is no longer live. The election ensures that the winner has the primary's last record. Returns null if no switchover is pending. */
 export function handOverAfterShutdown(view: AgentView, rule: ReplicationRule, nowMs: number): Decision | null {
   const { intent } = view.state;
   if (intent?.kind !== 'switchover' || intent.fromTerm !== rule.term) return null;
@@ -141,10 +136,7 @@ export function handOverAfterShutdown(view: AgentView, rule: ReplicationRule, no
   return raiseTerm(view, 'switchover', 0, `Switchover to ${target}: the primary is shut down.`);
 }
 
-/**
- * Handles a failover that an operator requested: raises the term if an election could succeed, and otherwise drops the
- * intent. Any agent may do this.
- */
+/** Handles a failover that an operator requested: starts an election if one could succeed, and otherwise rejects the request. Any agent may do this. */
 export function handleFailoverIntent(
   view: AgentView,
   rule: ReplicationRule,

@@ -17,11 +17,9 @@ export type MoveStep =
   | { readonly kind: 'done' };
 
 /**
- * Returns the next step of a move: wait until the new member is healthy, switch over to it if the old member is the
- * primary, then remove the old member.
+ * Returns the next step of a move: wait until the new member is healthy, switch over to it if the old member is the primary, then remove the old member.
  *
- * The step depends only on the current state, so an interrupted move can be resumed. The number of synchronous standbys
- * never drops during a move.
+ * The step depends only on the current state, so an interrupted move can be resumed. The old member is removed only if enough synchronous standbys remain to acknowledge commits.
  */
 export function nextMoveStep(state: ClusterState, reports: LiveReports, { from, to }: MemberMoveRequest): MoveStep {
   const view = buildRestartView(state, reports, { kind: 'postmasters', startedAtMs: {} });

@@ -6,11 +6,7 @@ import type { AgentView } from '../model/view.ts';
 import { createDecision, isElectionInProgress, updateClusterState } from '../model/view-queries.ts';
 import { buildRestartView, type LiveReports } from './restart-view.ts';
 
-/**
- * Returns this member's next step in a release; no other decisions are made during one. Each member reconfigures its
- * server, records that in the store, and stops managing it. The primary goes first, because it then admits the replicas
- * by its own access rules.
- */
+/** Returns this member's next step in a release; no other decisions are made during one. Each member reconfigures its server, records that in the store, and stops managing it. The primary goes first, because once it is released, its access rules as an unmanaged server decide how the replicas may connect to it. */
 export function decideRelease(view: AgentView, { done }: ClusterRelease): readonly Decision[] {
   const { state, self, local } = view;
   if (local.busy) return [];
@@ -24,10 +20,7 @@ export function decideRelease(view: AgentView, { done }: ClusterRelease): readon
   return [updateClusterState(next, `${self} continues without Understudy.`, { member: self })];
 }
 
-/**
- * Returns why the cluster cannot be released now, or null if it can. A member that is absent or has diverged would
- * later start without being pointed at the right primary.
- */
+/** Returns why the cluster cannot be released now, or null if it can. Every member must be healthy: after the release, no agent would point a member that is absent or has diverged at the right primary. */
 export function findReleaseBlocker(state: ClusterState, reports: LiveReports): string | null {
   const { primary, members } = buildRestartView(state, reports, { kind: 'postmasters', startedAtMs: {} });
   if (isElectionInProgress(state) || state.rule?.established !== true) return 'an election is in progress';

@@ -1,5 +1,4 @@
-// Carries out a `restart` intent, which restarts the PostgreSQL server of one member. A rolling restart issues these
-// intents one at a time.
+// Carries out an operator's request to restart the PostgreSQL server of one member. The request is the `intent` in the cluster state. A rolling restart issues these requests one at a time.
 
 import type { OperatorIntent, ReplicationRule } from '../../cluster/index.ts';
 import { parseReplicationName } from '../../cluster/index.ts';
@@ -16,13 +15,10 @@ import {
 
 type RestartIntent = Extract<OperatorIntent, { kind: 'restart' }>;
 
-/** How many heartbeats routers get to stop sending reads to a replica before it is restarted. */
+/** Routers get this many heartbeat intervals to stop sending reads to a replica before it is restarted. */
 const REPLICA_DRAIN_HEARTBEATS = 2;
 
-/**
- * Handles a restart intent on the primary's agent. The primary restarts after draining, as in a switchover. Intents for
- * other members are left to their agents.
- */
+/** Handles a restart intent on the primary's agent. The primary shuts down once its open transactions have ended or timed out, as in a switchover. An intent for another member is left to that member's agent, or refused if the member is leaving or gone. */
 export function handleRestartOnPrimary(view: AgentView, intent: RestartIntent, nowMs: number): readonly Decision[] {
   if (intent.member !== view.self) {
     const spec = view.state.members[intent.member];
@@ -96,7 +92,7 @@ function refuseRestart(view: AgentView, { member }: RestartIntent, why: string):
   );
 }
 
-/** Returns true if at least `acks` other cohort members are streaming, or if commits do not depend on this member. */
+/** Returns true if commits do not depend on this member, or if enough other members of the cohort (the synchronous standbys) are streaming to supply `rule.acks` acknowledgements. */
 function canCommitWithoutSelf(view: AgentView, rule: ReplicationRule, nowMs: number): boolean {
   if (rule.acks === 0 || !rule.cohort.includes(view.self)) return true;
   const streamingOthers = rule.cohort.filter(id => {

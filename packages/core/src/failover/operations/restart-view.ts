@@ -1,5 +1,4 @@
-// Condenses the cluster state and the members' reports into a `RestartView`, from which rolling restarts, moves and
-// releases are planned.
+// Condenses the cluster state and the members' reports into a `RollingRestartView`, from which rolling restarts, member moves and cluster releases are planned. The `rule` in the state names the primary of the current term (election epoch) and its cohort (the synchronous standbys).
 
 import type { ClusterState, MemberId, MemberReport, MemberSpec, ReplicationRule } from '../../cluster/index.ts';
 import { parseReplicationName } from '../../cluster/index.ts';
@@ -113,10 +112,7 @@ function isOutdated({ serverVersion, installedVersion = null }: MemberReport): b
   return serverVersion !== null && installedVersion !== null && serverVersion !== installedVersion;
 }
 
-/**
- * A primary writes its hot standby limits to the WAL at startup, before `openLsn`. A replica is bound by those limits
- * once it has replayed that far.
- */
+/** Returns false for a replica that has not yet replayed the WAL that the primary wrote at startup, which ends before the primary's `openLsn`. That WAL contains the primary's values of settings such as max_connections. Until the replica has replayed it, the replica must still satisfy the previous values. */
 function hasReplayedPrimaryStart(replica: MemberReport | undefined, primary: MemberReport | undefined): boolean {
   if (replica?.server.kind !== 'replica') return true;
   const openLsn = primary?.openLsn ?? null;

@@ -12,10 +12,7 @@ export interface RestartCandidate {
   readonly id: MemberId;
   /** True if the member's server is in the restart's scope and has not been restarted yet. */
   readonly isDue: boolean;
-  /**
-   * True if the member is the writable primary, or streams in the current term and is in the cohort if it should be. No
-   * other operation may be running on it.
-   */
+  /** True if the member is the primary and accepts writes, or is a replica that streams for the current primary and is a synchronous standby if it should be. No operation other than a reconfiguration may be running on it. */
   readonly isHealthy: boolean;
   /** Why the member is not healthy, for display. Null if it is. */
   readonly detail: string | null;
@@ -30,7 +27,7 @@ export interface RestartCandidate {
 export interface RestartView {
   /** The primary, or null if none accepts writes at the moment. */
   readonly primary: MemberId | null;
-  /** Number of cohort members that a commit waits for. */
+  /** Number of synchronous standbys that a commit waits for. */
   readonly acks: number;
   /** True if durability is `quorum`, so that commits must stay synchronously replicated. */
   readonly usesQuorum: boolean;
@@ -41,7 +38,7 @@ export interface RestartView {
 export type RestartStep =
   /** Restart the member in place, in its current role. */
   | { readonly kind: 'restart'; readonly member: MemberId }
-  /** Switch over to another member. The old primary comes back as a replica, which restarts it. */
+  /** Switch over to another member. The old primary shuts down and comes back as a replica, which counts as its restart. */
   | { readonly kind: 'switchover'; readonly from: MemberId; readonly to: MemberId }
   | { readonly kind: 'wait'; readonly why: string }
   | { readonly kind: 'refused'; readonly why: string }
@@ -70,10 +67,7 @@ export function nextRestartStep(view: RestartView): RestartStep {
   return { kind: 'done' };
 }
 
-/**
- * Returns the member with the limits that it will actually start with. If a replica's configuration is behind, its
- * agent raises each limit to the value that the primary has and will keep.
- */
+/** Returns the member with the limits that it will actually start with. If a replica's configured limit is too low, its agent raises it at startup to the primary's value. For a primary that is still to be restarted, that is the lower of its running and configured values. */
 function withRaisedLimits(member: RestartCandidate, primaryMember: RestartCandidate | undefined): RestartCandidate {
   if (member.limits === null || primaryMember === undefined || member.id === primaryMember.id) return member;
   const primaryLimit = (name: string): number =>
@@ -91,10 +85,7 @@ function restartReplica(view: RestartView, member: RestartCandidate): RestartSte
   return { kind: 'restart', member: member.id };
 }
 
-/**
- * A replica's running limits already satisfy the WAL that it has replayed. So it only has to wait for the primary's new
- * limits if one of its own is being lowered, which takes longest on a delayed replica.
- */
+/** Returns true if the replica can restart without waiting for replay. A replica refuses to start with a limit below the last value that it has replayed from the primary. If none of its limits is being lowered, that cannot happen. Otherwise it must first replay the primary's new, lower values, which takes longest on a delayed replica. */
 function isSafeToStart(member: RestartCandidate): boolean {
   return (
     member.hasReplayedPrimaryLimits ||
@@ -131,7 +122,7 @@ function restartInPlace(view: RestartView, primaryMember: RestartCandidate): Res
   return { kind: 'refused', why };
 }
 
-/** Returns true if at least `acks` cohort members remain while this member is down or is the primary. */
+/** Returns true if at least `acks` synchronous standbys remain while `excludedMember` is down or is the primary. */
 function keepsCommitQuorum({ usesQuorum, acks, members }: RestartView, without: RestartCandidate): boolean {
   if (!usesQuorum || !without.inCohort) return true;
   return acks > 0 && members.filter(member => member.inCohort && member.id !== without.id).length >= acks;

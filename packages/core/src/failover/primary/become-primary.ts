@@ -1,5 +1,4 @@
-// Handles the case in which the rule names this member as the primary, but its server is not working as one. The server
-// is promoted or restarted, or the term is given up so that a replica can take over.
+// Handles the case in which this member has been elected, but its server is not working as the primary. The server is promoted or restarted, or the member starts a new election so that a replica can take over. The result of the last election is the `rule` in the cluster state: its term (election number), its primary, and the timeline that the primary must write.
 
 import type { ReplicationRule, ServerReport } from '../../cluster/index.ts';
 import { isLeaseValid } from '../election/fencing.ts';
@@ -90,7 +89,7 @@ function promoteReplica(
     return [createDecision({ kind: 'isolate' }, `This member leads term ${rule.term}: stop streaming.`)];
   const end = getIsolatedWalEnd(server);
   if (end === null || !isLeaseValid(view, rule, nowMs)) return [];
-  // A second promotion onto the same timeline would create two histories with the same number.
+  // This server has already been on the rule's timeline. Promoting it onto that timeline again would create two histories with the same number, so start an election, which allocates a new one.
   if (end.timeline >= rule.timeline)
     return [
       raiseTerm(
@@ -187,8 +186,7 @@ export function handlePrimaryDiskFull(view: AgentView, rule: ReplicationRule, no
   if (!canReplacePrimary(view, rule, nowMs)) return raiseAlarm('primary-disk-full');
   const { hangTimeoutMs } = view.config;
   if (forMs < hangTimeoutMs) return null;
-  // Members that share a disk all regain free space at about the same time, so wait before trusting a replica that was
-  // full a moment ago.
+  // If the members share a disk, it fills up and gets free space again for all of them at about the same time, and a failover would not help. Do not fail over if all other members also had a full disk a moment ago.
   const wereOthersRecentlyFull = Object.keys(view.state.members).every(
     id => id === view.self || nowMs - (view.local.diskFullAtMs?.[id] ?? Number.NEGATIVE_INFINITY) < 2 * hangTimeoutMs,
   );

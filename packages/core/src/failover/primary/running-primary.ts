@@ -1,5 +1,4 @@
-// The decisions of a running primary: establish its term, handle operator intents, maintain the cohort, and remove
-// members that have left.
+// The decisions of a running primary: establish its term, handle operator requests, maintain the cohort (the synchronous standbys), and remove members that have left. A term (election epoch) is established once `acks` cohort members have flushed the WAL up to the primary's promotion. The term, the cohort and `acks` are in the `rule` of the cluster state.
 
 import type { ClusterState, MemberId, PrimaryServer, ReplicationRule } from '../../cluster/index.ts';
 import { raiseTermIfStalled } from '../election/triggers.ts';
@@ -12,10 +11,7 @@ import { applySynchronousNames, countFlushedMembers, reconcileCohort } from '../
 import { isSameAckSet } from '../replication/cohort-plan.ts';
 import { parseSynchronousNames } from '../replication/synchronous-names.ts';
 
-/**
- * Returns the next steps for the primary of the current term. Confirming its earlier commits comes first, then operator
- * intents, then the cohort.
- */
+/** Returns the next steps for the primary of the current term. Making its earlier commits durable on the cohort comes first, then operator requests, then changes to the cohort. */
 export function runAsPrimary(
   view: AgentView,
   rule: ReplicationRule,
@@ -31,11 +27,7 @@ export function runAsPrimary(
   return [...cohort, ...removeDepartedMember(view, rule), ...leaving];
 }
 
-/**
- * Waits until `acks` cohort members have flushed all WAL that the primary had when it started or was promoted. Until
- * then, a commit that is visible here could still be lost in the next failover (figure 8 of the Raft paper). Returns
- * null once the primary is confirmed.
- */
+/** Waits until `acks` cohort members have flushed all WAL that the primary had when it started or was promoted. Until then, a commit that is visible here could still be lost in the next failover (figure 8 of the Raft paper). Returns null once the wait is over and has been reported with the `confirm` action. */
 function confirmEarlierCommits(
   view: AgentView,
   rule: ReplicationRule,

@@ -1,14 +1,8 @@
-// Plans a safe change of the cohort (the synchronous standbys).
+// Plans a safe change of the cohort (the synchronous standbys) and of `acks` (how many of them must acknowledge a commit).
 //
-// The cohort is recorded in two places that cannot be updated atomically. PostgreSQL's synchronous_standby_names
-// determines which replicas can acknowledge a commit: any `acks` members of its cohort. The rule in the store
-// determines which replicas can elect a new primary without the old one: any `cohort.length - acks + 1` members of its
-// cohort. (With `acks` 0 in the store, no election succeeds without the primary.)
+// Both are recorded in two places that cannot be updated atomically. PostgreSQL's synchronous_standby_names determines which replicas can acknowledge a commit: any `acks` members of its cohort. The cluster state in the store determines which replicas can elect a new primary without the old one: any `cohort.length - acks + 1` members of its cohort. (With `acks` 0 in the store, no election succeeds without the primary.)
 //
-// The two are changed one at a time, in an order that keeps this invariant: every set that can acknowledge intersects
-// every set that can elect. For example, a new member is added to the store first and to PostgreSQL second. A departing
-// member is removed from PostgreSQL first, and from the store only after the remaining members have flushed everything
-// that it may have acknowledged.
+// The two are changed one at a time, in an order that keeps this invariant: every set that can acknowledge intersects every set that can elect. For example, a new member is added to the store first and to PostgreSQL second. A departing member is removed from PostgreSQL first, and from the store only after the remaining members have flushed everything that it may have acknowledged.
 
 import type { AckSet } from './synchronous-names.ts';
 
@@ -19,22 +13,16 @@ export type CohortStep =
   | { readonly kind: 'done' };
 
 /**
- * Returns true if every commit acknowledged under `postgres` is visible to every election under `store`.
+ * Returns true if every set of replicas that can acknowledge a commit under `inPostgres` intersects every set that can elect a primary under `inStore`.
  *
- * PostgreSQL's cohort must be a subset of the store's, even if a higher `acks` would compensate for an extra member.
- * During a reload each walsender has either the old or the new names, and one with a new, lower count may count an
- * extra member whose walsender still has the old names (SyncRepGetCandidateStandbys in syncrep.c uses each walsender's
- * own priority, but the count of the walsender that releases the waiters).
+ * PostgreSQL's cohort must be a subset of the store's, even if a higher `acks` would compensate for an extra member. The reason is that walsenders reload the configuration one by one. A walsender that has loaded a new, lower `acks` may count the acknowledgement of an extra member whose walsender still has the old names (SyncRepGetCandidateStandbys in syncrep.c uses each walsender's own priority, but the count of the walsender that releases the waiters).
  */
 export function coversAckSet(store: AckSet, postgres: AckSet): boolean {
   if (store.acks === 0) return true;
   return postgres.acks >= store.acks && postgres.cohort.every(id => store.cohort.includes(id));
 }
 
-/**
- * Returns true if every election quorum of `to` contains an election quorum of `from`. The store can then be changed
- * without a barrier, because elections still see every earlier acknowledged commit.
- */
+/** Returns true if every set of voters that can elect a primary under `to` can also do so under `from`. The store can then be changed without waiting for replicas to flush, because every election still includes a voter that has each earlier acknowledged commit. */
 export function widensElectionQuorum(from: AckSet, to: AckSet): boolean {
   if (to.acks === 0) return true;
   if (from.acks === 0) return false;
@@ -47,11 +35,9 @@ export function isSameAckSet(a: AckSet, b: AckSet): boolean {
 }
 
 /**
- * Returns the next step that moves the store and PostgreSQL towards `target`. The function is level-triggered: the
- * sequence may be interrupted after any step, and the target may change at any time.
+ * Returns the next step that moves the store and PostgreSQL towards `target`. The step depends only on the arguments, so the sequence may be interrupted after any step, and the target may change at any time.
  *
- * A step with `barrier` must wait until `acks` members of PostgreSQL's cohort have flushed the LSN at which the current
- * names took effect.
+ * A step with `waitsForFlush` must wait until `acks` members of PostgreSQL's cohort have flushed the LSN at which the current synchronous_standby_names took effect.
  */
 export function nextCohortStep(store: AckSet, postgres: AckSet, target: AckSet): CohortStep {
   if (isSameAckSet(store, target))

@@ -1,5 +1,4 @@
-// Maintains the cohort (the synchronous standbys) on the primary: adds replicas that have caught up and removes those
-// that are absent, in the safe order given by `nextCohortStep`.
+// Maintains the cohort (the synchronous standbys) on the primary: adds replicas that have caught up and removes those that are absent, in the safe order given by `nextSyncQuorumChangeStep`. The store records the cohort in the `rule` of the cluster state, along with the current term (election epoch) and the number of acknowledgements that a commit needs (`acks`).
 
 import type { MemberId, PrimaryServer, ReplicationRule, ReplicationSender } from '../../cluster/index.ts';
 import { lagBytes, parseStreamName } from '../../cluster/index.ts';
@@ -70,8 +69,7 @@ export function computeDesiredAckSet(
     )
     .sort();
   const cohort = filterByAckZone(view.state, rule.primary, eligible);
-  // The members that blocked writes wait for: absent members stay, but those that the operator excluded do not. The
-  // zone filter applies here too.
+  // With `whenAlone: block` and no usable replica, the current cohort is left in place so that writes wait for it. Absent members stay in it, but members that their configuration or zone excludes do not.
   const currentEligible = filterByAckZone(
     view.state,
     rule.primary,
@@ -148,7 +146,7 @@ function hasPassedBarrier(view: AgentView, rule: ReplicationRule, server: Primar
   return countFlushedMembers(server, rule, inForce.cohort, since.lsn) >= inForce.acks;
 }
 
-/** Returns the decision to set synchronous_standby_names to `set` for the rule's term. */
+/** Returns the decision to set synchronous_standby_names to `quorum` for the rule's term. */
 export function applySynchronousNames(
   rule: ReplicationRule,
   set: AckSet,

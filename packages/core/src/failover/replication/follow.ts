@@ -1,5 +1,4 @@
-// Keeps a replica streaming in the current term. It uses the least disruptive step that works: start the server, point
-// it at its upstream, rewind it if its WAL has diverged, or clone it again.
+// Keeps a replica streaming in the current term (election epoch), whose primary is named by the `rule` in the cluster state. The least disruptive step that works is used: start the server, point it at its upstream, rewind it if its WAL has diverged, or clone it again.
 
 import type {
   MemberId,
@@ -36,21 +35,17 @@ import {
 import { memberSlotName } from './slots.ts';
 import { chooseCloneUpstream, chooseStreamSource, type StreamSource } from './upstream.ts';
 
-/**
- * A replica that receives no WAL from a healthy primary for this many replica timeouts is cloned again, on the
- * assumption that the primary has removed the WAL it needs.
- */
+/** A replica that receives no WAL from a healthy primary for this many times `replicaTimeoutMs` is cloned again, on the assumption that the primary has removed the WAL that the replica needs. */
 export const WAL_STARVATION_TIMEOUTS = 6;
 
-/** How often a cascading replica tries to take its initial clone from its upstream before it uses the primary. */
+/** How many times a cascading replica tries to take its initial clone from its upstream before it uses the primary. */
 const MAX_UPSTREAM_CLONE_ATTEMPTS = 2;
 
 /** Returns the next steps that make this member a replica of the current term's primary. */
 export function followPrimary(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
   const steps = chooseFollowSteps(view, rule, nowMs);
   if (!isDiskFull(getOwnReport(view))) return steps;
-  // With a full disk a clone or rewind would fail, while the existing data can still serve reads. An initial clone is
-  // allowed, because an earlier attempt may be what fills the disk, and the next attempt removes it.
+  // With a full disk a clone or rewind would fail, while the existing data can still serve reads. An initial clone is allowed, because the files of an earlier attempt may be filling the disk, and the next attempt removes them.
   const hasData = getOwnReport(view)?.server.kind !== 'absent';
   return [
     raiseAlarm('replica-disk-full'),
@@ -122,7 +117,7 @@ function startReplica(
 ): readonly Decision[] {
   const { attempts, fault } = view.local.repair;
   if (!isRepairDue(view, nowMs)) return alarmIfRepairFailing(view);
-  // While the new term is being established, a member outside the cohort delays its start so as not to slow that down.
+  // Clients are waiting until the cohort (the synchronous standbys) has caught up with the new primary, which establishes the term. A member outside the cohort delays its start so as not to slow that down.
   const isTermBeingEstablished =
     !rule.established && nowMs - view.local.seen.ruleAtMs < view.config.electionTimeoutMs / 2;
   if (isTermBeingEstablished && !rule.cohort.includes(view.self)) return [];
@@ -141,7 +136,7 @@ function startReplica(
   ];
 }
 
-/** A replica that accepts no connections cannot confirm a change of its upstream, so it is restarted instead. */
+/** Kills a replica that accepts no connections and is not configured to stream in the current term. Without a connection, the agent could not verify a change of its upstream, so it restarts the server instead. */
 function restartIfClosedInOldTerm(
   rule: ReplicationRule,
   { closed }: Extract<ServerReport, { kind: 'starting' }>,
@@ -201,12 +196,9 @@ function followStreamSource(
 }
 
 /**
- * Connects a cohort member to the elected member before that one is promoted. Connecting takes about as long as the
- * promotion, and the stream continues across it.
+ * Connects a cohort member to the elected member before the latter is promoted. Connecting takes about as long as the promotion, and the stream continues across the promotion.
  *
- * This is skipped if the elected member has received an incomplete record. Its new timeline would start before that
- * fragment, and a replica that had flushed the fragment would appear to acknowledge the WAL that replaces it (a
- * walsender keeps the reported positions across a timeline switch; see StartReplication in walsender.c).
+ * This is skipped if the elected member's WAL ends with an incomplete record. Its new timeline would start before that fragment and overwrite it. A replica that had already flushed the fragment would then appear to have acknowledged the new WAL at those LSNs, because a walsender keeps the reported positions across a timeline switch (see StartReplication in walsender.c).
  */
 function followElectedMember(
   view: AgentView,
@@ -261,20 +253,14 @@ export function followMember(
   ];
 }
 
-/**
- * The replica may have streamed WAL since the primary's last report. Only the primary writes its timeline, so it has at
- * least as much of it as the replica.
- */
+/** Returns a lower bound for the end of the primary's WAL. The primary's last report may be older than the replica's position. Only the primary writes its timeline, so if the replica is on that timeline, the primary has at least as much WAL as the replica. */
 function estimatePrimaryWalEnd(primary: PrimaryServer, server: ReplicaServer): WalPosition {
   const lsn =
     server.walEnd?.timeline === primary.timeline ? maxLsn(primary.flushLsn, server.walEnd.lsn) : primary.flushLsn;
   return { timeline: primary.timeline, lsn, history: primary.history };
 }
 
-/**
- * Rewinds or clones a replica whose WAL has diverged. WAL after the fork point was never part of this term, and the
- * caller has just verified that the term's primary has the data.
- */
+/** Rewinds or clones a replica whose WAL has diverged. Discarding its WAL after the fork point is safe: that WAL was never part of this term, and the caller has just verified that the term's primary is running with the cluster's data. */
 function rejoin(
   view: AgentView,
   rule: ReplicationRule,
@@ -309,10 +295,7 @@ function rejoin(
   ];
 }
 
-/**
- * An asynchronous failover can only estimate its data loss. The diverged WAL gives the exact amount, so update the
- * term's record if that is higher.
- */
+/** An asynchronous failover can only estimate its data loss. This replica's diverged WAL shows how much was really lost, so update the failover's history record if that is more than the estimate. Returns null if no update is needed. */
 function recordExactLoss(view: AgentView, end: WalPosition, fromLsn: bigint): Decision | null {
   if (view.state.durability.mode !== 'async') return null;
   const next = view.state.history.find(record => record.timeline > end.timeline);
@@ -330,11 +313,7 @@ function recordExactLoss(view: AgentView, end: WalPosition, fromLsn: bigint): De
   );
 }
 
-/**
- * Returns the monotonic time since which a replica has been waiting for WAL. The time before it had this upstream, or
- * before there was a primary, does not count. Otherwise a long outage of either would trigger a clone before the
- * replica had a chance to connect.
- */
+/** Returns the monotonic time since which a replica has been waiting for WAL. The wait starts no earlier than when the replica got its current upstream and the primary became active. Otherwise a long outage of either would trigger a clone before the replica had a chance to connect. */
 export function walStarvedSinceMs({ local, self }: AgentView): number {
   const { seen, startedAtMs, streamedAtMs, cascade } = local;
   return Math.max(streamedAtMs[self] ?? 0, seen.ruleAtMs, seen.leadingSinceMs ?? 0, startedAtMs, cascade.sinceMs);
@@ -366,7 +345,7 @@ function cloneInitialData(view: AgentView, rule: ReplicationRule, nowMs: number)
   return cloneFromMember(view, upstream ?? rule.primary, 'It has no data yet.');
 }
 
-/** Returns the decision to clone member `from`. `why` is appended to the logged reason. */
+/** Returns the decision to clone member `from`. `reasonDetail` is appended to the logged reason. */
 export function cloneFromMember(view: AgentView, from: MemberId, why: string): Decision {
   const spec = view.state.members[from];
   const { attempts } = view.local.repair;

@@ -24,11 +24,7 @@ export function memberSlotName(id: MemberId): string {
  */
 export const ARCHIVE_SLOT = 'understudy__archive';
 
-/**
- * Returns the decision that creates missing slots and drops obsolete ones, if there are any. A slot is dropped only if
- * its member or the archive is gone, or if it is a stale logical slot that prevents synchronization of the primary's
- * slot with the same name.
- */
+/** Returns the decision that creates missing slots and drops obsolete ones, if there are any. A physical slot is dropped only if its member has left or archiving is off. A logical slot left from this server's time as a primary is dropped if it prevents synchronization of the primary's slot with the same name. */
 export function reconcileSlots(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
   const report = getOwnReport(view);
   const existing = view.local.slots;

@@ -1,5 +1,4 @@
-// Formats and parses synchronous_standby_names. The names include the term, so that only replicas that stream in that
-// term can acknowledge commits.
+// Formats and parses synchronous_standby_names. Each standby's name includes the term (the election epoch), so that only replicas that stream in that term can acknowledge commits.
 
 import { formatStreamName, type MemberId, parseStreamName } from '../../cluster/index.ts';
 
@@ -18,7 +17,7 @@ export function formatSynchronousNames(set: AckSet, term: number): string {
 
 const ANY_QUORUM_PATTERN = /^ANY (\d{1,4}) \(([^()]*)\)$/;
 
-/** Parses the output of `formatSynchronousNames`. Returns null for any other text, and for names of another term. */
+/** Parses the output of `formatSynchronousStandbyNames`. Returns null for any other text, and for names of another term. */
 export function parseSynchronousNames(text: string, term: number): AckSet | null {
   if (text === '') return { cohort: [], acks: 0 };
   const match = ANY_QUORUM_PATTERN.exec(text);

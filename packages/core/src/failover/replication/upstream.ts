@@ -1,5 +1,4 @@
-// Chooses the member that a replica streams from. A cascading replica uses its configured upstream while that works,
-// and falls back to the primary otherwise.
+// Chooses the member that a replica streams from. A cascading replica uses its configured upstream while that works, and falls back to the primary otherwise. The primary and the current term (election epoch) come from the `rule` in the cluster state.
 
 import {
   type ClusterState,
@@ -14,10 +13,7 @@ import {
 import type { AgentView } from '../model/view.ts';
 import { getMemberReport, isMemberLive } from '../model/view-queries.ts';
 
-/**
- * A cascading replica that fell back to the primary stays there for at least this many replica timeouts. Otherwise it
- * would flap if it cannot reach its upstream.
- */
+/** A cascading replica that fell back to the primary stays there for at least this many times `replicaTimeoutMs`. Otherwise a replica that cannot reach a healthy upstream would keep switching between the two. */
 const RETURN_TO_UPSTREAM_TIMEOUTS = 6;
 
 /** The member that a replica should stream from. */
@@ -26,11 +22,7 @@ export type StreamSource =
   /** The configured upstream is not streaming yet, and the replica waits briefly for it. */
   | { readonly kind: 'not-yet'; readonly id: MemberId };
 
-/**
- * Returns the upstream of a cascading replica while that upstream streams in the current term, and the primary
- * otherwise. The replica falls back to the primary when the upstream has not streamed, or has sent it nothing, for one
- * replica timeout.
- */
+/** Returns the upstream of a cascading replica while that upstream streams in the current term, and the primary otherwise. The replica falls back to the primary once the upstream has not been streaming, or has sent the replica nothing, for `replicaTimeoutMs`. */
 export function chooseStreamSource(
   view: AgentView,
   rule: ReplicationRule,

@@ -27,10 +27,7 @@ export function filterByAckZone(
   return inOtherZones.length > 0 ? inOtherZones : ids;
 }
 
-/**
- * Returns true if the replica belongs in the cohort once it has caught up, given the durability mode, its configuration
- * and its zone.
- */
+/** Returns true if the replica belongs in the cohort (the synchronous standbys) once it has caught up, given the durability mode, its configuration and its zone. */
 export function shouldBeInCohort(
   state: Pick<ClusterState, 'members' | 'durability'>,
   rule: Pick<ReplicationRule, 'primary' | 'cohort'> | null,

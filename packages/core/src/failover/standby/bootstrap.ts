@@ -1,5 +1,4 @@
-// Bootstraps a new standby cluster. One member claims the task in the store, clones the source, and becomes the standby
-// leader. The other members then clone it.
+// Bootstraps a new standby cluster, which replicates another cluster (its source). One member claims the task in the store, clones the source, and becomes the standby leader: the member that streams from the source. The other members then clone the leader.
 
 import { chooseBootstrapMember, listMembersWithData } from '../election/bootstrap.ts';
 import type { Decision } from '../model/action.ts';

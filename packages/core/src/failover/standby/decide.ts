@@ -1,5 +1,4 @@
-// The decisions of a member of a standby cluster. The rule's primary is the standby leader, which streams from the
-// source, and the other members stream from it.
+// The decisions of a member of a standby cluster, which replicates another cluster (its source). Here `rule.primary` in the cluster state names the standby leader. The leader streams from the source, and the other members stream from the leader. Each change of leader starts a new term (epoch).
 //
 // No server is promoted here. Promoting the cluster removes `standby` from the state, and an ordinary election follows.
 
@@ -25,13 +24,10 @@ import { followStandbyLeader } from './follower.ts';
 import { followSourceCluster } from './leader.ts';
 import { changeStandbyLeader, chooseNextStandbyLeader } from './succession.ts';
 
-/**
- * A standby leader that receives nothing from the source for this many replica timeouts is replaced if another member
- * can reach the source.
- */
+/** A standby leader that receives nothing from the source for this many times `replicaTimeoutMs` is replaced if another member can reach the source. */
 const SOURCE_UNREACHABLE_TIMEOUTS = 3;
 
-/** Returns what a member of a standby cluster should do next. `decide` delegates to it. */
+/** Returns what a member of a standby cluster should do next. `decideNextActions` delegates to this function. */
 export function decideStandby(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
   const safetyActions = decideStandbySafetyActions(view, rule);
   if (view.local.busy || safetyActions.length > 0) return safetyActions;

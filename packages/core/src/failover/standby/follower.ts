@@ -1,5 +1,4 @@
-// Keeps the other members of a standby cluster streaming from the standby leader, and rewinds or clones them when
-// necessary.
+// In a standby cluster, one member (the standby leader, named by `rule.primary`) streams from the source cluster. This file keeps the other members streaming from the leader, and rewinds or clones them when necessary.
 
 import {
   formatCascadeStreamName,
@@ -104,10 +103,7 @@ function streamFromLeader(
   return hasUpstream ? recloneIfStarved(view, rule, end, leader, nowMs) : followMember(view, rule, source, end, reason);
 }
 
-/**
- * Rewinds or clones a diverged replica. The leader was just seen to have the source's history, and WAL after the fork
- * point is not part of it.
- */
+/** Rewinds or clones a diverged replica. Discarding its WAL after the fork point is safe: the caller has just seen that the leader has the source's history, and that WAL is not part of it. */
 function rejoinLeader(
   view: AgentView,
   rule: ReplicationRule,

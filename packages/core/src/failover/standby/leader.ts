@@ -1,5 +1,4 @@
-// Keeps the standby leader streaming from the best server of the source cluster, and clones the source again when
-// streaming cannot continue.
+// In a standby cluster, one member (the standby leader) replicates another cluster (the source). This file keeps the leader streaming from the best server of the source, and clones the source again when streaming cannot continue.
 
 import {
   formatLsn,
@@ -77,8 +76,7 @@ function streamFromSource(
   if (observation === null) return [];
   const source = chooseSourceServer(observation.servers, server.followsAt ?? null);
   if (source === null) return server.receiver?.streaming ? [] : [raiseSourceAlarm(observation)];
-  // Do not switch to a replica of the source while still streaming. A primary that is shutting down refuses new
-  // connections but still sends its last record, and its replica may stop before passing that on.
+  // Do not switch to a replica of the source while still streaming. A source primary that is shutting down refuses new connections, so it looks unavailable, but it still sends its last WAL record over the existing stream. Its replica might stop before passing that record on.
   if (server.receiver?.streaming && source.role === 'replica' && source.timeline <= server.timeline) return [];
   const address = formatSourceAddress(source);
   if (server.followsAs !== null && !(server.followsAt && isSameAddress(server.followsAt, source)))

@@ -1,5 +1,6 @@
-// Promotes a standby cluster to a writable cluster, and demotes a writable cluster to a standby. Each is a single
-// change of the cluster state. Before a promotion, `checkPromotion` guards against data loss and split brain.
+// Promotes a standby cluster to a writable cluster, and demotes a writable cluster to a standby. Each is a single change of the cluster state. Before a promotion, `checkClusterPromotion` guards against data loss and split brain.
+//
+// A standby cluster replicates another cluster, its source. The member that streams from the source is the standby leader, and is named by `rule.primary` in the cluster state.
 
 import {
   type ClusterState,
@@ -61,7 +62,7 @@ export type PromotionCheck =
    * The promotion may proceed. `nothing-lost` means that the source was shut down cleanly and all its WAL has arrived.
    */
   | { readonly kind: 'ready'; readonly gap: SourceLag; readonly loss: 'nothing-lost' | 'unknown' | 'split' }
-  /** The promotion cannot proceed yet, but the obstacle may clear by itself. */
+  /** The promotion cannot proceed yet, but may become possible without any action by the operator. */
   | { readonly kind: 'wait'; readonly why: string }
   | { readonly kind: 'refused'; readonly why: string; readonly remedy: string };
 
@@ -105,10 +106,9 @@ export function checkPromotion(state: ClusterState, reports: LiveReports, option
 }
 
 /**
- * Returns true if the standby leader has observed the source since the operator's request, `requestAgeMs` ago. An
- * earlier observation may show a primary that has since been shut down for this promotion.
+ * Returns true if the standby leader has observed the source since the operator's request, `requestAgeMs` ago, or if there is no leader observation to wait for. An earlier observation may show a source primary that has since been shut down for this promotion.
  *
- * @param before The reports at the time of the request.
+ * @param reportsAtRequest The members' reports at the time of the request.
  */
 export function hasObservedSourceSince(
   { rule }: ClusterState,
@@ -154,10 +154,7 @@ export function findNewestSourcePosition(reports: LiveReports): NonNullable<Sour
   );
 }
 
-/**
- * Returns the state that starts a promotion: an ordinary cluster with an election in progress. Its rule has `acks` 0,
- * so the election needs the standby leader's vote unless the operator accepts data loss.
- */
+/** Returns the state that starts a promotion: an ordinary cluster with an election in progress. The cluster has no synchronous standbys yet, so the election needs the standby leader's vote unless the operator accepts data loss. */
 export function createPromotedState(state: ClusterState, reports: LiveReports, wallMs: number): ClusterState {
   const { rule } = state;
   if (!rule) return state;
@@ -167,8 +164,7 @@ export function createPromotedState(state: ClusterState, reports: LiveReports, w
     'timeline' in server ? server.timeline : 0,
   ]);
   const timeline = Math.max(rule.timeline, ...timelines) + TIMELINE_GAP;
-  // The changed rule gets its own term, in which no member is ever the primary, so that the rule of the standby
-  // leader's term stays unchanged.
+  // A rule's timeline must not change within a term (election epoch). The rule with the raised timeline therefore gets a term of its own, in which no server is ever promoted, and the election is for the term after that.
   const term = getHighestTerm(state) + 1;
   const proposal = { term: term + 1, by: rule.primary, trigger: 'promotion', atMs: wallMs, noticedMs: 0 } as const;
   return { ...state, standby: null, intent: null, rule: { ...rule, term, timeline }, proposal };

@@ -1,4 +1,4 @@
-// Replaces the leader of a standby cluster. No election is needed, because a standby cluster has no writes to lose.
+// Replaces the leader of a standby cluster (the member that streams from the source cluster). No election is needed, because a standby cluster has no writes to lose.
 
 import {
   type ClusterState,
@@ -60,16 +60,13 @@ export function chooseNextStandbyLeader(view: AgentView, rule: ReplicationRule, 
   return best?.spec.id ?? null;
 }
 
-/**
- * Returns the decision to make `to` the standby leader. No promises are needed: two members that stream from the source
- * at once are simply two of its replicas. Compare-and-swap alone decides which one the others follow.
- */
+/** Returns the decision to make `newLeader` the standby leader. The old leader does not have to be stopped first: two members that stream from the source at once are simply two of its replicas. Compare-and-swap alone decides which one the others follow. */
 export function changeStandbyLeader(view: AgentView, to: MemberId, reason: string): Decision {
   const next = withStandbyLeader(view.state, to, 'standby-leader-lost', reason, view.wallMs);
   return updateClusterState(next, reason, { term: next.rule?.term ?? null, leader: to });
 }
 
-/** Returns the state in which `primary` is the standby leader of a new term. */
+/** Returns the state in which `primary` is the standby leader of a new term (epoch). */
 export function withStandbyLeader(
   state: ClusterState,
   primary: MemberId,

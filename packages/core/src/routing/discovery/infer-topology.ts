@@ -27,11 +27,7 @@ export const UNDISCOVERED_TOPOLOGY: Topology = {
   history: [],
 };
 
-/**
- * Returns the topology of an externally managed cluster. No cluster state names the primary, so the primary on the
- * newest timeline is chosen. A primary on an older timeline than one seen earlier is never chosen, because it is a
- * former primary that has come back. The term increases with each change of primary.
- */
+/** Returns the topology of an externally managed cluster. No cluster state names the primary, so the primary on the newest timeline is chosen. A server that reports to be a primary on an older timeline than the last chosen primary is ignored, because it is a former primary that has come back. The topology's `term` is a counter that increases with each change of primary. */
 export function inferTopology(servers: readonly DiscoveredServer[], previous: Topology): Topology {
   const newestTimeline = previous.primary.kind === 'absent' ? lastTimeline(previous) : previous.primary.server.timeline;
   const primary = selectPrimary(servers, previous, newestTimeline);

@@ -20,6 +20,6 @@ export interface StatementSample {
   /** When the sample was taken (wall clock, for display). */
   readonly atMs: number;
   readonly statements: readonly RoutedStatement[];
-  /** The total number of statements routed, which may exceed the length of `statements`. */
+  /** The total number of statements routed since the previous sample, which may exceed the length of `statements`. */
   readonly seen: number;
 }

@@ -2,7 +2,7 @@
 
 import { addHistograms, type Histogram } from './histogram.ts';
 
-/** Counters keyed by name. The names are members or come from fixed lists, which keeps the cardinality low. */
+/** Counters keyed by name. The names are member IDs or come from fixed lists, which keeps the cardinality low. */
 export type CountsByName = Readonly<Record<string, number>>;
 
 /** The connections to one member in one role, summed over all users and databases. */
@@ -20,10 +20,10 @@ export interface PoolUsage {
  * values can be summed over workers and routers.
  */
 export interface RouterTraffic {
-  /** Number of reads sent on lanes (multiplexed connections), and the current number of lanes. */
+  /** Number of reads sent on lanes, and the current number of lanes. A lane is a backend connection on which the reads of many clients are multiplexed. */
   readonly laneReads: number;
   readonly lanes: number;
-  /** Number of retried requests by cause: an SQLSTATE, `lost`, or the reason why they could not run on a lane. */
+  /** Number of retried requests by cause: an SQLSTATE, `lost` for a lost connection, or the reason why the request could not run on a lane. */
   readonly retries: CountsByName;
   readonly refusedLogins: number;
   readonly cancels: number;
@@ -35,16 +35,13 @@ export interface RouterTraffic {
     readonly pinned: number;
   };
   readonly pools: readonly PoolUsage[];
-  /**
-   * Number of Parse messages sent to a backend, and of those answered by the router because the backend had already
-   * prepared the statement.
-   */
+  /** `sent` counts the Parse messages sent to a backend. `reused` counts those that the router answered itself, because the backend had already prepared the statement. */
   readonly prepared: { readonly sent: number; readonly reused: number };
   /** Response times by member. */
   readonly answers: Readonly<Record<string, Histogram>>;
-  /** How long reads waited for a floor or for a replica, by kind of wait. */
+  /** How long reads waited, by kind of wait: for the primary's WAL position, or for a replica to replay up to it. */
   readonly waits: Readonly<Record<string, Histogram>>;
-  /** How long statements were held while no primary was available. */
+  /** How long statements were held (queued in the router) while no primary was available. */
   readonly holds: Histogram;
   /** Number of held statements that failed, by cause. */
   readonly holdFailures: CountsByName;

@@ -2,7 +2,7 @@
 
 /** How a built-in function affects routing. */
 export type BuiltinCategory =
-  /** Immutable or stable: the result depends only on the arguments, the data and the settings. */
+  /** Immutable or stable: the result depends only on the arguments, the data and the settings. The function can run on a connection that multiplexes the reads of many clients. */
   | 'plain'
   /**
    * Volatile without side effects, or describes the server that runs it. It can run on any server, but not on a
@@ -22,10 +22,7 @@ export type BuiltinCategory =
 /**
  * The pg_catalog functions of PostgreSQL 18 by category.
  *
- * `plain` is generated from pg_proc: names whose overloads all have provolatile `i` or `s`, without operator
- * implementations, type input and output functions and other internals. The rest are classified by hand from chapter 9
- * of the manual. pg_is_in_recovery() and inet_server_addr() are deliberately `harmless`: a client that calls them in a
- * read wants to know which server handles its reads.
+ * `multiplexable` is generated from pg_proc: names whose overloads all have provolatile `i` or `s`, without operator implementations, type input and output functions and other internals. The rest are classified by hand from chapter 9 of the manual. pg_is_in_recovery() and inet_server_addr() are deliberately `replicaSafe`: a client that calls them in a read wants to know which server handles its reads.
  */
 const FUNCTIONS_BY_CATEGORY: Readonly<Record<BuiltinCategory, string>> = {
   plain: `
@@ -165,10 +162,7 @@ const SERVER_RELATIONS: ReadonlySet<string> = new Set(
 );
 const SESSION_RELATIONS: ReadonlySet<string> = new Set(['pg_cursors', 'pg_prepared_statements', 'pg_settings']);
 
-/**
- * Returns true for the system columns that WAL does not preserve. On a replica every row appears to come from the first
- * command of its transaction.
- */
+/** Returns true for the system columns cmin and cmax. WAL does not preserve them, so on a replica every row appears to come from the first command of its transaction. */
 export const isCommandIdColumn = (column: string): boolean => column === 'cmin' || column === 'cmax';
 
 /**

@@ -67,26 +67,13 @@ export class CatalogSnapshot implements DatabaseFacts {
   readonly readsSettings: boolean;
   /** True if a function, policy, view or default calls currval() or lastval(). */
   readonly readsSequenceState: boolean;
-  /**
-   * True if a function or definition calls statement_timestamp(), which equals the transaction's start time only for a
-   * simple query.
-   */
+  /** True if a function or definition calls statement_timestamp(). Its result depends on the protocol: it equals the transaction's start time in a simple query, but not in an extended query. */
   readonly readsStatementTime: boolean;
-  /**
-   * True if cached plans can contain values from the time of planning, because a function is wrongly declared immutable
-   * or code contains a time literal such as `'today'`. On a dedicated connection such a value comes from the same
-   * session; on a shared connection it could come from another client.
-   */
+  /** True if cached plans can contain values that were computed at planning time. That happens if a function is wrongly declared immutable, contains a time literal such as `'today'`, or runs with other parser settings or as another role. On a dedicated connection such a value comes from the same session; on a shared connection it could come from another client. */
   readonly hasSessionDependentPlans: boolean;
-  /**
-   * True if code with session side effects may also leave cached plans that other clients must not use, for example
-   * plans made under a role that the code assumes for its transaction.
-   */
+  /** True if some function may cache plans that other clients must not use, for example plans made under a role that the function assumes for its transaction. Only statements with session side effects can reach such a function. */
   readonly leavesPrivatePlans: boolean;
-  /**
-   * True if code declares variables using a table or type name that exists in several schemas. PL/pgSQL resolves such a
-   * name once per connection, with the first caller's search path.
-   */
+  /** True if code declares variables using a table or type name that exists in several schemas. PL/pgSQL resolves such a name once per connection, with the first caller's search path, so a later client with another search path would get the wrong type. */
   readonly hasAmbiguousDeclarations: boolean;
   /** The session side effects that any DDL may have through event triggers. */
   readonly ddlSideEffects: SessionSideEffect;
@@ -94,10 +81,7 @@ export class CatalogSnapshot implements DatabaseFacts {
   readonly hasForeignTables: boolean;
   readonly #names: NameIndex;
   readonly #closure: DependencyClosure;
-  /**
-   * The relations that depend on something that needs the primary, whatever their own kind. An example is an unlogged
-   * table whose policy calls a function that writes.
-   */
+  /** The node IDs of the relations that depend on another object that needs the primary. The relation's own kind does not matter here. An example is an unlogged table whose policy calls a function that writes. */
   readonly #hasPrimaryOnlyDependency: ReadonlySet<string>;
 
   constructor(catalog: CatalogRows) {
@@ -193,7 +177,7 @@ export class CatalogSnapshot implements DatabaseFacts {
     return this.#mergeEffectsOf(this.#names.operators.get(name) ?? []);
   }
 
-  /** A relation's name is also the name of its row type. */
+  /** Returns the effects of casting to the type. Relations are looked up too, because a relation's name is also the name of its row type. */
   type(name: string): TransitiveEffects {
     return mergeEffects(
       this.#mergeEffectsOf(this.#names.types.get(name) ?? []),
@@ -308,7 +292,7 @@ class NameIndex {
     return letter === 'r' || letter === 'w' ? id.slice(1) : (this.#functionLabels.get(id) ?? '');
   }
 
-  /** Yields the relations that need the primary in themselves, with their effects. */
+  /** Yields the node ID and direct effects of each relation that needs the primary because of what it is: a server-specific or session-specific system view, a sequence, an unlogged table and so on. */
   *relations(): IterableIterator<readonly [id: string, thing: DirectEffects]> {
     for (const [, schema, name] of this.#labelRows) {
       const scope = schema === 'pg_catalog' ? getRelationScope(schema, name) : null;
@@ -320,8 +304,7 @@ class NameIndex {
     }
     for (const [full, kind] of this.#kinds) {
       yield [`r${full}`, { primaryReason: PRIMARY_REASON_BY_KIND[kind], sideEffects: 'nothing' }];
-      // A write to a foreign table may be committed remotely regardless of the local transaction's outcome, so it must
-      // not be replayed.
+      // The remote server may commit a write to a foreign table even if the local transaction is lost. Marking the write as a side effect prevents the router from replaying it after a failover.
       if (kind === 'foreign') yield [`w${full}`, { primaryReason: PRIMARY_REASON_BY_KIND[kind], sideEffects: 'state' }];
     }
   }
@@ -334,7 +317,7 @@ class NameIndex {
     for (const word of source.words) {
       for (const schema of this.schemas.get(word) ?? []) {
         yield `r${schema}.${word}`;
-        // Updates of pg_settings are detected by the source analysis itself.
+        // Write edges to pg_catalog are skipped. The only relevant write there is an UPDATE of pg_settings, which the source analysis detects itself.
         if (source.primaryReason !== null && schema !== 'pg_catalog') yield `w${schema}.${word}`;
       }
       yield* this.types.get(word) ?? [];

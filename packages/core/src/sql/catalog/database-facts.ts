@@ -72,10 +72,7 @@ export const NO_DATABASE_FACTS: DatabaseFacts = {
 };
 export const NO_FUNCTION_OVERRIDES: FunctionOverrides = { allow: new Set(), deny: new Set() };
 
-/**
- * How a function call restricts its statement. A `plain` read can be multiplexed with other clients' reads; a
- * `harmless` one can run on a replica but needs the backend to itself.
- */
+/** How a function call restricts its statement. A `multiplexable` read can share a backend with other clients' reads; a `replicaSafe` one can run on a replica but needs the backend to itself. */
 export type FunctionClassification =
   | { readonly kind: 'plain' }
   | { readonly kind: 'harmless' }
@@ -96,13 +93,12 @@ export function classifyFunction(
   const qualifiedName = call.schema === null ? call.name : `${call.schema}.${call.name}`;
   if (overrides.deny.has(qualifiedName) || overrides.deny.has(call.name)) return primaryOnly('function-denied');
   if (overrides.allow.has(qualifiedName) || overrides.allow.has(call.name)) return REPLICA_SAFE_FUNCTION;
-  // Tools call the qualified name and act on the result. For example, pg_dump omits the rows of unlogged tables if it
-  // is on a replica.
+  // The schema-qualified call goes to the primary, because tools use that form and act on the result. For example, pg_dump omits the rows of unlogged tables if it finds itself on a replica.
   if (qualifiedName === 'pg_catalog.pg_is_in_recovery') return primaryOnly('function-of-server');
   const userFunction = facts.function(call);
   if (call.schema === null || call.schema === 'pg_catalog') {
     const builtin = classifyBuiltin(call.name);
-    // The call may resolve to a user-defined overload with different argument types.
+    // A user-defined function may have the same name as the built-in, and the argument types decide which one is called. The stricter classification of the two therefore applies.
     if (
       builtin !== null &&
       (builtin.kind === 'primary' || userFunction === null || userFunction.primaryReason === null)

@@ -36,9 +36,9 @@ export interface DependencyClosure {
 }
 
 /**
- * Propagates effects backwards along the dependency edges, in time linear in their number. All objects in a cycle get
- * the effects of the whole cycle. Of several paths the shortest is reported.
- * @param getLabel Returns an object's display name, or an empty string if it has none.
+ * Propagates effects backwards along the dependency edges, in time linear in their number. All objects in a cycle get the effects of the whole cycle. If several paths lead to an object that needs the primary, the shortest is reported.
+ *
+ * @param getDisplayName Returns an object's display name, or an empty string if it has none.
  */
 export function computeDependencyClosure(
   nodes: ReadonlyMap<string, DirectEffects>,

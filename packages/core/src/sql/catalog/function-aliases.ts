@@ -1,5 +1,4 @@
-// Finds the aliases of functions in FROM clauses. Such an alias can stand for a value of any type, so `alias.name` may
-// call any function.
+// Finds the aliases of functions in FROM clauses. PostgreSQL treats `alias.name` as the call `name(alias)`. The alias of a function can have any type, not only a row type, so this notation may call any one-argument function.
 
 import type { SqlToken } from '../syntax/tokenizer.ts';
 

@@ -58,10 +58,7 @@ export interface FunctionSourceFacts {
    * remain afterwards.
    */
   readonly changesParseContext: boolean;
-  /**
-   * True if plans cached after the call must not be shared with other clients, for example because the function assumes
-   * a role for the transaction. Such a function also has a side effect, so only its callers' plans are affected.
-   */
+  /** True if the call may leave cached plans that other clients must not use, for example because the function assumes a role for the rest of the transaction. Such a function always has a session side effect too, so the router needs to suspect only the statements that have one. */
   readonly leavesPrivatePlans: boolean;
   /**
    * The table, column and type names that variable declarations may use. PL/pgSQL resolves them on the function's first
@@ -109,7 +106,7 @@ const ROW_COMMANDS: ReadonlySet<string> = new Set([
 ]);
 /** The built-in functions that take session-level advisory locks. */
 const SESSION_LOCK_FUNCTIONS = /^pg_(try_)?advisory_lock(_shared)?$/;
-/** The built-in functions that create session state that an audit cannot reliably detect. */
+/** The built-in functions that create session state that the router cannot reliably detect by querying the backend afterwards. */
 const HIDDEN_STATE_FUNCTIONS: ReadonlySet<string> = new Set([
   'set_config',
   'setseed',
@@ -168,7 +165,7 @@ export function analyzeFunctionSource(
 /** Returns the session side effect of a built-in function when its arguments are unknown. */
 export function getBuiltinSideEffect(name: string): SessionSideEffect {
   if (HIDDEN_STATE_FUNCTIONS.has(name) || getBuiltinCategory(name) === 'volatile') return 'unknown';
-  // An action that a rollback does not undo counts as a side effect, which prevents the statement from being replayed.
+  // An action that a rollback does not undo counts as a side effect, so that the router does not replay the statement after a failover.
   return SESSION_LOCK_FUNCTIONS.test(name) || hasNonTransactionalEffect(name) ? 'state' : 'nothing';
 }
 
@@ -178,7 +175,7 @@ export function getBuiltinPrimaryReason(name: string): string | null {
   return category === null || category === 'plain' || category === 'harmless' ? null : `${name}()`;
 }
 
-/** A single pass over the tokens of a function body or, with the language `part`, of a fragment of dynamic SQL. */
+/** A single pass over the tokens of a function body or, with the language `fragment`, of a piece of dynamic SQL. */
 class SourceAnalyzer implements FunctionSourceFacts {
   readonly #tokens: readonly SqlToken[];
   readonly #language: SourceLanguage | 'part';
@@ -213,7 +210,7 @@ class SourceAnalyzer implements FunctionSourceFacts {
     for (const setting of settings) {
       const [name = '', value = ''] = setting.split(/=(.*)/s);
       this.#recordLocalSet(name.toLowerCase());
-      // A role in a SET clause leaves no side effect that would identify the function's callers.
+      // A role in a SET clause is reverted when the function returns, so the calling statement has no side effect by which the router could recognize it. The role is therefore treated like a parser setting, which marks the plans of the whole database as session-dependent.
       this.changesParseContext ||= isRoleSetting(name.toLowerCase());
       // With pg_temp first in the search path, every object created without a schema is temporary.
       if (name === 'search_path' && /^\s*"?pg_temp"?\s*(?:,|$)/.test(value)) this.#recordSideEffect('state', 'pg_temp');
@@ -256,15 +253,12 @@ class SourceAnalyzer implements FunctionSourceFacts {
     }
   }
 
-  /**
-   * Analyzes a string that may become part of dynamic SQL. It could also be a plain message, so the names in it always
-   * count, but command keywords count only after a semicolon.
-   */
+  /** Analyzes a string that may become part of dynamic SQL. The names in it are always collected. Command keywords count only after a semicolon, because the string could also be a plain message that happens to contain such a word. */
   #analyzeDynamicSql(text: string): void {
     const tokens = tokenizeSql(text);
     const end = tokens.findIndex(token => token.kind === 'mark' && token.text === ';');
     this.#mergeFragment(new SourceAnalyzer(tokens, 'part'));
-    // The leading keyword identifies only the first statement, so any further statements are analyzed in full.
+    // `#visitExecute` classifies only the first statement, by its leading keyword. Any further statements are analyzed in full here.
     if (end !== -1) this.#mergeFragment(new SourceAnalyzer(tokens.slice(end + 1), 'sql'));
   }
 
@@ -359,7 +353,7 @@ class SourceAnalyzer implements FunctionSourceFacts {
   }
 
   #recordSessionSet(name: string): void {
-    // An audit cannot detect a random seed, and the seed outlasts the transaction.
+    // The random seed outlasts the transaction, and the router cannot read it back from the backend.
     this.#recordSideEffect(normalizeSettingName(name) === 'seed' ? 'unknown' : 'state', `sets ${name}`);
     if (name.includes('.')) this.settings.add(normalizeSettingName(name));
   }

@@ -24,7 +24,7 @@ export function hasMislabeledImmutableFunction(catalog: CatalogRows, names: Name
   const isMutable = (id: string): boolean => {
     const known = results.get(id);
     if (known !== undefined) return known;
-    // This provisional result ends recursion, so a recursive function is classified by the rest of its body.
+    // Store a provisional "immutable" first, so that a recursive call does not loop forever. A recursive function is then classified by the rest of its body.
     results.set(id, false);
     const row = rows.get(id);
     const found =

@@ -8,17 +8,13 @@ import { PARSER_SETTINGS } from '../builtins/parser-settings.ts';
 import { SERVER_SPECIFIC_SETTINGS } from '../builtins/server-settings.ts';
 import type { FunctionSourceFacts } from './function-source.ts';
 
-/** Runs before the catalog queries, so that their plans do not depend on statistics that may not exist yet. */
+/** Runs before the catalog queries. The catalogs may not have been analyzed yet, and without statistics the planner could choose slow nested loops. */
 export const CATALOG_SETUP_STATEMENT = 'SET enable_nestloop = off';
 
 /**
- * Returns a value that changes whenever user-defined code or the dependencies leading to it change. It scans the
- * user-defined catalog rows.
+ * Returns a value that changes whenever user-defined code or the dependencies leading to it change. It scans the user-defined catalog rows.
  *
- * For relations, only the columns that the other queries use are hashed, because every TRUNCATE changes the pg_class
- * row. Temporary tables are excluded: they change constantly, and their names are never treated as known. The value
- * also covers the settings that affect parsing, because prepared statements keep the values that their constants were
- * parsed to.
+ * For relations, the relevant columns are hashed instead of the row version (xmin), because every TRUNCATE creates a new version of the pg_class row. Temporary tables are excluded: they change constantly, and the snapshot never lists them. The value also covers the settings that affect parsing, because a prepared statement keeps its constants as they were parsed under the old settings.
  */
 export const CATALOG_FINGERPRINT_QUERY: string = `SELECT concat_ws(' ',
   (SELECT sum(xmin::text::int8) FROM pg_proc WHERE oid >= 16384),
@@ -42,7 +38,7 @@ export const CATALOG_FINGERPRINT_QUERY: string = `SELECT concat_ws(' ',
   (SELECT max(oid) FROM pg_attrdef), (SELECT max(oid) FROM pg_amproc), (SELECT max(oid) FROM pg_amop),
   ${[...PARSER_SETTINGS].map(name => `current_setting('${name}')`).join(', ')})`;
 
-/** The kind of a relation whose contents differ between servers, or an empty string for any other relation. */
+/** The kind of a relation whose contents differ between servers, or an empty string for any other relation. `storage` is a table with an access method other than heap. */
 export type RelationKind = '' | 'sequence' | 'foreign' | 'unlogged' | 'storage';
 
 /** The relation names of one schema and kind, separated by U+0001. */
@@ -72,10 +68,7 @@ export type FunctionKind = 'source' | 'trusted' | 'volatile' | 'trigger' | 'opaq
 /** Matches the variables of PL/Perl, PL/Python, PL/Tcl and PL/v8 that live as long as the connection. */
 const SESSION_VARIABLE_PATTERN = '_SHARED|\\m(GD|SD|global|our)\\M|globalThis';
 
-/**
- * One function. `version` changes whenever the function does. `onRow` is true if it can be called with field notation
- * (`row.name`).
- */
+/** One function. `version` changes whenever the function does. `onRow` is true if the function can be called with field notation (`row.name`). */
 export type FunctionRow = readonly [
   id: number,
   schema: string,
@@ -123,10 +116,7 @@ export type OperatorRow = readonly [schema: string, name: string, functionId: nu
 export const OPERATORS_QUERY = `SELECT json_agg(json_build_array(n.nspname, o.oprname, o.oprcode::oid::int8))
   FROM pg_operator o JOIN pg_namespace n ON n.oid = o.oprnamespace WHERE o.oid >= 16384`;
 
-/**
- * A type that can run user-defined code when a value is cast to it or compared, such as a domain or a type with
- * user-defined casts or operators. Enums are included because each schema may have its own.
- */
+/** A type that can run user-defined code when a value is cast to it or compared, such as a domain or a type with user-defined casts or operators. Enums are listed too, so that an enum name that exists in several schemas is recognized as ambiguous. */
 export type TypeRow = readonly [id: number, schema: string, name: string];
 
 export const TYPES_QUERY = `SELECT json_agg(json_build_array(t.oid::int8, n.nspname, t.typname)) FROM pg_type t JOIN pg_namespace n ON n.oid = t.typnamespace
@@ -201,10 +191,7 @@ export const CURRENT_TIME_MARKER = 'the time';
  */
 export type BuiltinCallRow = readonly [from: string, name: string];
 
-/**
- * Finds built-in functions that implement a user-defined operator, cast, aggregate or function. Their arguments are
- * never treated as constants.
- */
+/** Finds built-in functions that implement a user-defined operator, cast, aggregate or function. The arguments of such an indirect call are not visible, so they are treated as non-constant. */
 const ALIASED_BUILTINS_QUERY = `SELECT 'f' || oprcode::oid AS node, oprcode::oid::int8 AS builtin FROM pg_operator WHERE oid >= 16384
       UNION ALL SELECT unnest(ARRAY['t' || castsource, 't' || casttarget]), castfunc::int8 FROM pg_cast WHERE oid >= 16384
       UNION ALL SELECT '*', castfunc::int8 FROM pg_cast WHERE oid >= 16384 AND castsource < 16384 AND castcontext <> 'e'

@@ -12,7 +12,7 @@ import {
   isReplicaRead,
 } from './classify-statement.ts';
 
-/** Classifies all statements of one query. They run on the same server, so the strictest demand wins. */
+/** Classifies all statements of one query. They run on the same server, so the query goes to the primary if any of them needs it. */
 export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: ClassificationContext): ParsedQuery {
   const classified: ClassifiedStatement[] = [];
   for (const { stmt } of tree.stmts ?? []) if (stmt !== undefined) classified.push(classifyStatement(stmt, context));
@@ -89,10 +89,7 @@ function statementDemand(statement: Statement): RouteDemand {
   }
 }
 
-/**
- * The reasons that are only cautious guesses about a read, which an `understudy:replica` hint may override. A statement
- * that definitely writes stays on the primary.
- */
+/** The reasons for which a read goes to the primary only as a precaution. An `understudy:replica` hint may override them. A statement that definitely writes stays on the primary. */
 const OVERRIDABLE_REASONS: ReadonlySet<ReasonCode> = new Set<ReasonCode>([
   'function-unknown',
   'function-volatile',

@@ -1,5 +1,4 @@
-// The entry point of SQL classification. It fingerprints a query, looks the fingerprint up in the cache, and parses and
-// classifies it only on a miss.
+// The entry point of SQL classification. It computes a query's fingerprint (the normalized text without literals), looks the fingerprint up in the cache, and parses and classifies it only on a miss.
 
 import {
   type DatabaseFacts,
@@ -80,16 +79,13 @@ export class SqlClassifier {
     return newEntry(new Uint8Array(0), 0, parsed, this.#factsGeneration);
   }
 
-  /** Records that a replica rejected the statement with 25006, so that it goes to the primary from now on. */
+  /** Records that a replica rejected the statement with SQLSTATE 25006 (read_only_sql_transaction), so that it goes to the primary until the catalog changes. */
   recordReadOnlyRefusal(statement: CachedStatement): void {
     statement.runStats.refusedReadOnly = true;
     statement.parsed = withReadOnlyRefusal(statement.parsed);
   }
 
-  /**
-   * Marks all cached classifications as stale after a catalog change. Each statement is reclassified on its next use,
-   * and recorded 25006 refusals are cleared.
-   */
+  /** Marks all cached classifications as stale after a catalog change. Each statement is reclassified on its next use, which also clears a recorded read-only error. */
   invalidate(): void {
     this.#factsGeneration++;
   }
@@ -120,7 +116,7 @@ export class SqlClassifier {
     return entry;
   }
 
-  /** Reclassifies a statement that the caller has kept, if the catalog has changed since it was classified. */
+  /** Reclassifies a statement to which the caller holds a reference, if the catalog has changed since the statement was classified. */
   reclassifyIfStale(statement: CachedStatement): void {
     if (statement.factsGeneration === this.#factsGeneration || UNPARSED_REASONS.has(statement.parsed.reason.code))
       return;

@@ -46,7 +46,7 @@ export interface ClassifiedStatement {
   readonly sideEffects: SessionSideEffect;
   /** True if the result of a read is known to depend on the current time. */
   readonly dependsOnTime?: boolean;
-  /** True if the statement calls only `plain` functions and neither locks nor changes anything. */
+  /** True if the statement can share a backend with other clients' reads: it calls only `multiplexable` functions and neither locks nor changes anything. */
   readonly plain: boolean;
 }
 
@@ -101,7 +101,7 @@ function classifyUtility(type: string, fields: ParseNode, context: Classificatio
   const classified = toClassifiedStatement(classifyCommand(type, fields));
   if (type === 'PrepareStmt')
     return { ...classified, effects: [...classified.effects, ...getPreparedEffects(fields, context)] };
-  // Both evaluate expressions immediately: ALTER TABLE a default for the existing rows, EXECUTE its arguments.
+  // Both statements evaluate expressions, which may call functions. ALTER TABLE evaluates a new default for the existing rows, and EXECUTE evaluates its arguments.
   if (type === 'AlterTableStmt' || type === 'ExecuteStmt') {
     const { effects, functions, sideEffects } = classifyCalls(collectReferences(fields).calls, context);
     return {
@@ -135,10 +135,7 @@ function classifyUtility(type: string, fields: ParseNode, context: Classificatio
   }
 }
 
-/**
- * Returns the effects to attribute to a PREPARE. EXECUTE does not show what it runs, so the prepared statement's
- * effects count from the PREPARE on, and any setting it changes is treated as unknown.
- */
+/** Returns the session effects to attribute to a PREPARE. The text of a later EXECUTE does not show which statement it runs, so the effects of the prepared statement are recorded at the PREPARE instead. A change of a session setting is recorded without the setting's name. */
 function getPreparedEffects(fields: ParseNode, context: ClassificationContext): readonly SessionEffect[] {
   const { effects } = classifyStatement(fields['query'], context);
   const changesSessionSetting = effects.some(effect => effect.kind === 'set-config' && effect.scope !== 'transaction');
@@ -282,10 +279,7 @@ interface ClassifiedCalls {
   readonly plain: boolean;
 }
 
-/**
- * Classifies a statement's function calls. A definite reason takes precedence over an unknown function, because
- * reloading the catalog cannot change it.
- */
+/** Classifies a statement's function calls. If one call definitely needs the primary and another function is unknown, the definite reason is reported, because it would still apply after a catalog reload. */
 function classifyCalls(calls: readonly FunctionCallSite[], context: ClassificationContext): ClassifiedCalls {
   const effects: SessionEffect[] = [];
   const functions = new Map<string, FunctionCall>();

@@ -49,7 +49,7 @@ export interface StatementReferences {
   readonly indirections: Set<string>;
   /** The aliases of functions in FROM, which can stand for values of any type. */
   readonly functionAliases: Set<string>;
-  /** Both parts of each `range.name` reference. */
+  /** The two parts of each `qualifier.name` column reference, where the qualifier is a table name or an alias. */
   readonly qualifiedColumns: (readonly [range: string, name: string])[];
 }
 
@@ -61,10 +61,7 @@ export interface RelationName {
 /** If a statement has several of these constructs, the earliest in this list is reported as the reason. */
 const WRITE_REASON_PRIORITY: readonly ReasonCode[] = ['select-into', 'writing-cte', 'row-lock'];
 
-/**
- * Collects the references in a parse tree. It uses an explicit stack because the client controls the depth of the tree.
- * Nodes are matched by tag at any position, so an unfamiliar construct cannot hide a known one.
- */
+/** Collects the references in a parse tree. It uses an explicit stack rather than recursion, because a client could send a tree deep enough to overflow the call stack. Every node is visited, whatever its parent is, so a function call or relation inside an unfamiliar construct is still found. */
 export function collectReferences(root: unknown): StatementReferences {
   const references: StatementReferences = {
     writeReason: null,

@@ -44,14 +44,14 @@ export function getCallSessionEffect(call: FunctionCallSite): SessionEffect | nu
     case 'pg_export_snapshot':
       return { kind: 'export-snapshot' };
     default:
-      // A `volatile` built-in runs SQL passed as text, which may call currval() or lastval().
+      // A built-in of the category `volatile` runs SQL passed as text, which may call currval() or lastval().
       return getBuiltinCategory(call.name) === 'volatile' ? { kind: 'read-sequence-state' } : null;
   }
 }
 
 function getSetConfigEffect(call: FunctionCallSite): SessionEffect {
   const [name = null] = call.constants;
-  // The seed is not a setting that could be restored on another connection, and it outlasts the transaction.
+  // The random seed is not an ordinary setting: the router cannot restore it on another connection, and it outlasts the transaction.
   if (name !== null && normalizeSettingName(name) === 'seed') return { kind: 'random-seed' };
   const effect = {
     kind: 'set-config',

@@ -1,5 +1,4 @@
-// Resolves the relations, operators and types that a statement refers to against the catalog facts, to find indirect
-// reasons for the primary and indirect session side effects.
+// Looks up the relations, operators and types of a statement in the catalog facts. They can make the statement need the primary, or give it session side effects, through code that its text does not show: views, policies, triggers and casts.
 
 import { getRelationScope } from '../builtins/functions.ts';
 import type { DatabaseFacts } from '../catalog/database-facts.ts';
@@ -31,8 +30,7 @@ export function resolveReferences(references: StatementReferences, facts: Databa
     dependsOnTime ||= effects.dependsOnTime === true;
     sideEffects = worseSideEffect(sideEffects, effects.sideEffects);
     if (effects.primaryReason === null) return;
-    // Callers also infer from the reason whether the statement may write, so a reason that only requires the primary
-    // has the lowest priority.
+    // Only one reason is reported, and callers also use it to decide whether the statement may write. A reason that implies a possible write must therefore win over `relation-of-primary`, which only means that the data is on the primary.
     if (code === 'relation-of-primary') primaryOnlyReason ??= { code, detail: effects.primaryReason };
     else mayWriteReason ??= { code, detail: effects.primaryReason };
   };

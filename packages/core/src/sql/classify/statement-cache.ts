@@ -1,8 +1,8 @@
-// Caches the classification of statements by fingerprint, so that each distinct statement is parsed only once.
+// Caches the classification of statements by fingerprint (the normalized text without literals), so that each distinct statement is parsed only once.
 
 import type { ParsedQuery } from '../statement/parsed-query.ts';
 
-/** What the router observes by running a statement. The router updates it, and it lives as long as the cache entry. */
+/** Statistics from the past runs of a statement. The router updates them, and they live as long as the cache entry. */
 export interface StatementRunStats {
   /**
    * True if a replica rejected the statement with 25006 (read_only_sql_transaction), which means it writes in a way
@@ -19,9 +19,9 @@ export interface StatementRunStats {
 export interface CachedStatement {
   readonly fingerprint: Uint8Array;
   readonly hash: number;
-  /** The classification, adjusted for `runStats.refusedReadOnly`. */
+  /** The classification. It is changed to the primary once `runStats.failedAsReadOnly` is set. */
   parsed: ParsedQuery;
-  /** The generation of the database facts that `parsed` was computed from. */
+  /** The classifier's generation (a counter of catalog changes) when `parsed` was computed. */
   factsGeneration: number;
   readonly runStats: StatementRunStats;
 }

@@ -5,9 +5,9 @@ import type { SessionSideEffect } from '../statement/side-effects.ts';
 import { BYTE_SEMICOLON, BYTE_SPACE, getByteClass, IS_IDENTIFIER_BYTE } from '../syntax/byte-classes.ts';
 
 /**
- * Searches the raw bytes for SET, RESET, set_config and setseed, erring on the safe side. Returns `unknown` if any may
- * be present, because an audit cannot find custom settings without their names. Otherwise returns `state`, which an
- * audit can detect.
+ * Searches the raw bytes for SET, RESET, set_config and setseed, erring on the safe side.
+ *
+ * Returns `unknown` if any of them may be present. The query may then have set a custom setting, and the router cannot read such a setting back from the backend without its name. Otherwise returns `state`, meaning session state that the router can detect by querying the backend.
  */
 export function estimateUnparsedSideEffects(bytes: Uint8Array, start: number, end: number): SessionSideEffect {
   for (let at = start; at + 3 < end; at++) {

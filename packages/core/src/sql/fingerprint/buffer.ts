@@ -1,4 +1,4 @@
-// The reusable output buffer into which a fingerprint is written.
+// The reusable output buffer into which a fingerprint (a statement's normalized text without literals) is written.
 
 import { decodeUtf8 } from '../syntax/utf8.ts';
 

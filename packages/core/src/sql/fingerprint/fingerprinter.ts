@@ -28,10 +28,7 @@ import {
 import { encodeUtf8, maxUtf8Length } from '../syntax/utf8.ts';
 import { ListFoldingBuffer } from './list-folding.ts';
 
-/**
- * The longest text that is scanned, in bytes. Scanning more would block the event loop for longer than it takes to run
- * the read on the primary.
- */
+/** The longest text that is scanned, in bytes. A longer text goes to the primary unclassified, because scanning it would block the event loop for longer than the primary needs to run it. */
 export const MAX_SCAN_BYTES = 262_144;
 
 // The kind of the previous token, which determines spacing and list folding.
@@ -98,13 +95,11 @@ export class Fingerprinter extends ListFoldingBuffer {
   #end = 0;
   #previousToken = AFTER_PUNCTUATION;
   #literalMode = UNDECIDED;
-  /**
-   * Keeps all literals after a U&"…" identifier, which could spell set_config or current_setting. Only the parser
-   * unescapes it.
-   */
+  /** True after a U&"…" identifier. Its Unicode escapes are not decoded here, so it could spell set_config or current_setting, whose arguments affect classification. All later literals are therefore kept. */
   #keepAll = false;
   #beforeFirstToken = true;
   #depth = 0;
+  /** The parenthesis depth of the set_config() or current_setting() call being scanned, or 0 outside such a call. */
   #configDepth = 0;
   #configArgument = 0;
   #expectsConfigCall = false;
@@ -185,7 +180,7 @@ export class Fingerprinter extends ListFoldingBuffer {
     }
   }
 
-  /** A dedicated loop, because some applications send thousands of whitespace characters. */
+  /** Skips whitespace in a loop of its own for speed, because some applications send thousands of whitespace characters. */
   #skipWhitespace(): void {
     const source = this.#source;
     const end = this.#end;
@@ -217,7 +212,7 @@ export class Fingerprinter extends ListFoldingBuffer {
     this.#afterWord(from);
   }
 
-  /** Most of a statement consists of words, so these loops avoid function calls. */
+  /** Copies an unquoted word in lower case. Most of a statement consists of words, so the loops here avoid function calls. */
   #copyWord(): void {
     const source = this.#source;
     const end = this.#end;
@@ -267,7 +262,7 @@ export class Fingerprinter extends ListFoldingBuffer {
   }
 
   #enterConfig(): void {
-    // For nested calls, keep all literals instead of tracking both argument lists.
+    // This set_config() or current_setting() call is nested in another one. Keep all literals instead of tracking both argument lists.
     if (this.#configDepth > 0) this.#literalMode = KEEP;
     this.#expectsConfigCall = true;
   }

@@ -1,5 +1,4 @@
-// Collapses lists of constants while a fingerprint is written, so that statements that differ only in list length share
-// a fingerprint.
+// Collapses lists of constants while a fingerprint (a statement's normalized text) is written, so that statements that differ only in list length share a fingerprint.
 
 import { FingerprintBuffer } from './buffer.ts';
 
@@ -19,9 +18,9 @@ const COMMA = 44;
 export class ListFoldingBuffer extends FingerprintBuffer {
   #listState = NO_LIST;
   #listEnd = 0;
-  /** The output length before the last `(` if only constants have followed it, otherwise -1. */
+  /** The output offset of the last `(`, as long as only constants have followed it. Otherwise -1. */
   #rowStart = -1;
-  /** The output length after a row of constants, which is where a following comma is written. Otherwise -1. */
+  /** The output offset just past the last row that held only constants, or -1. The next such row is removed by truncating the output to this offset. */
   #rowEnd = -1;
 
   /** Writes `(`. `mayBeRow` is true if the parenthesized list may be collapsed as a row. */

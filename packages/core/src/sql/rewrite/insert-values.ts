@@ -1,5 +1,4 @@
-// Rewrites an INSERT to supply explicit values for generated columns, so that a replayed transaction keeps the sequence
-// values that its client has already seen.
+// Rewrites an INSERT to supply explicit values for columns that are filled from a sequence. When the router replays a transaction after a failover, the rows then get the same values that the client has already seen.
 
 import { type SqlTokenWithSpan, tokenizeSqlWithSpans } from '../syntax/tokenizer.ts';
 import { encodeUtf8, maxUtf8Length } from '../syntax/utf8.ts';

@@ -1,6 +1,6 @@
 // The reasons for a statement's classification, and their user-facing descriptions.
 
-/** Why a statement was classified the way it was. {@link describeReason} has a description for each code. */
+/** Why a statement was classified the way it was. {@link describeClassificationReason} has a description for each code. A code that ends in `-leads` means that the object depends, directly or indirectly, on something that needs the primary. `read-otherwise` means that the server may delimit the text's string literals differently from the router. */
 export type ReasonCode =
   | 'read'
   | 'read-catalog'

@@ -8,8 +8,11 @@ export type RoutePreference = 'auto' | 'primary' | 'replica';
 export type ConsistencyLevelName = 'eventual' | 'bounded' | 'session' | 'strong';
 
 /**
- * What happens to a transaction whose primary is lost. `on`: it is replayed on the new primary. `commits`: only the
- * status of an in-doubt commit is resolved. `off`: neither.
+ * The value of `understudy.continuity`, which determines what happens to a transaction whose primary is lost.
+ *
+ * - `on`: the transaction is replayed on the new primary.
+ * - `commits`: the router only finds out whether a COMMIT that was in flight succeeded.
+ * - `off`: the router does neither.
  */
 export type ContinuityMode = 'on' | 'commits' | 'off';
 
@@ -73,7 +76,7 @@ export function parseContinuityMode(text: string): ContinuityMode | null {
   return CONTINUITIES.includes(lowercase) ? (lowercase as ContinuityMode) : null;
 }
 
-/** Returns the command for `SET understudy.<name> = <words>`. */
+/** Returns the command for `SET understudy.<name> = <values>`. */
 export function parseRouterSet(
   name: string,
   words: readonly string[],
@@ -91,10 +94,7 @@ export function parseRouterSet(
   return { kind: 'set', setting, scope };
 }
 
-/**
- * Adds quotes to the value in `SET understudy.route = primary`. PRIMARY is a reserved word, so the grammar requires
- * them, but users rarely write them. `sql` must be a fingerprint, whose spacing is normalized.
- */
+/** Adds quotes to the value in `SET understudy.route = primary`. PRIMARY is a reserved word, so the grammar requires the quotes, but users rarely write them. `sql` must be a fingerprint (normalized text), because the pattern relies on its spacing and lower case. */
 export function quoteReservedRoute(sql: string): string {
   return sql.replace(/^(set (?:local |session )?understudy\.route (?:=|to) )primary$/, "$1'primary'");
 }

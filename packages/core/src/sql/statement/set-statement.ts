@@ -120,7 +120,7 @@ function getSetEffect(kind: string, name: string, scope: SettingScope, statement
     case 'VAR_SET_DEFAULT':
       return { kind: 'set', name, value: null, scope };
     default: {
-      // The seed is not a setting that could be restored on another connection, and it outlasts the transaction.
+      // The random seed is not an ordinary setting: the router cannot restore it on another connection, and it outlasts the transaction.
       if (name === 'seed') return { kind: 'random-seed' };
       const modes = withMode(NO_TRANSACTION_MODES, name, getSetValues(statement).join(' '));
       if (modes !== NO_TRANSACTION_MODES) return { kind: 'set-transaction', modes };

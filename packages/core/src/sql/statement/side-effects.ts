@@ -5,7 +5,7 @@
  *
  * - `nothing`: none.
  * - `transaction`: state that ends with the transaction, such as a SET LOCAL.
- * - `state`: state that an audit of the backend can detect.
+ * - `state`: lasting state that the router can detect by querying the backend afterwards.
  * - `unknown`: also state that cannot be queried, such as custom settings whose names are not known.
  */
 export type SessionSideEffect = 'nothing' | 'transaction' | 'state' | 'unknown';

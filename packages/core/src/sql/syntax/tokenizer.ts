@@ -22,10 +22,7 @@ import {
 } from './lexer.ts';
 import { decodeUtf8, encodeUtf8, maxUtf8Length } from './utf8.ts';
 
-/**
- * A token of SQL or PL/pgSQL. A `word` is a keyword or unquoted identifier in lower case, a `name` is a quoted
- * identifier, `text` is the content of a string literal, and a `mark` is punctuation.
- */
+/** A token of SQL or PL/pgSQL. A `word` is a keyword or unquoted identifier in lower case. For a `quoted-identifier` or a `string`, the token's text is the content without the quotes. */
 export interface SqlToken {
   readonly kind: 'word' | 'name' | 'text' | 'number' | 'operator' | 'mark';
   readonly text: string;

@@ -35,9 +35,8 @@ export function mergeTransactionModes(before: TransactionModes, later: Transacti
 
 /**
  * Returns the statements that begin a transaction with these modes.
- * @param inherited The modes inherited from the previous transaction through AND CHAIN. When a transaction fails,
- *   PostgreSQL reverts the modes from BEGIN and SET TRANSACTION but keeps inherited ones, so they are reproduced with a
- *   real AND CHAIN.
+ *
+ * @param inherited The modes inherited from the previous transaction through AND CHAIN. When a transaction fails, PostgreSQL reverts the modes that BEGIN and SET TRANSACTION set, but keeps inherited ones. A plain BEGIN would therefore behave differently, so inherited modes are reproduced with an empty transaction that ends in ROLLBACK AND CHAIN.
  */
 export function buildBeginStatements(modes: TransactionModes, inherited: TransactionModes): readonly string[] {
   const chained = formatModes(inherited);
@@ -47,12 +46,13 @@ export function buildBeginStatements(modes: TransactionModes, inherited: Transac
 }
 
 /**
- * Returns a SET TRANSACTION with the modes of the first statement, to be sent before a snapshot is taken. The first
- * statement then only repeats the current modes, which PostgreSQL allows after a snapshot.
+ * Returns a SET TRANSACTION that applies the modes of the first statement ahead of time. PostgreSQL rejects a change of the isolation level or to READ WRITE once the transaction has a snapshot, so the caller sends this before anything that takes one. The client's statement then only repeats the current modes, which PostgreSQL allows.
  *
- * Returns an empty string if no statement has to precede the snapshot. Returns null if this cannot work: PostgreSQL
- * rejects the statement after a snapshot even as a repetition (check_transaction_deferrable in variable.c), or it is
- * not the first statement.
+ * Returns an empty string if no statement has to precede the snapshot. Returns null if applying the modes early cannot work, which happens in three cases:
+ *
+ * - The statement sets [NOT] DEFERRABLE, which is rejected after a snapshot even as a repetition (check_transaction_deferrable in variable.c).
+ * - The statement imports a snapshot.
+ * - A statement other than the first has to precede the snapshot.
  */
 export function buildEarlySetTransaction([first, ...rest]: readonly Statement[]): string | null {
   if (rest.some(mustPrecedeSnapshot)) return null;
@@ -174,14 +174,11 @@ export function continuesAfterAbort(statements: readonly Statement[]): boolean {
   );
 }
 
-/** Inside a read-only transaction, transaction_read_only is on for every server. */
+/** Returns true if SHOW gives the same value on a replica as on the primary. transaction_read_only normally differs, but inside a read-only transaction it is on for every server. */
 const isSameOnAllServers = (setting: string): boolean =>
   setting === 'transaction_read_only' || !isServerSpecificSetting(setting);
 
-/**
- * Returns true for effects that end with the transaction, and for ordinary settings, which the router reads back when
- * it ends.
- */
+/** Returns true for effects that end with the transaction, and for changes of ordinary settings. The router reads those settings back from the replica when the transaction ends, so it can restore them on other connections. */
 function isEffectAllowedOnReplica(effect: SessionEffect): boolean {
   switch (effect.kind) {
     case 'set':

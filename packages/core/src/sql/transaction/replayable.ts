@@ -29,11 +29,7 @@ export function isQueryReplayable({ statements, functions, sideEffects }: Parsed
 /** These return the transaction's start time, which differs when the transaction is replayed. */
 const TRANSACTION_TIME_FUNCTIONS: ReadonlySet<string> = new Set(['now', 'transaction_timestamp']);
 
-/**
- * Returns true if the query only reads rows that other transactions committed. At READ COMMITTED each statement takes a
- * new snapshot, so a transaction that has not written yet stays valid even if such a read would now return different
- * rows. A query whose code may set transaction-local state does not qualify.
- */
+/** Returns true if the query only reads rows that other transactions committed. At READ COMMITTED each statement takes a new snapshot anyway. A transaction that has run only such queries can therefore continue on a new primary, even if they would return different rows there. A query whose code may set transaction-local state does not qualify. */
 export function onlyReadsCommittedRows({
   demand,
   reason,
@@ -42,7 +38,7 @@ export function onlyReadsCommittedRows({
   functions,
   dependsOnTime,
 }: ParsedQuery): boolean {
-  // If a view or function reads the time, it is unknown whether that is the transaction's start time.
+  // If a view or function reads the time, the text does not show which clock function it calls. It may read the transaction's start time, so the query does not qualify.
   const readsTimeIndirectly = dependsOnTime && !functions.some(({ name }) => isTimeDependentFunction(name));
   return (
     !readsTimeIndirectly &&
@@ -86,7 +82,7 @@ function isReplayableFunction(name: string): boolean {
   );
 }
 
-/** Matches the `server` functions that act on the server rather than only report on it. */
+/** Matches the built-in functions of the category `server` that act on the server rather than only report on it. */
 const SERVER_ACTION_FUNCTIONS =
   /^pg_(?:(?:cancel|terminate)_backend|backup_st(?:art|op)|log_backend_memory_contexts|promote|reload_conf|rotate_logfile|wal_replay_(?:pause|resume)|stat_\w*reset\w*)$/;
 

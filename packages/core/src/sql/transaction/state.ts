@@ -6,16 +6,13 @@ import type { RouteDemand, Statement } from '../statement/parsed-query.ts';
 /** The transaction status of a ReadyForQuery message: idle, in a transaction, or in a failed transaction. */
 export type TransactionState = 'I' | 'T' | 'E';
 
-/** Statements that run together, with their combined routing demand. */
+/** Statements that run together, with their combined destination. */
 export interface StatementGroup {
   readonly statements: readonly Statement[];
   readonly demand: RouteDemand;
 }
 
-/**
- * Returns true if any statement may change data, which is anything but a proven read, a session command or transaction
- * control.
- */
+/** Returns true if any statement may change data. Only session commands, transaction control and reads that are known not to write are considered safe. */
 export function groupMayWrite({ statements, demand }: StatementGroup): boolean {
   return demand !== 'replica' && statements.some(statementMayWrite);
 }
@@ -38,7 +35,7 @@ function statementMayWrite(statement: Statement): boolean {
         reason.code === 'refused-read-only'
       );
     case 'session':
-      // The query of a WITH HOLD cursor runs to completion at commit.
+      // The query of a WITH HOLD cursor runs to completion at commit. If that query needs the primary, it may write.
       if (statement.effect.kind === 'declare-cursor')
         return statement.effect.hold && statement.effect.source === 'primary';
       return statement.effect.kind === 'execute';
@@ -88,10 +85,7 @@ export function transactionStateAfter(statements: readonly Statement[], before: 
   return status;
 }
 
-/**
- * Returns `commit` or `rollback` if the statements are exactly one such command, otherwise null. Either one ends a
- * transaction whose server was lost.
- */
+/** Returns `commit` or `rollback` if the statements are exactly one such command, otherwise null. The router uses this after a transaction's server was lost, when either command ends the failed transaction. */
 export function getTransactionEndCommand(statements: readonly Statement[]): 'commit' | 'rollback' | null {
   const only = statements.length === 1 ? statements[0] : undefined;
   if (only?.kind !== 'transaction') return null;

@@ -14,6 +14,7 @@ export interface ExecutorContext {
   readonly server: PostgresServer;
   readonly binaries: InstalledBinaries;
   readonly repository: Settings['repository'];
+  /** Stores the highest election term that this member has promised, which means that it accepts no WAL from a primary of a lower term. */
   readonly promises: PromiseFile;
   readonly facts: LocalFactsTracker;
   readonly monitor: ServerMonitor;
@@ -31,7 +32,8 @@ export interface ExecutorContext {
   readonly log: (line: string) => void;
   /** Called when a long-running operation makes progress or ends. */
   readonly onProgress: () => void;
+  /** Called when the member has stopped its server in order to leave the cluster. */
   readonly onLeft: () => void;
-  /** Called when the server has been released: it keeps running unmanaged, and the agent exits. */
+  /** Called when Understudy has released the server, which means that PostgreSQL keeps running unmanaged and the agent exits. */
   readonly onReleased: () => void;
 }

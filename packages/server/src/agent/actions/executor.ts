@@ -1,5 +1,6 @@
-// Executes the actions that `decide` returns for the local server: start, follow, promote, fence, clone and so on. The
-// agent's loop starts an action and does not wait for it.
+// Executes the actions that `decide` returns for the local server: start, follow an upstream, promote, fence (kill the server), clone and so on. The agent's loop starts an action and does not wait for it.
+//
+// Two actions belong to the election protocol. A `promise` durably records that the member accepts no WAL from a primary of a lower term (election number). A `confirm` records that enough synchronous standbys have flushed a new primary's earlier WAL, after which the routers may use that primary.
 
 import { type MemberOperation, parseStreamName } from '@understudy/core/cluster';
 import type { AgentAction, Decision } from '@understudy/core/failover';
@@ -85,9 +86,7 @@ export class ActionExecutor {
   /**
    * Aborts the running operation and fences the server.
    *
-   * `decide` returns the fence again after every observation, so repeated calls join the fence in progress. If they
-   * resolved at once, the agent would wake and decide again in a tight loop, and the event that completes the fence
-   * would never be processed.
+   * `decide` returns the fence action again after every observation, so a repeated call waits for the fence that is already in progress. If such a call resolved at once, the agent would wake up and decide again in a tight loop. Node.js would then never get to process the event that completes the fence.
    */
   async #fence(
     action: Extract<AgentAction, { kind: 'fence' }>,
@@ -281,15 +280,12 @@ export class ActionExecutor {
     this.#context.onProgress();
   }
 
-  /**
-   * Stops the server from receiving WAL. If the walreceiver cannot be confirmed to have exited, the whole server is
-   * killed, because the member may vote only once it receives no more WAL.
-   */
+  /** Stops the server from receiving WAL. A member may vote in an election only once it receives no more WAL, so the whole server is killed if the agent cannot confirm that the walreceiver has exited. */
   async #isolate(): Promise<void> {
     const { server, emit, log } = this.#context;
     try {
       await server.isolate(SETTINGS_TIMEOUT_MS);
-      // Replay must run, because a member that does not know where its WAL ends cannot be elected.
+      // Resume replay in case it was paused. A replica learns where its WAL ends by replaying it, and cannot be elected until then.
       await server.resumeReplay(SETTINGS_TIMEOUT_MS).catch((error: Error) => log(`replay is paused: ${error.message}`));
     } catch (error) {
       const killed = await server.fence();
@@ -301,11 +297,7 @@ export class ActionExecutor {
     }
   }
 
-  /**
-   * Records the barrier that replicas must reach before this primary opens: everything that it had flushed when it was
-   * first observed as a primary, since clients could read that data. Later commits wait for the replicas anyway,
-   * because `synchronous_standby_names` has been in effect since then.
-   */
+  /** Records the LSN that the synchronous standbys must flush before routers may use this primary. That is the flush LSN at which the server was first observed as a primary, because clients could read all data up to there. Later commits need no such barrier: `synchronous_standby_names` is already in effect, so they wait for the standbys anyway. */
   #beginConfirm(term: number): void {
     const { monitor, facts } = this.#context;
     const observation = monitor.observation;
@@ -313,10 +305,7 @@ export class ActionExecutor {
     if (facts.previousStartedAtMs !== null) void this.#recordRestartBoundary(facts.previousStartedAtMs);
   }
 
-  /**
-   * Records the transaction ID boundary of this restart, which resolves commits that were in flight when the previous
-   * postmaster exited. If it cannot be read, their status stays unknown.
-   */
+  /** Reads and records the transaction ID boundary of this restart. Routers use it to determine the status of commits that were in flight when the previous postmaster exited. If the boundary cannot be read, the status of those commits stays unknown. */
   async #recordRestartBoundary(before: number): Promise<void> {
     const { server, facts } = this.#context;
     const xidBoundary = await server.readStartXidBoundary(SETTINGS_TIMEOUT_MS).catch(() => null);
@@ -333,9 +322,7 @@ export class ActionExecutor {
   /**
    * Promotes the server.
    *
-   * The server has run with an unsatisfiable `synchronous_standby_names` since it started, so it cannot acknowledge a
-   * commit until the rule's names take effect. PostgreSQL loads those during the promotion, each process at its own
-   * pace. A promotion that times out could still take effect at any later time, so the server is fenced in that case.
+   * The server has run with an unsatisfiable `synchronous_standby_names` since it started, so it cannot acknowledge a commit until the new term's standby names take effect. Each PostgreSQL process loads those names at its own pace during the promotion. A promotion that times out could still take effect at any later time, so the server is fenced in that case.
    */
   async #promote({ term, timeline, synchronousNames }: Extract<AgentAction, { kind: 'promote' }>): Promise<void> {
     const { server, promotionMarker, facts } = this.#context;
@@ -363,11 +350,7 @@ export class ActionExecutor {
     promotionMarker.remove();
   }
 
-  /**
-   * Starts the server as the primary. If its configuration has synchronous standby names of this term, they are kept.
-   * The store may lag behind them (a cohort is shrunk in PostgreSQL first), and the last acknowledged commits depend on
-   * the names that were in effect when the server stopped.
-   */
+  /** Starts the server as the primary. If its configuration file already names synchronous standbys of this term, that setting is used instead of the one in the action. The action is based on the store, which may be out of date because a standby is removed from PostgreSQL's setting first. The last commits were acknowledged under the setting that was in effect when the server stopped. */
   async #startPrimary({ term, synchronousNames }: Extract<AgentAction, { kind: 'start-primary' }>): Promise<void> {
     const { synchronousNames: last } = await this.#context.server.replicationSettings();
     const isFromThisTerm = last.kind === 'quorum' && last.names.every(name => parseStreamName(name)?.term === term);
@@ -380,9 +363,7 @@ export class ActionExecutor {
   /**
    * Requests a checkpoint in the background.
    *
-   * After a fast promotion, pg_control stays on the old timeline until the next checkpoint, which PostgreSQL spreads
-   * over minutes. A rewind, a restart and the inspection of a stopped server all rely on pg_control. The checkpoint is
-   * requested only once the primary is open, because it would slow down the first commits.
+   * After a fast promotion, pg_control stays on the old timeline until the next checkpoint, which PostgreSQL spreads over minutes. A rewind, a restart and the inspection of a stopped server all rely on pg_control. The checkpoint is requested only after the primary has been confirmed, because it would slow down the first commits.
    */
   #checkpoint(): void {
     const { server, emit } = this.#context;
@@ -401,10 +382,7 @@ export class ActionExecutor {
     await this.#streamFrom(upstream);
   }
 
-  /**
-   * Streams from the source of a standby cluster. The slot is created first, so that the source retains all WAL from
-   * this point on.
-   */
+  /** Streams from the source, the external cluster that a standby cluster replicates. The slot is created first, so that the source retains all WAL from this point on. */
   async #followSource({
     host,
     port,

@@ -57,10 +57,7 @@ export async function replaceByClone(
   await runClone(context, action, signal, onProgress);
 }
 
-/**
- * Rewinds to, or clones, the source of a standby cluster. Diverged WAL is saved first, and the old data is kept until
- * the clone is complete. The source, which was observed just before, holds the authoritative data.
- */
+/** Rewinds this member to the source (the external cluster that a standby cluster replicates), or clones the source. Diverged WAL is saved first, and the old data is kept until the clone is complete. The agent has just observed the source, and the source's data is authoritative. */
 export async function cloneFromSource(
   context: ExecutorContext,
   { host, port, source, slot, forkLsn }: Extract<AgentAction, { kind: 'copy-source' }>,
@@ -69,7 +66,7 @@ export async function cloneFromSource(
 ): Promise<void> {
   const { server, monitor } = context;
   const from: Source = { from: 'the source', host, port };
-  // Use the report, because a replica that accepts no connections has no observation.
+  // Take the end of WAL from the monitor's report. A replica that accepts no connections cannot be queried, so it has a report but no observation.
   const serverReport = monitor.report();
   if (forkLsn !== null) {
     const endLsn = serverReport?.kind === 'replica' ? (serverReport.walEnd?.lsn ?? null) : null;
@@ -221,17 +218,14 @@ async function tryRewind(
     );
     return true;
   } catch (error) {
-    // A clone would fail as well, and the data is worth keeping for the next attempt.
+    // If the action was aborted or the source is unavailable, a clone would fail as well. Rethrow, so that the existing data is kept for the next attempt.
     if (signal.aborted || (error instanceof PostgresError && SOURCE_UNAVAILABLE_ERRORS.has(error.code))) throw error;
     emit('decision', `${member} cannot be rewound, and is copied again: ${(error as Error).message}.`);
     return false;
   }
 }
 
-/**
- * Removes the old data after a clone did not fit beside it. The old data was only a precaution: the term's primary has
- * everything that counts, and diverged WAL was saved. Without this, no further attempt could succeed.
- */
+/** Removes the old data directory after a clone ran out of disk space, since every further attempt would fail in the same way. The old data was kept only as a precaution: the current primary has the authoritative data, and the diverged WAL has been saved. */
 async function removeOldDataForSpace(context: ExecutorContext, source: Source): Promise<void> {
   const replaced = replacedDirectory(context);
   const hasOldData = await stat(replaced).then(

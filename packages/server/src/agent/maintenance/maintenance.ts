@@ -1,5 +1,4 @@
-// Coordinates the agent's background work apart from failover: restoring managed objects, and checking for corruption,
-// collation changes and shared tablespaces.
+// Coordinates the agent's background work that is unrelated to failover. It restores the managed objects (the roles, database and `pg_hba.conf` lines that Understudy needs), and checks for corruption, collation changes and tablespace directories shared with another member.
 
 import type {
   ClusterState,
@@ -19,7 +18,7 @@ import { TablespaceWatcher } from './tablespace-watcher.ts';
 
 /** If the agent's login has been refused for this long, further WAL replay is not expected to fix it. */
 const LOCKED_OUT_TIMEOUT_MS = 10_000;
-/** A new primary usually opens within this time. */
+/** A new primary usually starts to accept writes within this time. */
 const PRIMARY_OPENING_MS = 1000;
 
 interface MaintenanceDependencies {
@@ -82,8 +81,7 @@ export class Maintenance {
   /**
    * Records the server's error message for a refused login, or null if the agent can log in.
    *
-   * `isLockedOut` means that the login has been refused since the server started. Such a replica cannot recover: the
-   * fix is on the primary and could only arrive by streaming, which the agent cannot start without logging in.
+   * `isLockedOut` means that every login has been refused since the server started. Such a replica cannot recover by itself. The repaired role would have to arrive from the primary by streaming, and the agent cannot start streaming without logging in.
    */
   recordLoginRefusal(problem: string | null, isLockedOut: boolean): void {
     this.#problems.update('login-refused', problem);
@@ -101,16 +99,12 @@ export class Maintenance {
     if (this.#isOpen) await this.#reconciler.runBeforeShutdown();
   }
 
-  /**
-   * Must be called in every iteration of the agent's loop. All work runs in the background. `isOpen` is true if this
-   * member is the primary and can acknowledge writes.
-   */
+  /** Must be called in every iteration of the agent's loop. All work runs in the background. `acceptsWrites` is true if this member is the primary and can acknowledge writes. */
   runIfDue(view: AgentView, report: MemberReport, isOpen: boolean): void {
     this.#isOpen = isOpen;
     const isLeader = view.state.rule?.primary === view.self && report.server.kind === 'primary' && !view.state.standby;
     this.#primarySinceMs = isLeader ? (this.#primarySinceMs ?? this.#deps.now()) : null;
-    // Leave a new primary alone while it opens. If that takes long, a change to the replication role may be locking its
-    // replicas out, so reconcile anyway.
+    // Do not write to a new primary while it waits for its standbys to catch up. If that wait is long, however, the cause may be a changed replication role that keeps the standbys from logging in, so reconcile anyway.
     const mayWrite =
       isOpen || (this.#primarySinceMs !== null && this.#deps.now() - this.#primarySinceMs > PRIMARY_OPENING_MS);
     if (!view.local.busy && view.state.paused === null && view.state.released === undefined) this.#reconcile(mayWrite);
@@ -123,10 +117,7 @@ export class Maintenance {
     });
   }
 
-  /**
-   * Runs the data checks. A corrupt replica is cloned again. On the primary, or while there is no primary, an operator
-   * must decide.
-   */
+  /** Runs the data checks. A corrupt replica is marked to be cloned again. If the primary is corrupt, or there is no primary to clone, an operator must decide what to do. */
   #checkData({ state, self }: AgentView, { server, operation }: MemberReport): void {
     this.#isBeingRebuilt = operation?.kind === 'cloning' || operation?.kind === 'rewinding';
     if (this.#isBeingRebuilt) {

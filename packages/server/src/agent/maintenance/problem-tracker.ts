@@ -19,7 +19,7 @@ export class ProblemTracker {
     this.#emit = emit;
   }
 
-  /** Sets the state of one problem. `words` is the server's own description of it, or null if the problem is absent. */
+  /** Sets the state of one problem. `description` is usually the server's error message, and is null if the problem is absent. Reports and events carry it in their `words` field. */
   update(code: ServerProblemCode, words: string | null): void {
     const previous = this.#active.get(code) ?? null;
     if (words === null) this.#firstSeenAtMs.delete(code);

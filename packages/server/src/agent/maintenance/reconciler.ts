@@ -25,7 +25,7 @@ export class Reconciler {
     this.#task.expedite();
   }
 
-  /** Runs one last time before the server stops. After that, no session is left that could undo a recent change. */
+  /** Reconciles one last time before the server stops. If a DBA has just broken the agent's login, the agent's existing session is the last chance to undo that change. */
   async runBeforeShutdown(): Promise<void> {
     this.#task.expedite();
     await this.runIfDue(true);

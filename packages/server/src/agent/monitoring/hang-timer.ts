@@ -3,12 +3,9 @@
 
 import { cpuWaitSinceMs, type ProcessVitals } from '../../postgres/index.ts';
 
-/** The server and the agent count as starved of CPU if they waited for a processor for this fraction of a time span. */
+/** A server counts as starved of CPU if it or the agent waited for a processor for at least this fraction of a time span. */
 const CPU_STARVED_THRESHOLD = 0.1;
-/**
- * Weight for a server that responds to pings. Its logins are waiting for a lock on a catalog, such as VACUUM FULL
- * takes, and will continue afterwards.
- */
+/** Weight for a server that responds to pings but not to queries. Its sessions are presumably waiting for a lock on a system catalog (held by VACUUM FULL, for example), and will continue when the lock is released. */
 const LOCK_WAIT_WEIGHT = 1 / 20;
 /**
  * Weight for a server that is starved of CPU. It will respond when it is scheduled, and a restart would only add to the
@@ -22,11 +19,9 @@ const CPU_STARVED_WEIGHT = 1 / 8;
 const STOPPED_WEIGHT = 8;
 
 /**
- * Returns how many milliseconds of a span without a response count as a hang.
+ * Returns how many milliseconds of a time span without a response count as a hang.
  *
- * The span is capped at `maxSpanMs`, because a longer one means that the agent itself was not running. A stopped server
- * never counts as starved or as responding to pings, and a server that waits for its disk never counts as waiting for a
- * lock.
+ * The span is capped at `maxSpanMs`, because a longer one means that the agent itself was not running. The first weight that applies is used: the server was stopped by a signal, it responds to pings and is not waiting for its disk, or it is starved of CPU.
  */
 export function weightedHangMs(
   spanMs: number,

@@ -44,10 +44,7 @@ export class IdleMode {
     return this.#idleSinceMs === null ? now : this.#idleSinceMs + (now - this.#idleSinceMs) / IDLE_SLOWDOWN;
   }
 
-  /**
-   * Must be called in every iteration with the LSN at which the whole cluster stands (`findIdleLsn`), or with null if
-   * it is not idle.
-   */
+  /** Must be called in every iteration. `lsn` is the WAL position that all members have reached (see `findIdleLsn`), or null if the cluster is not idle. */
   update(lsn: Lsn | null): void {
     if (lsn !== this.#stablePosition?.lsn) this.exit();
     if (lsn === null || this.isIdle) return;
@@ -55,7 +52,7 @@ export class IdleMode {
     if (this.#now() - this.#stablePosition.sinceMs >= IDLE_AFTER_MS) this.#enter();
   }
 
-  /** Leaves idle mode and restarts the wait for it. */
+  /** Leaves idle mode. The cluster must then stay at one LSN for `IDLE_AFTER_MS` before idle mode is entered again. */
   exit(): void {
     this.#stablePosition = null;
     for (const watcher of this.#watchers.splice(0)) watcher.close();

@@ -61,7 +61,7 @@ export class PendingRestartMonitor {
     }
   }
 
-  /** Unusable binaries, as during an installation, are checked again after the longer interval. */
+  /** Checks for newly installed binaries. If they are unusable, as during a package installation, the next check follows after `INTERVAL_MS` instead of `BINARIES_INTERVAL_MS`. */
   async #checkBinaries(): Promise<void> {
     const now = this.#now();
     if (now < this.#binariesDueAtMs) return;

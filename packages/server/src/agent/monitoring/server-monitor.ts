@@ -25,10 +25,7 @@ const IDLE_DISK_INTERVAL_MS = 3000;
  * and would make routers hold requests needlessly.
  */
 const UNRESPONSIVE_AFTER_MS = 1000;
-/**
- * A replica counts as closed only after this long, because one that is about to accept connections briefly looks the
- * same.
- */
+/** A replica must reject connections for this long before it is inspected without a connection. A replica that is about to accept connections briefly looks the same. */
 const CLOSED_AFTER_MS = 1000;
 /**
  * Timeout of an observation. It doubles after each failure, up to the maximum, because short observations would never
@@ -36,10 +33,7 @@ const CLOSED_AFTER_MS = 1000;
  */
 const OBSERVE_TIMEOUT_MS = 1000;
 const MAX_OBSERVE_TIMEOUT_MS = 8000;
-/**
- * How often an observation includes a ping, which costs the server a process. That can be rare: a stopped postmaster is
- * detected from outside in every iteration, and other causes, such as a hung disk, usually block the observation too.
- */
+/** How often an observation includes a ping, for which the server has to fork a process. Pings can be rare: a postmaster stopped by a signal is detected from its process state in every iteration, and other causes, such as a hung disk, usually block the observation too. */
 const HEALTHY_PING_INTERVAL_MS = 10_000;
 /** Interval and timeout of pings while the server does not respond to observations. */
 const UNRESPONSIVE_PING_INTERVAL_MS = 500;
@@ -189,8 +183,7 @@ export class ServerMonitor {
     if (this.#report?.kind === 'starting') return { ...this.#report, sinceMs: hangMs };
     if (this.#report?.kind !== 'primary' && this.#report?.kind !== 'replica') return this.#report;
     const was = this.#report.kind;
-    // If logins are waiting for a lock, a router's transaction may be holding it. The router would withhold its COMMIT
-    // from a server that is reported as unresponsive, which would be a deadlock, so allow more time.
+    // Allow more time if the server responds to pings, because the agent's query is then probably waiting for a lock. A client transaction that runs through a router may hold that lock. The router would not send its COMMIT to a server that is reported as unresponsive, so the lock would never be released.
     const thresholdMs = this.#respondsToPing
       ? this.#config.hangTimeoutMs
       : Math.min(UNRESPONSIVE_AFTER_MS, this.#config.hangTimeoutMs);
@@ -286,10 +279,7 @@ export class ServerMonitor {
     }
   }
 
-  /**
-   * Handles a server that accepts no connections. It is reported as starting, unless it is a replica that has been
-   * closed for a while.
-   */
+  /** Handles a server that accepts no connections. It is reported as starting, unless it is a replica that has rejected connections for a while. Such a replica is inspected without a connection. */
   async #observeClosed(pid: number, startMs: number): Promise<void> {
     const isClosed = await this.#server.isClosed();
     if (this.#server.pid !== pid) return;
@@ -313,10 +303,7 @@ export class ServerMonitor {
     return { ...observed, receiver: receiver && { ...receiver, lastMessageAgeMs } };
   }
 
-  /**
-   * A server that responded before is still working, so the last observation stays valid. One that has refused the
-   * agent since it started is in an unknown state, and gets the same time as a starting server.
-   */
+  /** Records that the server rejected the agent's login or query. If the server has responded before, it counts as working and the last observation stays valid. If it has rejected the agent ever since it started, its state is unknown, and the hang timer keeps running as for a starting server. */
   #recordLoginError(message: string): void {
     this.#loginError = message;
     this.#failedObservations = 0;
@@ -338,7 +325,7 @@ export class ServerMonitor {
 
   async #observeStopped(): Promise<void> {
     const startMs = this.#now();
-    // If the directory has no system identifier, the report explains what is wrong with it.
+    // An error while reading the system identifier is ignored, because the report already describes what is wrong with the data directory.
     const [stopped, systemId] = await Promise.all([
       this.#server.reportStopped(),
       this.#server.systemId().catch(() => null),

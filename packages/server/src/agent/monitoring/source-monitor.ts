@@ -28,15 +28,12 @@ import {
   toSourceFault,
 } from '../../postgres/index.ts';
 
-/**
- * The standby leader observes often, to measure the lag and to find a new primary of the source. The other members only
- * check that they could take over.
- */
+/** The standby leader (the member that streams from the source) observes often, to measure the lag and to notice a failover in the source. The other members only check that they could take over from the leader. */
 const OBSERVE_INTERVAL_MS = { leader: 500, other: 5000 };
 const QUERY_TIMEOUT_MS = 2000;
 /** Slots on servers that this cluster does not stream from must be advanced explicitly. */
 const SLOTS_INTERVAL_MS = 10_000;
-/** A restartpoint can take a long time on a large server. */
+/** The check for a shutdown checkpoint needs a restartpoint, which can take a long time on a large server. */
 const SHUTDOWN_CHECK_TIMEOUT_MS = 60_000;
 const SHUTDOWN_CHECK_INTERVAL_MS = 1000;
 
@@ -176,7 +173,7 @@ export class SourceMonitor {
     const systemId = seen[0]?.systemId ?? null;
     this.#facts = {
       systemId,
-      // Until the cluster has its own system identifier, that of the first server applies.
+      // Keep only the servers that have the same system identifier as the first one. This matters only until the cluster has a system identifier, which is then required of every server.
       servers: seen.filter(each => each.systemId === systemId).map(({ server }) => server),
       faults: outcomes.flatMap(outcome => (outcome.kind === 'fault' ? [outcome.fault] : [])),
     };

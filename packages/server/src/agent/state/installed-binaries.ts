@@ -8,13 +8,13 @@ export class InstalledBinaries {
   readonly #find: () => Promise<PostgresProvider>;
   readonly #sentinelFile: (provider: PostgresProvider) => string;
   #provider: PostgresProvider;
-  /** Cached because finding the file takes longer than checking it. Null if it must be looked up again. */
+  /** Cached path of the sentinel file, which changes whenever the binaries do. Locating that file is slower than a `stat` of it. Null if it must be located again. */
   #sentinelPath: string | null = null;
   #fingerprint: string | null = null;
 
   /**
-   * @param find Locates the installed binaries again.
-   * @param sentinelFile Returns the path of a file that changes whenever the binaries do.
+   * @param findProvider Locates the installed binaries again.
+   * @param getSentinelPath Returns the path of a file that changes whenever the binaries do.
    */
   constructor(
     provider: PostgresProvider,

@@ -1,5 +1,4 @@
-// Accumulates the `LocalAgentState` that the agent passes to `decide`: when it first saw each term and intent, who
-// streamed when, and how often repairs have failed.
+// Accumulates the `LocalAgentState` that the agent passes to `decide`. It records when each member last streamed, how often repairs have failed, and when the agent first saw these parts of the cluster state: the proposal (an election in progress), the rule (the primary and synchronous standbys of a term, which is an election number), and the intent (an operation that an operator has requested).
 
 import {
   type ClusterState,
@@ -23,7 +22,7 @@ import type { ServerObservation } from '../../postgres/index.ts';
 /** The repair state of a member that streams or is the primary. Earlier failures no longer count. */
 const NO_REPAIR: LocalAgentState['repair'] = { attempts: 0, lastAtMs: 0, fault: 'unknown' };
 
-/** A primary that has not been reported as leading for this long is considered to have been down. */
+/** If the primary has not reported itself as the active primary for this long, it is considered to have been down. */
 const LEADING_GAP_MS = 2000;
 
 type Slot = ServerObservation['slots'][number];
@@ -111,17 +110,14 @@ export class LocalFactsTracker {
       this.#primaryFlush = { term: rule.term, lsn: leading.flushLsn };
   }
 
-  /**
-   * In a standby cluster, the leader counts as leading while it runs as a replica, and each member's streaming state is
-   * taken from its own report.
-   */
+  /** Handles a report in a standby cluster, which has no primary. Its leader counts as active while it runs as a replica, and each member's streaming state is taken from that member's report. */
   #recordStandbyReport({ id, server }: MemberReport, leader: MemberId, nowMs: number): void {
     if (server.kind !== 'replica') return;
     if (id === leader) this.#leadingAtMs = nowMs;
     if (server.receiver?.streaming) this.#streamedAtMs[id] = nowMs;
   }
 
-  /** Records the latest observation of a standby cluster's source. */
+  /** Records the latest observation of the external cluster that a standby cluster replicates. */
   recordSource(facts: ObservedSourceCluster | null): void {
     this.#source = facts;
   }
@@ -158,8 +154,7 @@ export class LocalFactsTracker {
     }
     if (!observation.synchronousNamesInForce) this.#namesInForceSince = null;
     else if (this.#namesInForceSince?.names !== observation.synchronousNames) {
-      // Use the flush LSN, not the insert LSN. Every commit acknowledged under the old names was flushed here before,
-      // whereas the insert LSN may lie past a page header that is never sent to a replica on its own.
+      // Use the flush LSN, not the insert LSN. Every commit that was acknowledged under the previous `synchronous_standby_names` had been flushed locally, so the flush LSN covers them all. The insert LSN may point just past an empty page's header, and a replica would not reach that position until more WAL is written.
       this.#namesInForceSince = { names: observation.synchronousNames, lsn: observation.flushLsn };
     }
   }
@@ -173,10 +168,7 @@ export class LocalFactsTracker {
     this.#leftoverSlots = [];
   }
 
-  /**
-   * Records a start of the server in the given role. If the previous postmaster was never observed,
-   * `previousStartedAtMs` becomes null.
-   */
+  /** Records a start of the server in the given role. `previousStartedAtMs` becomes null unless the server starts as a primary and the previous postmaster was observed as a primary. */
   recordStart(role: 'primary' | 'replica'): void {
     this.previousStartedAtMs = role === 'primary' ? this.#primaryStartedAtMs : null;
     this.#primaryStartedAtMs = null;
@@ -185,7 +177,7 @@ export class LocalFactsTracker {
 
   /** Start time of the previous postmaster. Null if it is unknown, or if this server is not a restarted primary. */
   previousStartedAtMs: number | null = null;
-  /** See `MemberReport.restart`. */
+  /** Identifies the previous postmaster of a restarted primary, so that routers can determine the status of commits that were in flight. See `MemberReport.restart`. */
   restart: PrimaryRestart | null = null;
 
   /**
@@ -236,12 +228,12 @@ export class LocalFactsTracker {
     this.#isReleased = true;
   }
 
-  /** The term in which this primary is open to routers, or null. */
+  /** The term in which this primary has confirmed that enough synchronous standbys have flushed its earlier WAL, so that routers may use it. Null until then. Published as `openTerm`. */
   get openTerm(): number | null {
     return this.#open?.confirmed ? this.#open.term : null;
   }
 
-  /** All WAL that this primary had when it started lies before this LSN. Null until the primary is open. */
+  /** All WAL that this primary had when it started lies before this LSN. Null until enough synchronous standbys have flushed it. Published as `openLsn`. */
   get openLsn(): Lsn | null {
     return this.#open?.confirmed ? this.#open.barrierLsn : null;
   }

@@ -1,14 +1,11 @@
-// Stores the highest term that this member has promised. It plays the role of Raft's persistent `currentTerm`.
+// Stores the highest term (election number) that this member has promised. By promising a term, a member agrees to accept no WAL from a primary of a lower term. The stored value plays the role of Raft's persistent `currentTerm`.
 
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { writeFileDurably } from '../../store/durable-file.ts';
 
-/**
- * A member's durable promise not to accept WAL from a primary of a lower term. It is written with fsync before it is
- * reported. The file is outside the data directory, so that a clone or a rewind cannot restore an older promise.
- */
+/** The file that holds a member's promised term. It is written with fsync before the promise is reported. The file is outside the data directory, so that a clone or a rewind cannot restore an older promise. */
 export class PromiseFile {
   readonly #path: string;
   #term: number;

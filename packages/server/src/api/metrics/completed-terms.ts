@@ -1,4 +1,4 @@
-// Detects completed changes of primary in the term history, for metrics and traces.
+// Detects completed changes of primary, for metrics and traces. Each change begins a term (the numbered period of one primary), and is complete once the term is established, which means that the new primary accepts writes.
 
 import type { TermRecord } from '@understudy/core/cluster';
 import type { ClusterFacade } from '../facade.ts';

@@ -16,10 +16,7 @@ interface Series {
   readonly histogram: Histogram;
 }
 
-/**
- * Collects the metrics for one scrape. Each scrape uses a new registry, so series of removed members do not linger. A
- * gauge that was not set has no sample, because a timestamp of 0 would be read as 1970 and trigger alerts.
- */
+/** Collects the metrics for one scrape. Each scrape uses a new registry, so series of removed members do not linger. A gauge that was not set is left out instead of reported as 0, because 0 in a timestamp gauge would mean 1970 and trigger alerts. */
 export class MetricsExposition {
   readonly #registry = new Registry();
   readonly #metrics = new Map<MetricName, Gauge | Counter>();

@@ -50,7 +50,7 @@ export class FailoverMeter {
     });
   }
 
-  /** Counts the terms that have been established since the last call. */
+  /** Counts the changes of primary that have completed since the last call. */
   update(history: readonly TermRecord[]): void {
     for (const record of this.#terms.takeCompleted(history)) {
       const trigger = record.trigger as FailoverTrigger;
@@ -61,9 +61,7 @@ export class FailoverMeter {
   }
 }
 
-/**
- * Returns the duration of each phase of a change of primary, in milliseconds. A phase that has not completed is null.
- */
+/** Returns the duration of each phase of a change of primary, in milliseconds, or null for a phase that has not completed or was not measured. `establish` is the time from the promotion until the new primary accepts writes. */
 export function computePhaseDurations(record: TermRecord): Readonly<Record<FailoverPhase, number | null>> {
   const { detectMs, raisedAtMs, electedAtMs, promotedAtMs, establishedAtMs } = record;
   return {

@@ -1,4 +1,4 @@
-// Renders GET /metrics from the status document, the term history and the servers' resource usage.
+// Renders GET /metrics from the status document, the history of terms (one record per elected primary) and the servers' resource usage. The metric catalogue describes each metric.
 
 import type { ArchiveStatus } from '@understudy/core/archive';
 import { lagBytes, parseLsn, type TermRecord } from '@understudy/core/cluster';
@@ -12,7 +12,7 @@ import { computePhaseDurations, type FailoverMeter } from './failover-meter.ts';
 /** Each role is a separate series, so that a role change shows as a change of value. */
 const ROLES: readonly MemberStatus['role'][] = ['primary', 'replica', 'none'];
 const VERDICTS: readonly StatusDocument['verdict'][] = ['healthy', 'degraded', 'no-primary'];
-/** These series are exported as 0 from the start, so that the first occurrence shows as an increase. */
+/** Values of the `cause` label of `router_retries_total`; the metric's help text explains them. They are exported as 0 from the start, so that the first occurrence shows as an increase. */
 const RETRY_CAUSES = [
   '25006',
   '40001',
@@ -168,7 +168,7 @@ function meterMetrics(out: MetricsExposition, meter: FailoverMeter, history: rea
 }
 
 function routerMetrics(out: MetricsExposition, { router }: StatusDocument): void {
-  // Routers on other machines have no local process, so they count as up once they have reported traffic.
+  // A router on another machine has no local PID, so it counts as up once it has reported traffic.
   out.set('router_up', {}, Number(router.pid !== null || router.traffic !== undefined));
   out.set('router_clients', {}, router.clients);
   out.set('router_held', {}, router.held);

@@ -43,8 +43,7 @@ export class S3Storage implements ArchiveStorage {
     this.#client = new S3Client({
       forcePathStyle: pathStyle,
       maxAttempts: ATTEMPTS,
-      // Services that do not support the newer checksums store them as part of the object. New objects are verified by
-      // reading them back anyway.
+      // Send checksums only where they are required. Some S3-compatible services do not support the SDK's newer checksums, and would store them as part of the object. New objects are verified by reading them back anyway.
       requestChecksumCalculation: 'WHEN_REQUIRED',
       responseChecksumValidation: 'WHEN_REQUIRED',
       requestHandler: { connectionTimeout: CONNECTION_TIMEOUT_MS, requestTimeout: REQUEST_TIMEOUT_MS },

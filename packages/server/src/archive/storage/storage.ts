@@ -29,7 +29,7 @@ export type ArchiveErrorCode =
   | 'archive-unreachable'
   /** The storage is out of space. */
   | 'archive-full'
-  /** An object differs from what was written, or two different contents claim one name. */
+  /** An object differs from what was written, or an object with the same name but different content already exists. */
   | 'archive-damaged'
   /** An object that existed has disappeared. */
   | 'archive-missing'

@@ -17,14 +17,14 @@ import { createFetch, type Fetch, type FetchInit } from './https-fetch.ts';
 
 export type UrlRole = 'router' | 'primary' | 'replica';
 
-/** The API serves queries from memory, so a query that takes longer than this has hung. */
+/** Timeout for GET requests. The API answers them from memory, so a request that takes longer than this has hung. */
 const QUERY_TIMEOUT_MS = 5000;
 /** GET /load queries the PostgreSQL servers. The timeout is short so that a hung server does not delay `status`. */
 const LOAD_TIMEOUT_MS = 1000;
 /** How long after an operation's own timeout the client still waits for the response. */
 const OPERATION_GRACE_MS = 5000;
 
-/** Client of one HTTP API, with or without a token. Every failure is thrown as an UnderstudyError. */
+/** Client of one cluster's HTTP API, with or without a token. Connection failures and error responses are thrown as UnderstudyError. */
 export class ApiClient {
   readonly url: string;
   readonly #token: string | null;
@@ -53,7 +53,7 @@ export class ApiClient {
     return ((await this.#getJson(`/events?after=${afterId}&limit=${limit}`)) as EventsResponse).events;
   }
 
-  /** Returns null if the API does not respond in time (a server hangs) or runs a release without this endpoint. */
+  /** Fetches GET /load. Returns null on any failure, for example if a PostgreSQL server hangs or the cluster runs an older Understudy version without this endpoint. */
   async load(): Promise<LoadResponse | null> {
     const response = await this.#request('/load', { signal: AbortSignal.timeout(LOAD_TIMEOUT_MS) }).catch(() => null);
     return response === null ? null : ((await response.json()) as LoadResponse);

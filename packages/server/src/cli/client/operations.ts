@@ -68,6 +68,7 @@ export function move({ from, to }: { readonly from: string; readonly to: string 
   };
 }
 
+/** `understudy release`: stops managing the PostgreSQL servers and leaves them running. */
 export function release(): CliOperation {
   return {
     command: 'release',
@@ -79,6 +80,7 @@ export function release(): CliOperation {
   };
 }
 
+/** `understudy promote`: makes a standby cluster accept writes. With `split`, it does so even if the source cluster still accepts writes. */
 export function promote({
   acceptDataLoss = false,
   split = false,
@@ -99,6 +101,7 @@ export function promote({
   };
 }
 
+/** `understudy pause`: suspends automatic failover and repair. */
 export function pause(): CliOperation {
   return { command: 'pause', progressText: 'Pausing', timeoutMs: 30_000, confirmation: null, plan: { kind: 'pause' } };
 }
@@ -113,7 +116,7 @@ export function resume(): CliOperation {
   };
 }
 
-/** Throws `bad-option` for an invalid --delay. */
+/** `understudy replica add`. `follows` names the upstream of a cascading replica. Throws `bad-option` for an invalid --delay. */
 export function addReplica({ delay, follows }: { readonly delay?: string; readonly follows?: string }): CliOperation {
   const applyDelayMs = delay === undefined ? undefined : parseDelay(delay);
   return {

@@ -30,7 +30,7 @@ export interface OperationOptions extends TargetOptions {
   readonly dryRun?: boolean;
 }
 
-/** Operations that may change the primary. The user is first shown what a new primary would not have. */
+/** Before these operations, the user is warned about unreplicated data that a change of primary would lose. */
 const CHANGES_PRIMARY: ReadonlySet<string> = new Set(['switchover', 'restart', 'upgrade', 'move']);
 
 /** Requests the operation, waits for its result and prints it. With --dry-run it only prints the plan. */
@@ -41,7 +41,7 @@ export async function runOperation(
 ): Promise<ExitCode> {
   const { command, method = 'POST', path = `/${command}`, body = {}, timeoutMs = DEFAULT_TIMEOUT_MS } = operation;
   const client = await connectToApi(context, options, command);
-  // printPlan throws the refusal, so a dry run exits with the same code as the operation would.
+  // If the operation would be refused, `printPlan` reports the same error, so a dry run exits with the same code as the operation would.
   if (options.dryRun) return printPlan(context, options, await client.plan(operation.plan));
   const { terminal } = context;
   const { losses = [] } = CHANGES_PRIMARY.has(operation.plan['kind'] ?? '') ? await client.plan(operation.plan) : {};
@@ -64,7 +64,7 @@ async function requireConfirmation(
     throw new UnderstudyError('not-confirmed', { what: `\`understudy ${command}\`` });
 }
 
-/** Prints the steps of a dry run. If the plan is refused, throws the refusal, or with --json returns its exit code. */
+/** Prints the steps of a dry run. If the operation would be refused, throws that error; with --json, prints the plan and returns the error's exit code instead. */
 export function printPlan(context: CommandContext, options: TargetOptions, plan: PlanResponse): ExitCode {
   if (plan.refusal && !options.json) throw new UnderstudyError(plan.refusal.code, plan.refusal.details);
   if (options.json) {

@@ -6,7 +6,7 @@ export interface SseMessage {
   readonly data: string;
 }
 
-/** The API's messages are single lines of JSON, so a longer message cannot come from it. */
+/** Limits the memory that an incomplete message can use. The API's messages are short lines of JSON and never approach this size. */
 const MESSAGE_LIMIT_CHARACTERS = 1024 * 1024;
 
 /** Yields messages until the stream ends. Comments and `retry` fields are skipped. */

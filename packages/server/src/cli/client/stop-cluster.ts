@@ -21,14 +21,12 @@ export interface StopOutcome {
  * supervisor left running. Throws `timed-out`.
  */
 export async function stopCluster(cluster: LocalCluster, print: (text: string) => void): Promise<StopOutcome> {
-  // A restore that was killed before it stopped the cluster may have left a restart request.
+  // A restore that was killed may have left its restart request behind. Remove it, or the supervisor would restart the cluster instead of exiting.
   clearRestartRequest(cluster.paths);
   return await stop(cluster, print);
 }
 
-/**
- * Like `stopCluster`, but a running cluster restarts by itself once the restore releases its data. Throws `timed-out`.
- */
+/** Like `stopCluster`, but first asks a running supervisor to restart the cluster once the restore has finished and unlocked the directory. Throws `timed-out`. */
 export async function stopForRestore(cluster: LocalCluster, print: (text: string) => void): Promise<void> {
   if (cluster.supervisorPid !== null) requestRestart(cluster.paths);
   await stop(cluster, print);
@@ -39,7 +37,7 @@ async function stop(cluster: LocalCluster, print: (text: string) => void): Promi
   if (supervisorPid === null) return await stopOrphanedServers(paths.root);
   print(`Stopping the cluster in ${paths.root}…`);
   await requestShutdown(cluster, supervisorPid);
-  // Check the lock rather than the process ID alone, which could have been reused.
+  // Wait for the supervisor to release the directory lock. Testing only whether its PID exists would be wrong if the PID has been reused.
   const exited = await poll(
     () => (findLockHolder(paths.lock) === supervisorPid ? null : true),
     STOP_TIMEOUT_MS,
@@ -74,7 +72,7 @@ async function requestShutdown(cluster: LocalCluster, pid: number): Promise<void
   try {
     await createLocalClient(cluster).operate('POST', '/shutdown', {}, STOP_TIMEOUT_MS);
   } catch {
-    // The lock proves that this process is the cluster's supervisor, which treats SIGTERM as a shutdown request.
+    // The API did not respond, so send SIGTERM, which the supervisor treats as a shutdown request. Check the lock first, to be sure that the PID still belongs to the supervisor.
     if (findLockHolder(cluster.paths.lock) === pid) process.kill(pid, 'SIGTERM');
   }
 }

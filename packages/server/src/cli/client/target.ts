@@ -41,11 +41,7 @@ function targetSettings(context: CommandContext, options: TargetOptions, command
   return loadSettings({ flags: { data: options.data }, env: context.env, cwd: context.cwd, command, configPath: null });
 }
 
-/**
- * Returns the TLS options for connecting directly to the cluster's servers, or null if they do not use TLS. Servers
- * with machine certificates refuse unencrypted remote connections, and their certificates have the same authority as
- * the API's.
- */
+/** Returns the TLS options for connecting directly to the cluster's PostgreSQL servers, or null if no certificate authority is configured. In a multi-machine cluster, the servers refuse unencrypted remote connections. Their certificates are signed by the same authority as the API's certificate, so the API's CA file is used. */
 export async function resolveServerTls(
   context: CommandContext,
   options: TargetOptions,

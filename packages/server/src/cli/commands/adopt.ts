@@ -1,4 +1,4 @@
-// `understudy adopt`: starts managing a running PostgreSQL server, without a restart or a copy.
+// `understudy adopt`: starts managing a running PostgreSQL server, without restarting it or moving its data.
 
 import { resolve } from 'node:path';
 import type { AdoptionCheck } from '@understudy/core/adoption';
@@ -50,7 +50,7 @@ export async function run(context: CommandContext, options: AdoptOptions): Promi
   return code;
 }
 
-/** Finishes like `up --detach`: with --json, a successful adoption prints only the status. */
+/** Adopts the server, then starts the cluster in the background like `up --detach`. With --json, a successful adoption prints only the status document. */
 async function adoptOnOneMachine(
   context: CommandContext,
   options: AdoptOptions,

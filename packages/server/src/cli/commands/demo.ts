@@ -55,7 +55,7 @@ export async function run(context: CommandContext, options: DemoOptions): Promis
   return EXIT_CODES.ok;
 }
 
-/** This may be a new user's first command, so it offers to start a cluster if none is running. */
+/** Connects to the cluster, and offers to start one if none is running, because `demo` may be a new user's first command. */
 async function connectOrStart(context: CommandContext, options: DemoOptions): Promise<ApiClient> {
   try {
     return await connectToApi(context, options, 'demo');

@@ -11,10 +11,7 @@ export interface DemoteOptions extends OperationOptions {
   readonly standbyOf?: string;
 }
 
-/**
- * Demotes a running cluster through its API. A stopped local cluster is demoted in its state file, so that it accepts
- * no write when it next starts.
- */
+/** Demotes a running cluster through its API. For a stopped local cluster, edits the state file instead, so that the cluster starts as a standby and never accepts a write in between. */
 export async function run(context: CommandContext, options: DemoteOptions): Promise<ExitCode> {
   const { standbyOf } = options;
   if (standbyOf === undefined)

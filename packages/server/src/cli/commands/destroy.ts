@@ -53,7 +53,7 @@ export async function run(context: CommandContext, options: DestroyOptions): Pro
   return EXIT_CODES.ok;
 }
 
-/** Maximum number of foreign files that the output lists. */
+/** Maximum number of remaining files (those that Understudy did not create) that the output lists. */
 const MAX_LISTED_FILES = 5;
 
 /** Removes an empty directory. A mount point (EBUSY) is left in place. */
@@ -65,10 +65,7 @@ function removeFolder(path: string): void {
   }
 }
 
-/**
- * Removes the cluster's files and returns the first few foreign files that remain. The marker is removed last, so that
- * an interrupted `destroy` can be run again.
- */
+/** Removes the cluster's files, and returns the paths of the first few other files that remain. The marker file, which identifies the directory as a cluster's, is removed last, so that an interrupted `destroy` can be run again. */
 export function removeClusterFiles(paths: ClusterPaths): readonly string[] {
   const {
     members,

@@ -27,6 +27,7 @@ export interface ExplainOptions extends TargetOptions {
 }
 
 export interface RouteExplanation {
+  /** Where the statement must run: on the primary, on any fresh replica, on the session's current server, or in the router itself. */
   readonly demand: RouteDemand;
   /**
    * Members that could run the statement now, outside a transaction. Empty if the statement needs no particular server.
@@ -35,7 +36,7 @@ export interface RouteExplanation {
   readonly reason: string;
   /** Functions that are unknown to the router, which therefore assumes that they write. */
   readonly unknownFunctions: readonly string[];
-  /** The source of a standby cluster, which has no primary; null for any other cluster. */
+  /** If this is a standby cluster, the address of the cluster that it replicates from; otherwise null. */
   readonly elsewhere: string | null;
 }
 
@@ -76,7 +77,7 @@ async function loadCatalog(api: ApiClient, facts: CurrentDatabaseFacts, database
       await client.end();
     }
   } catch {
-    // The output then reports the relation or function as unknown.
+    // Continue with an empty catalog. The output then reports the statement's relations and functions as unknown.
   }
 }
 

@@ -22,7 +22,7 @@ export interface ForkOptions extends TargetOptions {
 const HOST = '127.0.0.1';
 const FIRST_PORT = 6432;
 
-/** Creates an independent cluster with the minimum number of members from this cluster's archive. */
+/** Creates an independent cluster with one primary and one replica from this cluster's archive. */
 export async function run(context: CommandContext, options: ForkOptions): Promise<ExitCode> {
   const { paths } = await findLocalCluster(context, options, 'fork');
   const target = parseTargetOption(options.at, '--at', 'fork');

@@ -26,7 +26,7 @@ export interface InitOptions extends TargetOptions {
   readonly at?: string;
 }
 
-/** Either choice can surprise the operator: one leaves a leaked password valid, the other locks applications out. */
+/** Both ways of rotating secrets can surprise the operator. --rotate leaves a leaked superuser password valid, and --rotate-all locks out applications that still use the old one. */
 const SUPERUSER_NOTICES = {
   rotate: "The superuser's password is unchanged. If secrets.json has leaked, run this again with --rotate-all.",
   'rotate-all':

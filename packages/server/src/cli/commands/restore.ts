@@ -30,16 +30,13 @@ import { createProgressView } from '../output/progress-view.ts';
 
 export interface RestoreCommandOptions extends TargetOptions {
   readonly to?: string;
-  /** The mistaken statement to restore to just before, such as `drop table orders`. */
+  /** Restore to just before this statement ran. Only `drop table NAME` is supported. */
   readonly before?: string;
   readonly yes?: boolean;
   readonly dryRun?: boolean;
 }
 
-/**
- * Stages the earlier data next to the running cluster, shows what would be undone, asks for confirmation, and only then
- * swaps the data in.
- */
+/** Restores the earlier data into a staging directory while the cluster keeps running, shows what would be undone, asks for confirmation, and only then swaps the data in. */
 export async function run(context: CommandContext, options: RestoreCommandOptions): Promise<ExitCode> {
   let cluster = await findLocalCluster(context, options, 'restore');
   const { paths } = cluster;
@@ -154,10 +151,7 @@ async function stageToTarget(plan: RestorePlan, stageOptions: StageRestoreOption
   };
 }
 
-/**
- * Waits until the newest commits are archived, since the mistake may have just happened, and stages the data from
- * before the drop. A stopped cluster has nothing more to archive.
- */
+/** Stages the data from just before a table was dropped. The drop may have just happened, so a running cluster is first given time to archive its newest commits. */
 async function stageBeforeStatement(
   paths: ClusterPaths,
   statement: string,

@@ -1,4 +1,4 @@
-// `understudy switch`: completes an import started with `up --from … --follow`.
+// `understudy switch`: the cutover of an import started with `up --from … --follow`. The new cluster stops replicating from the source server and starts accepting writes.
 
 import { existsSync } from 'node:fs';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';

@@ -33,7 +33,7 @@ export async function run(context: CommandContext, options: UpOptions): Promise<
   let origin = parseOrigin(context, options);
   if (origin !== null && hasCluster(clusterPaths(path))) {
     if (!options.background) throw new UnderstudyError('restore-into-existing', { path });
-    // The supervisor was killed and restarted with the same arguments, and the data has already been restored.
+    // This is a detached supervisor that was killed and restarted with its original arguments. Its first run already restored the data, so ignore the restore options.
     origin = null;
   }
   const existing = inspectLocalCluster(path);
@@ -45,7 +45,7 @@ export async function run(context: CommandContext, options: UpOptions): Promise<
     const { startDetached } = await import('../up/detached.ts');
     return await startDetached(path, context, json, buildSupervisorArgs(options, origin)).catch(
       async (error: unknown) => {
-        // Another process started the cluster first, possibly the restart script of a supervisor that was just killed.
+        // Another process started the cluster first, so attach to that cluster. This can happen when a killed supervisor is restarted automatically at the same moment.
         if (!(error instanceof UnderstudyError && error.code === 'already-running')) throw error;
         return await (await import('../up/already-running.ts')).attachToRunning(path, loaded, context, options);
       },
@@ -72,10 +72,7 @@ function buildSupervisorArgs(options: UpOptions, origin: DataOrigin | null): rea
   return args.map(each => (each === at ? exact : each === `--at=${at}` ? `--at=${exact}` : each));
 }
 
-/**
- * Every account can read a long-running process's arguments, so the password in the --from URL is passed in PGPASSWORD
- * instead.
- */
+/** Moves the password from the --from URL to PGPASSWORD, because every account on the machine can read the arguments of the long-running supervisor. */
 function movePasswordToEnvironment(args: readonly string[], { from }: UpOptions): readonly string[] {
   if (from === undefined || !isServerUrl(from)) return args;
   const { password } = parseServerUrl(from, process.env['PGPASSWORD']);

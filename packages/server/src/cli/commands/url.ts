@@ -5,10 +5,7 @@ import type { UrlRole } from '../client/api-client.ts';
 import { connectToApi } from '../client/target.ts';
 import type { CommandContext, TargetOptions } from '../context/command-context.ts';
 
-/**
- * Printed when a DBA has changed the superuser's password. Understudy does not need the new one, because it logs in
- * with its own role.
- */
+/** Printed when a DBA has changed the superuser's password, so that the URL cannot include it. Understudy does not know the new password, and does not need it, because it logs in with its own role. */
 export const PASSWORD_CHANGED_NOTICE =
   'The password of this role was changed. Put the new one into the URL, PGPASSWORD or ~/.pgpass.\n';
 

@@ -12,9 +12,9 @@ export interface Invocation {
 }
 
 /**
- * Derives the program name from the script path and the working directory. A package that npx fetched for a single
- * command is not on PATH, and `npx understudy` would fetch an unrelated package, so that case yields `npx
- * pg-understudy`.
+ * Returns the command by which the user can run this program again, derived from the script path and the working directory.
+ *
+ * If npx downloaded the package for a single run, `understudy` is not on PATH, and `npx understudy` would download an unrelated package of that name. That case returns `npx pg-understudy`.
  */
 export function detectProgramName(path: string, cwd: string): string {
   if (/[/\\]_npx[/\\]/.test(path)) return 'npx pg-understudy';

@@ -4,7 +4,7 @@ import type { CommandContext } from './command-context.ts';
 import { type Invocation, rewriteCommandHints } from './command-hints.ts';
 import type { Terminal } from './terminal.ts';
 
-/** Returns a terminal that rewrites the commands in messages on `err`. `out` may carry data, so it is not changed. */
+/** Returns a terminal that rewrites the suggested commands in messages written to stderr. Stdout may carry data, so it is not changed. */
 export function withCommandHints(terminal: Terminal, caller: Invocation): Terminal {
   const { outIsTty, errIsTty, outColors, errColors } = terminal;
   return {
@@ -18,10 +18,7 @@ export function withCommandHints(terminal: Terminal, caller: Invocation): Termin
   };
 }
 
-/**
- * Returns a context whose hints refer to the cluster in `directory`, so that the user does not apply them to the
- * cluster that the command was invoked for.
- */
+/** Returns a context whose suggested commands address the cluster in `directory`. `fork` needs this: otherwise a hint such as `understudy destroy` would address the original cluster instead of the copy. */
 export function contextForCluster(context: CommandContext, directory: string): CommandContext {
   const caller = { ...context.caller, data: directory };
   return { ...context, caller, terminal: withCommandHints(context.terminal, caller) };

@@ -12,7 +12,7 @@ const SHARED_MEMORY_MIN_BYTES = 64 * MEGABYTE;
 const DISK_MIN_BYTES = 500 * MEGABYTE;
 /** Each client of the router uses two or three file descriptors. */
 const OPEN_FILES_MIN = 4096;
-/** A file that is this much newer than the current time shows that the clock was set back. */
+/** If the state file's modification time is more than this far in the future, the clock must have been set back. */
 const CLOCK_TOLERANCE_MS = 60_000;
 
 export const checkNodeVersion: DoctorCheck = () =>

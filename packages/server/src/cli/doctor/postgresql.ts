@@ -51,10 +51,7 @@ export const checkBinaries: DoctorCheck = async context => {
   }
 };
 
-/**
- * Returns the settings with the binaries of the existing cluster, if there is one. Problems with its directory are
- * reported by `checkDirectory`.
- */
+/** Returns the settings, changed to select the PostgreSQL binaries that the existing cluster uses, if there is a cluster. Errors are ignored here, because `checkDataDirectory` reports them. */
 function effectiveSettings({ loaded, cluster }: DoctorContext): Settings {
   try {
     const content = inspectDirectory(cluster.paths);
@@ -129,7 +126,7 @@ async function checkListener(
   );
 }
 
-/** A cluster reuses its previous port unless another one is configured. */
+/** Returns the port that `up` would try first: the configured port, or else the port that the cluster used last time, or else the default. */
 function lastPort({ loaded, cluster }: DoctorContext, key: 'port' | 'httpPort'): number {
   if (loaded.sources.has(key)) return loaded.settings[key];
   try {

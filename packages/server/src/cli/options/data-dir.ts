@@ -13,10 +13,7 @@ export async function findClusterDirectory(loaded: LoadedSettings, cwd: string):
   return (await resolveClusterDirectory(loaded, cwd)).path;
 }
 
-/**
- * Chooses the directory in which `up` creates the cluster. If PostgreSQL's account cannot reach the default,
- * /var/lib/understudy is used instead. Throws `data-unreachable` if it cannot reach an explicitly configured directory.
- */
+/** Chooses the directory in which `up` creates the cluster. If the OS account that runs PostgreSQL cannot access the default directory, /var/lib/understudy is used instead. Throws `data-unreachable` if that account cannot access an explicitly configured directory. */
 export async function resolveClusterDirectory(
   { settings, sources }: LoadedSettings,
   cwd: string,

@@ -1,4 +1,4 @@
-// Parses the flags of `understudy proxy` for external servers (--servers, --patroni).
+// Parses the flags of `understudy proxy` for external servers, which are PostgreSQL servers that Understudy does not manage (--servers, --patroni).
 
 import { resolve } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
@@ -41,7 +41,7 @@ export function parseServerSource({ env }: CommandContext, options: ProxyCommand
     });
   if (patroni !== undefined) return { kind: 'patroni', apis: addresses('--patroni', patroni, PATRONI_PORT) };
   if (servers !== undefined) return { kind: 'addresses', addresses: addresses('--servers', servers) };
-  // With --config the proxy may belong to an Understudy cluster, so the variable is ignored.
+  // UNDERSTUDY_SERVERS is ignored if --config is given, because that file may configure the proxy for a cluster that Understudy manages.
   const fromEnv = config === undefined ? env['UNDERSTUDY_SERVERS'] : undefined;
   return fromEnv ? { kind: 'addresses', addresses: addresses('UNDERSTUDY_SERVERS', fromEnv) } : null;
 }

@@ -7,7 +7,7 @@ import type { Terminal } from '../context/terminal.ts';
 const FRAMES = ['⠋', '⠙', '⠹', '⠸', '⠼', '⠴', '⠦', '⠧', '⠇', '⠏'];
 const FRAME_MS = 80;
 const BAR_WIDTH = 20;
-/** Minimum interval between progress lines without a terminal, to keep logs short. */
+/** Minimum interval between progress lines when stderr is not a terminal, to keep logs short. */
 const PLAIN_INTERVAL_MS = 10_000;
 
 /** Shows progress with spinners and bars on a terminal, and as plain lines otherwise. */

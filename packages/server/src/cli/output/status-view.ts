@@ -13,7 +13,7 @@ export interface StatusViewOptions {
   readonly warnings?: readonly ResourceWarning[];
 }
 
-/** Returns the exit code of `status` for a verdict. */
+/** Returns the exit code of `status` for the cluster's overall health (the `verdict` field). */
 export function verdictExitCode(verdict: StatusDocument['verdict']): ExitCode {
   switch (verdict) {
     case 'healthy':
@@ -27,7 +27,7 @@ export function verdictExitCode(verdict: StatusDocument['verdict']): ExitCode {
   }
 }
 
-/** Renders the verdict, the replication tree and the connection details. The text ends with a line break. */
+/** Renders the cluster's health, the replication tree and the connection details. The text ends with a line break. */
 export function renderStatus(status: StatusDocument, { columns, colors, warnings = [] }: StatusViewOptions): string {
   const members = formatTable(buildTree(status), memberColumns(status, colors), columns);
   const [titles = '', ...rows] = members;
@@ -104,10 +104,7 @@ function rowsBelow(parent: string, members: readonly MemberStatus[], indent: str
   });
 }
 
-/**
- * Returns the replica that the member streams from. Returns null if it streams from the primary or not at all, or if
- * reports of different ages form a cycle.
- */
+/** Returns the replica that the member streams from, or null if it streams from the primary or not at all. Members report at different times, so their upstreams can appear to form a cycle; that also returns null. */
 function findUpstreamReplica(member: MemberStatus, members: readonly MemberStatus[]): string | null {
   const upstreamId = (id: string | null | undefined): string | null =>
     members.find(each => each.id === id)?.cascade?.from ?? null;
@@ -204,7 +201,7 @@ function paintState(member: MemberStatus, colors: Colors): (text: string) => str
   }
 }
 
-/** Formats the summary facts, wrapping lines only between facts. */
+/** Formats the term, the durability and the router's counters on one line, which wraps only between items. */
 function factLines({ router, durability, paused, term, standby }: StatusDocument, columns: number): readonly string[] {
   const reads = Object.values(router.reads).reduce((sum, count) => sum + count, 0);
   const parts = [

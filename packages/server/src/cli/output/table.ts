@@ -3,7 +3,7 @@
 export interface TableColumn<Row> {
   readonly title: string;
   readonly align: 'left' | 'right';
-  /** Columns are dropped, highest rank first, until the table fits. Rank 0 is never dropped. */
+  /** If the table is too wide, columns with the highest value are dropped first. Columns with 0 are never dropped. */
   readonly rank: number;
   readonly cell: (row: Row) => string;
   /** Colours a padded cell. */

@@ -16,15 +16,12 @@ import type { CommandContext } from '../context/command-context.ts';
 import type { UpOptions } from '../options/up.ts';
 import { verdictExitCode } from '../output/status-view.ts';
 
-/** How long to wait for a supervisor that another command has just started to listen. */
+/** How long to wait for the supervisor's API to listen. Another command may have started the supervisor only a moment ago. */
 const LISTEN_TIMEOUT_MS = 120_000;
 const POLL_INTERVAL_MS = 100;
 const ADD_REPLICA_TIMEOUT_MS = 3_600_000;
 
-/**
- * Adds replicas if --replicas asks for more than exist, and prints the status. With --detach it first waits for the
- * cluster to be healthy. Throws `needs-restart` or `timed-out`.
- */
+/** Adds replicas if --replicas asks for more than exist, and prints how to connect. With --detach it first waits for the cluster to be healthy. Throws `needs-restart` or `timed-out`. */
 export async function attachToRunning(
   directory: string,
   loaded: LoadedSettings,
@@ -58,10 +55,7 @@ async function waitUntilHealthyOrStalled(client: ApiClient): Promise<void> {
   }
 }
 
-/**
- * Throws `needs-restart` if a flag changes a setting that a running cluster cannot apply, rather than ignoring the
- * flag.
- */
+/** Throws `needs-restart` if a flag changes a setting that a running cluster cannot apply. Otherwise the flag would be silently ignored. */
 function requireNoRestartNeeded(
   { settings, sources }: LoadedSettings,
   directory: string,

@@ -13,10 +13,7 @@ import type { CommandContext } from '../context/command-context.ts';
 import { createProgressView, type ProgressView } from '../output/progress-view.ts';
 import { type BackgroundMessage, deserializeError } from './background-messages.ts';
 
-/**
- * Applies only to a supervisor that sends no message at all. A live supervisor reports its progress and applies its own
- * timeout.
- */
+/** How long the supervisor may go without sending any message. This is not a limit on the whole start: a working supervisor keeps reporting progress, and applies its own timeout. */
 const INACTIVITY_TIMEOUT_MS = 180_000;
 /** Number of log lines shown when the supervisor dies. */
 const LOG_TAIL_LINES = 15;
@@ -54,12 +51,9 @@ export async function startDetached(
 }
 
 /**
- * Runs the supervisor and restarts it after it was killed, for example by the OOM killer. A supervisor that exits by
- * itself or on request is not restarted. After a kill, a few attempts are made, because resources of the old process,
- * such as a port, may still be in use.
+ * A shell loop that runs the supervisor and restarts it after it was killed, for example by the OOM killer. A supervisor that exits by itself or on request (SIGINT, SIGTERM) is not restarted. After a kill, up to five starts are attempted, because resources of the old process, such as a port, may still be in use.
  *
- * A shell is used because it needs almost no memory and is unlikely to die. Restarted supervisors have no IPC channel
- * to the original command.
+ * A shell is used because it needs almost no memory and is unlikely to be killed too. Restarted supervisors have no IPC channel to the original command.
  */
 const RESTART_SCRIPT = `"$@"; code=$?; tries=0
 while :; do
@@ -121,7 +115,7 @@ function waitUntilHealthy(child: ChildProcess, view: ProgressView, logFile: stri
     });
     child.once('exit', (code, signal) => {
       const died = (): void => settle(() => reject(createExitError(code, signal, logFile)));
-      // The child's last message may still be in the IPC channel.
+      // The child's last message, which may carry the real error, can still be in the IPC channel. Wait for the channel to close before reporting the exit.
       if (child.connected) child.once('disconnect', died);
       else died();
     });

@@ -159,7 +159,7 @@ async function announceWhenHealthy(
       options.json,
     );
   if (options.json) return;
-  // In the foreground a person reads the log, even through a pipe.
+  // In the foreground, `auto` selects the human-readable format even if stderr is a pipe, because a person is probably reading the log.
   const { logLevel: level, logFormat } = settings;
   const log = createTerminalLog(terminal, {
     level,

@@ -13,7 +13,7 @@ import { markArchiveBegun } from '../../provision/archive-config.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { SupervisedProcess } from './supervised-process.ts';
 
-/** How long the last WAL of a stopped primary gets to reach the archive. */
+/** How long the archiver gets at shutdown to upload the stopped primary's last WAL. */
 const STOP_TIMEOUT_MS = 10_000;
 
 export interface ArchiverProcessOptions {
@@ -43,7 +43,7 @@ export class ArchiverProcess {
       entry: 'archive/main',
       logFile: join(options.logDirectory, 'archive.log'),
       onStart: link => this.#onStart(link),
-      // The archiver is restarted and resumes. If it keeps failing, its status shows that.
+      // Nothing to do: the archiver is restarted and resumes. Repeated failures show up in the archive status.
       onExit: () => undefined,
     });
   }
@@ -60,7 +60,7 @@ export class ArchiverProcess {
     this.#control?.send({ kind: 'servers', servers } satisfies MessageToArchiver);
   }
 
-  /** If the replication password changed, stops the process. Its replacement resumes with the new credentials. */
+  /** Stops the archiver process if the replication password has changed. The process is then restarted automatically with the new credentials. */
   setCredentials(credentials: ArchiverOptions['credentials']): void {
     if (credentials.replication === this.#credentials.replication) return;
     this.#credentials = credentials;
@@ -74,7 +74,7 @@ export class ArchiverProcess {
 
   #onStart(link: IpcLink): void {
     const control = openChannel(link, 'control');
-    // An earlier incarnation of the process may already have archived something.
+    // The archive no longer counts as new if the process archived something before it was restarted.
     let isNew = this.#options.archiver.isNew && this.#status?.newestAtMs == null;
     this.#control = control;
     control.onMessage(message => {

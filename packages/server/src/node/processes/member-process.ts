@@ -16,16 +16,13 @@ export interface MemberProcessOptions {
   readonly store: Store;
   readonly logDirectory: string;
   readonly onEvent: (event: EventDraft) => void;
-  /** Called when the member was released and its server runs on without the agent. */
+  /** Called when the member has been released: Understudy no longer manages its server, which keeps running. */
   readonly onReleased: () => void;
   /** Called when the agent exits unexpectedly. */
   readonly onAgentExit: () => void;
 }
 
-/**
- * The agent process of one member, restarted whenever it dies. PostgreSQL outlives the agent, and the next agent adopts
- * it.
- */
+/** The agent process of one member, restarted whenever it dies. PostgreSQL keeps running when the agent dies, and the next agent takes control of it. */
 export class MemberProcess {
   readonly #options: MemberProcessOptions;
   readonly #child: SupervisedProcess;
@@ -80,7 +77,7 @@ export class MemberProcess {
   /** Shuts PostgreSQL down cleanly and stops the agent. */
   async stop(timeoutMs: number): Promise<void> {
     this.#control?.send({ kind: 'stop', timeoutMs } satisfies MessageToAgent);
-    // The agent fences its server when the timeout expires. The extra time ensures that only a stuck agent is killed.
+    // When the timeout expires, the agent stops its server by force. The extra time lets the agent do that, so that only a stuck agent is killed.
     await this.#child.stop(timeoutMs + 5000);
   }
 
@@ -105,7 +102,7 @@ export class MemberProcess {
         case 'failed':
           onEvent(createEventDraft('alarm', spec.id, received.message));
           return;
-        // A member's departure is detected from the cluster state.
+        // These need no handling. The parent detects the removal of a member from the cluster state.
         case 'left':
         case 'stopped':
           return;
@@ -119,7 +116,7 @@ export class MemberProcess {
   }
 }
 
-/** Creates an event with the current time, no term and no inputs. */
+/** Creates an event for the event log, with the current time. Its election term is null and its `inputs` (the data behind a decision) are empty. */
 export function createEventDraft(kind: EventDraft['kind'], member: EventDraft['member'], message: string): EventDraft {
   return { kind, member, message, term: null, atMs: Date.now(), inputs: {} };
 }

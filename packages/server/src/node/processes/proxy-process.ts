@@ -19,17 +19,11 @@ const STOP_TIMEOUT_MS = 5000;
 export interface ProxyProcessOptions {
   readonly proxy: ProxyOptions;
   readonly failover: FailoverConfig;
-  /**
-   * How long the router's view of the cluster stays valid without confirmation. Null if the store is local and cannot
-   * be lost.
-   */
+  /** How long the router may rely on its copy of the cluster state after the store last confirmed that the copy is current. Null if the store is local and therefore always reachable. */
   readonly viewTtlMs: number | null;
   /** The directory of this machine's members, for Unix socket connections. Null to connect by address only. */
   readonly membersDirectory: string | null;
-  /**
-   * A bound socket of this process that every incarnation of the proxy listens on. Null if the proxy binds its own
-   * port.
-   */
+  /** The descriptor of an already bound socket, which the proxy process inherits each time it starts. Null if the proxy binds the port itself. */
   readonly listenFd: number | null;
   readonly store: Store;
   readonly logDirectory: string;
@@ -87,16 +81,13 @@ export class ProxyProcess {
     return { clients, reads, writes, held, pid, traffic };
   }
 
-  /** Notifies the router that the store confirmed its view `ageMs` milliseconds ago. */
+  /** Notifies the router that its copy of the cluster state was known to be current `ageMs` milliseconds ago. */
   confirmView(ageMs: number): void {
     const atNs = process.hrtime.bigint() - BigInt(Math.round(ageMs * 1e6));
     this.#control?.send({ kind: 'view-confirmed', atNs } satisfies MessageToProxy);
   }
 
-  /**
-   * Applies new options to the running proxy and to any restarted one. The address, the number of workers and the
-   * router's login are kept.
-   */
+  /** Applies new options to the running proxy and to any restarted one. Changes to the address, the number of workers and the router's login are ignored. */
   reload(options: ProxyOptions): void {
     this.#proxy = {
       ...options,
@@ -108,7 +99,7 @@ export class ProxyProcess {
     this.#control?.send({ kind: 'reload', options: this.#proxy } satisfies MessageToProxy);
   }
 
-  /** Sets the password of the router's role. Some servers may still, or already, expect one of `otherPasswords`. */
+  /** Sets the password of the router's role. During a rotation a server may expect an older or newer password, so the router also tries `otherPasswords`. */
   setPasswords(password: string, otherPasswords: readonly string[]): void {
     this.#proxy = { ...this.#proxy, router: { ...this.#proxy.router, password, otherPasswords } };
     this.reload(this.#proxy);
@@ -140,7 +131,7 @@ export class ProxyProcess {
     const control = openChannel(link, 'control');
     this.#control = control;
     control.onMessage(message => this.#onMessage(message as MessageFromProxy));
-    // This must be the first message, because the proxy needs it to process the others.
+    // This must be the first message, because the proxy cannot process any other message without its options.
     control.send({
       kind: 'begin',
       options: this.#proxy,

@@ -12,7 +12,7 @@ const MIN_BACKOFF_MS = 100;
 const MAX_BACKOFF_MS = 5000;
 /** The backoff is reset after a child has run for this long. */
 const STABLE_AFTER_MS = 10_000;
-/** When a child starts, a log of this size is rotated. One old file is kept. */
+/** A log file larger than this is rotated when the child starts. One old file is retained. */
 const LOG_LIMIT_BYTES = 8 * 1024 * 1024;
 
 /** The first descriptor after stdin, stdout, stderr and the IPC channel. */
@@ -23,7 +23,7 @@ export interface SupervisedProcessOptions {
   /** The program's path relative to the source root, without extension, such as `agent/main`. */
   readonly entry: string;
   readonly logFile: string;
-  /** Descriptors that every incarnation of the child inherits, numbered from {@link FIRST_INHERITED_FD}. */
+  /** Descriptors that the child inherits each time it starts, numbered from {@link FIRST_INHERITED_FD}. */
   readonly inheritedFds?: readonly number[];
   /** Called each time the child starts, to send it its options and serve it the store. */
   readonly onStart: (link: IpcLink, pid: number) => void;
@@ -128,11 +128,7 @@ function openLog(path: string): WriteStream {
   return createWriteStream(path, { flags: 'a', mode: 0o600 });
 }
 
-/**
- * Returns the compiled program, or its source with tsx when this process runs from source (in tests). Source maps are
- * off because reading them takes a fifth of a process's startup time. Stack traces therefore show compiled code, with
- * the original names.
- */
+/** Returns the path and the Node.js arguments of the compiled program or, when this process runs from source (in tests), of its source with tsx. Source maps are not enabled, because reading them takes a fifth of a process's startup time. Stack traces therefore show positions in the compiled code, though with the original function names. */
 function entryPoint(entry: string): { path: string; execArgv: string[] } {
   const fromSource = import.meta.url.endsWith('.ts');
   const path = fileURLToPath(programUrl(entry));

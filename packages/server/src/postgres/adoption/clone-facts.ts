@@ -7,10 +7,7 @@ import type { LocalConfigLayout } from '@understudy/core/adoption';
 import type { Connection } from '../client/connection.ts';
 import type { AdoptionRecord } from '../config/adoption-record.ts';
 
-/**
- * The last row for a name wins. max_connections is always included, because a replica must not have a lower value than
- * its primary, and any member may become the primary.
- */
+/** Lists the settings in the user's configuration files. The last row for a name wins. max_connections is always included, because a replica must not have a lower value than its primary, and any member may become the primary. */
 const FILE_SETTINGS_SQL = `SELECT pg_catalog.lower(name) AS name, setting, seqno FROM pg_catalog.pg_file_settings
     WHERE name IS NOT NULL AND sourcefile !~ '/(postgresql[.]auto|understudy(-defaults)?)[.]conf$'
   UNION ALL SELECT 'max_connections', pg_catalog.current_setting('max_connections'), NULL ORDER BY seqno NULLS LAST`;

@@ -57,7 +57,7 @@ async function resolveParentLinks(path: string): Promise<string> {
   return join(await realpath(dirname(path)), basename(path));
 }
 
-/** Returns the adopted server's own settings that Understudy's configuration must preserve. */
+/** Returns the settings that the server had before its adoption and that Understudy's configuration must preserve. */
 export function getAdoptedSettings(record: AdoptionRecord): AdoptedSettings {
   const { listenAddresses, socketDirectories, maxWalSenders, maxReplicationSlots } = record;
   return { listenAddresses, socketDirectories, maxWalSenders, maxReplicationSlots };
@@ -120,10 +120,7 @@ async function restoreFiles(
   if (await exists(autoFile)) await rewriteFile(autoFile, auto);
 }
 
-/**
- * Uses a relative name if postgresql.conf is in the data directory, so that a clone on another machine includes its own
- * copy.
- */
+/** Returns the path to write in an include line. The path is relative if postgresql.conf is in the data directory, so that a clone on another machine includes the file in its own data directory. */
 function includePath({ configFile, dataDirectory }: AdoptionRecord, name: string): string {
   return dirname(configFile) === dataDirectory ? name : join(dataDirectory, name);
 }

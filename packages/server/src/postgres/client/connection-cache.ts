@@ -4,18 +4,12 @@
 import { monotonicMs } from '../os/wait.ts';
 import { type Connection, type Endpoint, type OpenedConnection, openConnection } from './connection.ts';
 
-/**
- * `fresh` opens a new connection, which also proves that the server accepts connections. It costs the server a process
- * (30 ms where mapping memory is slow). `kept` reuses a cached connection, and costs one round trip.
- */
+/** `fresh` opens a new connection, which also shows that the server accepts connections. The server has to start a process for it, which takes 30 ms on systems where mapping memory is slow. `cached` reuses a cached connection, and costs one round trip. */
 export type ConnectionReuse = 'fresh' | 'kept';
 
-/** Periodic queries occasionally overlap in pairs. More overlap is rare enough to pay for a new connection. */
+/** Occasionally two periodic queries run at the same time. Three or more at once are so rare that the extra ones can open a new connection. */
 const MAX_IDLE = 2;
-/**
- * How long a caller that finds no idle connection waits for a busy one. Waiting is usually faster than connecting. A
- * new login can also block on a catalog lock, and after the loss of a primary only a promotion releases that lock.
- */
+/** How long a caller that finds no idle connection waits for a busy one. Waiting is usually faster than connecting. Also, a new login to a replica can block on a catalog lock that was replayed from the primary. If that primary has failed, the lock stays until the replica is promoted. */
 const RELEASE_WAIT_MS = 100;
 
 /** Keeps connections to one server open between uses. Concurrent uses get one connection each. */
@@ -48,7 +42,7 @@ export class ConnectionCache {
       return result;
     } catch (error) {
       connection.close();
-      // Whatever broke this connection has broken the idle ones too, and each would fail one later caller.
+      // The cause of this failure has probably broken the idle connections too. Close them, or each would make one later call fail.
       this.closeAll();
       throw error;
     } finally {

@@ -26,10 +26,7 @@ export interface Endpoint {
   readonly fallbacks?: readonly (Login & Partial<Pick<Endpoint, 'host' | 'as'>>)[];
   /** True if the role is a superuser, so that the session can also override superuser-only settings. */
   readonly isSuperuser?: boolean;
-  /**
-   * Restricts the connection to SQL or to replication commands, for which a server may have different HBA rules. If
-   * absent, the connection takes both.
-   */
+  /** Restricts the connection to SQL or to replication commands, for which a server may have different HBA rules. If absent, the connection accepts both. */
   readonly protocol?: 'sql' | 'replication';
   /**
    * The operating-system account to connect as, for `peer` authentication on a Unix socket. `host` is then the socket
@@ -65,7 +62,7 @@ export interface Connection {
 }
 
 export interface ConnectionOptions {
-  /** Limits the whole use, from the TCP connect to the last response. With null, only `signal` can end it. */
+  /** Limits the whole operation, from the TCP connect to the last response. With null there is no timeout, and only `signal` can abort the operation. */
   readonly timeoutMs: number | null;
   readonly applicationName?: string;
   readonly signal?: AbortSignal;
@@ -98,13 +95,10 @@ export async function withConnection<T>(
   }
 }
 
-/** Databases to try, in order, so that dropping or closing one of them does not lock the agent out. */
+/** Databases to try, in order, so that the agent can still connect if one of them is dropped or disallows connections. */
 const LOGIN_DATABASES: readonly string[] = [AGENT_DATABASE, 'postgres', 'template1'];
 
-/**
- * Connects with the first login and database that the server accepts. Throws the same errors as withConnection. If all
- * attempts fail, throws the first error, which concerns the login that should have worked.
- */
+/** Connects with the first login and database that the server accepts. Throws the same errors as withConnection. If the server rejects all attempts, throws the error of the first one, because that is the preferred login. */
 export async function openConnection(endpoint: Endpoint, options: ConnectionOptions): Promise<OpenedConnection> {
   const end = options.timeoutMs === null ? null : monotonicMs() + options.timeoutMs;
   let firstError: unknown = null;
@@ -151,7 +145,7 @@ class OpenedConnection implements Connection {
     this.login = { user: endpoint.user ?? SUPERUSER, password: endpoint.password, database };
     this.socket = createSocketAsAccount(endpoint.as ?? null);
     this.client = newClient(endpoint, database, applicationName, this.socket);
-    // The call in progress, if any, also rejects with this error.
+    // The error needs no further handling here, because the query in progress, if any, rejects with it.
     this.client.on('error', () => {
       this.#isBroken = true;
     });
@@ -162,10 +156,7 @@ class OpenedConnection implements Connection {
     return this.#isBroken || this.socket.destroyed || this.socket.readableEnded || this.socket.writableEnded;
   }
 
-  /**
-   * Runs `use` with its own timeout. On timeout or abort the connection is destroyed. Throws the same errors as
-   * withConnection.
-   */
+  /** Runs `use` with a timeout for this call alone. On timeout or abort the connection is destroyed. Throws the same errors as withConnection. */
   async runWithTimeout<T>(
     { timeoutMs, signal }: Omit<ConnectionOptions, 'applicationName'>,
     use: () => Promise<T>,

@@ -5,7 +5,7 @@ import { AGENT_ROLE } from '@understudy/core/cluster';
 
 /** The generated passwords of a cluster. They are the same on all members, because roles are replicated. */
 export interface Credentials {
-  /** The generated password of the superuser that is meant for people, who may since have changed it. */
+  /** The generated password of the superuser that people log in as. They may have changed the password since. */
   readonly superuser: string;
   /** The name of that superuser: `postgres`, or possibly another name in an adopted cluster. */
   readonly superuserRole: string;
@@ -18,15 +18,9 @@ export interface Credentials {
    * `understudy_replication`.
    */
   readonly source?: string;
-  /**
-   * The agent role's passwords from other generations of the secrets, because a server may not have replayed a rotation
-   * yet.
-   */
+  /** The agent role's passwords from before or after a password rotation. They are tried too, because a replica may not have replayed the rotation yet. */
   readonly otherAgentPasswords?: readonly string[];
-  /**
-   * The agent passwords that predate the rotation of the superuser's password. A server that still has one of them has
-   * not been given `superuser` yet.
-   */
+  /** The agent role's passwords from before the superuser's password was last rotated. If a server's agent role still has one of them, the password in `superuser` has not been set on that server yet. */
   readonly agentPasswordsBeforeSuperuser?: readonly string[];
 }
 
@@ -59,9 +53,12 @@ export function agentLogin({ superuser, replication, router }: Credentials): Log
 }
 
 /**
- * Returns the logins for superuser access to a member's server. The agent role comes first, and is retried as a normal
- * role, which is enough for monitoring if it has lost SUPERUSER. The human superuser is the fallback where the agent
- * role does not exist yet.
+ * Returns the logins for superuser access to a member's server, in the order in which they are tried:
+ *
+ * 1. The agent role.
+ * 2. The agent role without superuser-only session settings, which is enough for monitoring if it has lost SUPERUSER.
+ * 3. The superuser that people log in as, for servers on which the agent role does not exist yet.
+ * 4. The agent role with its passwords from before or after a rotation.
  */
 export function superuserLogin(credentials: Credentials): Login & { readonly fallbacks: readonly Login[] } {
   const agent = agentLogin(credentials);

@@ -13,7 +13,7 @@ export interface TlsFilePaths {
   readonly key: string;
 }
 
-/** Returns the paths of the files that installTls writes into `directory`. */
+/** Returns the paths of the files that installTlsFiles writes into `directory`. */
 export function tlsPaths(directory: string): TlsFilePaths {
   return { ca: join(directory, 'ca.crt'), cert: join(directory, 'machine.crt'), key: join(directory, 'machine.key') };
 }
@@ -26,7 +26,7 @@ export async function installTls(account: Account | null, sources: TlsFilePaths,
   await makePrivateDirectory(account, directory);
   const targets = tlsPaths(directory);
   let changed = false;
-  // Write the key last. A server that reloads in between finds a mismatched pair, and keeps its current one.
+  // Write the key last. A server that reloads in between finds a certificate and a key that do not match, and keeps using the pair that it has loaded.
   for (const part of ['ca', 'cert', 'key'] as const) {
     const text = await readFile(sources[part], 'utf8');
     if (text === (await readIfExists(targets[part]))) continue;

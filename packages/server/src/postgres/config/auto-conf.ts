@@ -1,11 +1,8 @@
-// Builds the postgresql.auto.conf that a server is left with after `understudy release`.
+// Builds the postgresql.auto.conf that a server is left with after `understudy release`, when Understudy no longer manages it.
 
 import { quoteSetting } from './settings.ts';
 
-/**
- * These settings are not restored from before the adoption: the servers that they named may have changed roles since.
- * The release sets them again.
- */
+/** These settings are not restored to their values from before the adoption, because the servers that those values refer to may have changed roles since. `understudy release` computes new values instead. */
 const REPLICATION_SETTINGS: ReadonlySet<string> = new Set([
   'primary_conninfo',
   'primary_slot_name',
@@ -21,10 +18,7 @@ function parseSettingName(line: string): string | null {
   return SETTING_LINE.exec(line)?.[1]?.toLowerCase() ?? null;
 }
 
-/**
- * Returns the postgresql.auto.conf of a released server. It contains the `current` lines, the `original` lines that
- * adoption removed (except replication settings), and `settings`, which override both. Pure.
- */
+/** Returns the postgresql.auto.conf for a server that Understudy stops managing. It contains the lines of `currentText`, the lines of `originalText` that adoption removed (except replication settings), and `settings`, which override both. Pure. */
 export function renderReleasedAutoConf(
   current: string,
   original: string,

@@ -16,11 +16,7 @@ import type { ServerSpec } from './spec.ts';
 const BLOCK_COMMENT = 'its own roles; `understudy release` takes these lines out';
 const IDENT_MAP = 'understudy';
 
-/**
- * Returns pg_hba.conf with the rules for Understudy's roles at the top, so that the remaining rules affect only other
- * roles. On an adopted server it also admits the superuser that people use through routers, for which there may be no
- * rule. Pure.
- */
+/** Returns pg_hba.conf with the rules for Understudy's roles at the top, so that the remaining rules affect only other roles. On an adopted server the rules also cover the superuser that people log in as through routers, because the existing file may have no rule that admits it. Pure. */
 export function withManagedHbaRules(
   hba: string,
   { settings, credentials }: Pick<ServerSpec, 'settings' | 'credentials'>,
@@ -30,8 +26,7 @@ export function withManagedHbaRules(
   const needsSuperuser = isAdopted || hba.includes(`${ROUTER_ROLE},${credentials.superuserRole} `);
   const streaming = settings.tlsDirectory === null ? 'password' : 'certificate';
   const rules = [
-    // Peer authentication is safe, because the account that runs PostgreSQL can read its data anyway. It is not used on
-    // an adopted server, whose socket directory other users can reach.
+    // Peer authentication is safe, because the operating-system account that runs PostgreSQL can read the data files anyway. Adopted servers do not get this rule, because other users can reach their socket directories.
     ...(isAdopted ? [] : [`local  all  ${AGENT_ROLE},${REPLICATION_ROLE}  peer map=${IDENT_MAP}`]),
     ...managedHbaLines({
       streaming,

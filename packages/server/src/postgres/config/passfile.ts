@@ -1,8 +1,6 @@
-// Manages the password file that a replica's walreceiver authenticates with.
+// Manages the password file that a replica's walreceiver authenticates with. The file is named after the application_name, and is stored outside the data directory.
 //
-// The file is named after the application_name, and is stored outside the data directory. Deleting it makes isolation
-// certain: a startup process that has not yet seen the cleared primary_conninfo may start one more walreceiver, but
-// that one cannot authenticate. A later upstream uses another name, so the old file never reappears.
+// Deleting the file guarantees that the replica cannot reconnect to its upstream. Clearing primary_conninfo is not enough, because a startup process that has not reloaded yet may launch one more walreceiver. Without the file, that walreceiver cannot authenticate. The next upstream is followed under another application_name, so the deleted file never reappears.
 
 import { existsSync, lchownSync, mkdirSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
@@ -15,10 +13,7 @@ export function passfilePath(passfileDirectory: string, applicationName: string)
   return join(passfileDirectory, `${applicationName}.pgpass`);
 }
 
-/**
- * Writes the password file for one application_name, and deletes all others. This is repeated at every start, so it
- * need not survive a machine crash.
- */
+/** Writes the password file for one application_name, and deletes all others. The file is not synced to disk, because it is written again at every server start. */
 export function grantStreaming(
   account: Account | null,
   passfileDirectory: string,
@@ -32,10 +27,7 @@ export function grantStreaming(
   replaceFile(account, path, formatPassfileLine(password));
 }
 
-/**
- * Updates the password if the file exists. It is synchronous, like revokeStreaming, so that it can never recreate a
- * file that was just deleted.
- */
+/** Updates the password if the file exists. This function and removePassfiles are both synchronous, so the file cannot be deleted between the check and the write, and then be recreated by mistake. */
 export function updatePassfile(account: Account | null, path: string, password: string): void {
   if (existsSync(path) && readFileSync(path, 'utf8') !== formatPassfileLine(password))
     replaceFile(account, path, formatPassfileLine(password));

@@ -34,11 +34,7 @@ export async function computeStandbyArgs(spec: ServerSpec): Promise<readonly str
   return args.flat();
 }
 
-/**
- * Returns the command-line arguments that the contents of the data directory require. A copy may have in-place
- * tablespaces, which recovery accepts only if they are allowed (CheckTablespaceDirectory in xlogrecovery.c), and it may
- * have the original's prepared transactions.
- */
+/** Returns the command-line arguments that PostgreSQL needs in order to start on this data directory. A directory restored or copied from another server may contain in-place tablespaces, which recovery accepts only if they are allowed (CheckTablespaceDirectory in xlogrecovery.c). It may also contain more prepared transactions than max_prepared_transactions permits. */
 export async function computeDataArgs(spec: ServerSpec): Promise<readonly string[]> {
   const { dataDirectory } = spec.paths;
   const tablespaces = await readdir(join(dataDirectory, 'pg_tblspc'), { withFileTypes: true });
@@ -50,7 +46,7 @@ export async function computeDataArgs(spec: ServerSpec): Promise<readonly string
   ];
 }
 
-/** The max_prepared_transactions for a recovery whose actual need is unknown. */
+/** The max_prepared_transactions to use for a recovery when it is unknown how many the WAL contains. */
 const RECOVERY_PREPARED_TRANSACTIONS = 1000;
 
 /**
@@ -64,7 +60,7 @@ export async function computeRecoverySettings(
   const { requiredSettings } = await readControlFile(dataDirectory);
   return [
     ...(versionNumber(provider.version) >= MIN_IN_PLACE_TABLESPACES_VERSION ? ['allow_in_place_tablespaces=on'] : []),
-    // By default, recovery starts by syncing each of a thousand files individually.
+    // By default, recovery starts by calling fsync on every file in the data directory, and even an empty cluster has about a thousand.
     ...(process.platform === 'linux' ? ['recovery_init_sync_method=syncfs'] : []),
     `max_prepared_transactions=${Math.max(RECOVERY_PREPARED_TRANSACTIONS, requiredSettings?.['max_prepared_transactions'] ?? 0)}`,
   ];

@@ -172,17 +172,14 @@ export async function writeDefaults(
   return 'written';
 }
 
-/**
- * Rewrites understudy.conf for a running server, without fsync (see replaceFile). That is safe because every start
- * rewrites the file, except for a primary's synchronous names, which need syncSettings.
- */
+/** Rewrites understudy.conf for a running server, without fsync (see replaceFileWithoutFsync). Losing the change in a machine crash is normally harmless, because the file is written again at every start. The exception is a primary's synchronous_standby_names, which must survive a crash: call fsyncManagedConfig after changing it. */
 export async function changeSettings(files: ManagedConfigInputs): Promise<void> {
   const { account, dataDirectory, major } = files;
   await removeOverrides(account, dataDirectory, major);
   replaceFile(account, managedConfigPath(dataDirectory), renderManagedConfig(files));
 }
 
-/** Makes the changes of changeSettings durable. */
+/** Makes the changes of writeManagedConfigUnsynced durable. */
 export async function syncSettings(dataDirectory: string): Promise<void> {
   await syncFile(managedConfigPath(dataDirectory));
   await syncDirectory(dataDirectory);
@@ -236,7 +233,7 @@ function readIfExists(path: string): string {
   }
 }
 
-/** Drops the lines that set one of the names. */
+/** Returns the text of a configuration file without the lines that set one of `names`. */
 export function withoutSettings(config: string, names: ReadonlySet<string>): string {
   return config
     .split('\n')

@@ -20,14 +20,11 @@ import { renderSynchronousNames, type SynchronousNames } from './synchronous-nam
 export interface Upstream {
   readonly host: string;
   readonly port: number;
-  /**
-   * Contains the member and the term, such as n2_t7. An older primary's synchronous names do not include it, so the
-   * replica cannot acknowledge that primary's commits by accident.
-   */
+  /** The replica's application_name: its member ID and the term (the election number), such as n2_t7. The synchronous_standby_names of a primary from an earlier term does not list this name, so the replica cannot acknowledge that primary's commits by accident. */
   readonly applicationName: string;
   /** Physical slot on the upstream, or null. */
   readonly slotName: string | null;
-  /** The role and TLS settings to use if the upstream belongs to another cluster, of which this one is a standby. */
+  /** Set if this cluster is a standby of another cluster and the upstream belongs to that one. Holds the role and TLS settings to connect with. */
   readonly source?: SourceSpec;
 }
 
@@ -41,7 +38,7 @@ export interface ReplicationSettings {
   readonly upstream: Upstream | null;
 }
 
-/** No upstream and blocked synchronous names: the server neither receives WAL nor acknowledges commits. */
+/** No upstream, and a synchronous_standby_names that no standby matches: the server neither receives WAL nor acknowledges commits. */
 export const ISOLATED_REPLICATION: ReplicationSettings = { synchronousNames: { kind: 'blocked' }, upstream: null };
 
 /** The settings of a server that do not depend on its role. */
@@ -54,16 +51,13 @@ export interface ServerSettings {
   readonly walLevel: 'replica' | 'logical';
   /** max_wal_size in MiB: how much WAL may accumulate before a checkpoint. */
   readonly maxWalMb: number;
-  /** max_slot_wal_keep_size in MiB: how much WAL the slots of absent members may retain. */
+  /** max_slot_wal_keep_size in MiB: how much WAL the slots of disconnected members may retain. */
   readonly slotWalKeepMb: number;
   /** wal_keep_size in MiB: the WAL retained for members without a slot. */
   readonly walKeepMb: number;
   /** recovery_min_apply_delay, in milliseconds: above 0 on a delayed replica. */
   readonly applyDelayMs: number;
-  /**
-   * The directory with this machine's certificate, readable by the server's account (see installTls). Null if members
-   * do not use TLS.
-   */
+  /** The directory with this machine's certificate, readable by the server's account (see installTlsFiles). Null if members do not use TLS. */
   readonly tlsDirectory: string | null;
   /** The settings that an adopted server retains. Null if Understudy created the server. */
   readonly adopted: AdoptedSettings | null;
@@ -127,10 +121,7 @@ export function quoteSetting(value: string): string {
   return `'${value.replace(/\\/g, '\\\\').replace(/'/g, "''")}'`;
 }
 
-/**
- * Returns the value of primary_conninfo. The password is in a separate file, so that deleting the file revokes the
- * right to stream (see revokeStreaming).
- */
+/** Returns the value of primary_conninfo. The password is in a separate file, so that deleting the file stops the replica from reconnecting (see removePassfiles). */
 export function primaryConninfo(upstream: Upstream, passfile: string, tlsDirectory: string | null): string {
   return formatConninfo({
     host: upstream.host,
@@ -177,10 +168,7 @@ export const HOT_STANDBY_DEFAULTS: Readonly<Record<(typeof HOT_STANDBY_SETTINGS)
   max_locks_per_transaction: '64',
 };
 
-/**
- * Renders understudy-defaults.conf, which user.conf may override: the defaults, followed by the operator's cluster-wide
- * settings. An adopted server keeps its own defaults.
- */
+/** Renders understudy-defaults.conf, which user.conf may override: Understudy's defaults, followed by the operator's cluster-wide settings. For an adopted server, the file contains only the operator's settings. */
 export function renderDefaults(settings: ServerSettings): string {
   if (settings.adopted !== null)
     return renderLines(
@@ -192,13 +180,11 @@ export function renderDefaults(settings: ServerSettings): string {
     [
       ['max_connections', HOT_STANDBY_DEFAULTS.max_connections],
       ['shared_buffers', '128MB'],
-      // Queries must not delay replay for long, because fresh reads and promotions wait for it. Routers retry cancelled
-      // reads on the primary.
+      // Queries must not delay replay for long, because promotions and reads that need recent data wait for replay. Routers retry cancelled reads on the primary.
       ['max_standby_streaming_delay', '1s'],
       // A delayed replica would hold back vacuum on the primary by its whole delay.
       ['hot_standby_feedback', settings.applyDelayMs > 0 ? 'off' : 'on'],
-      // A fresh read may have to wait for WAL records that no commit flushes. They should not be delayed by the default
-      // 200 ms.
+      // A read on a replica may have to wait for WAL records that no commit flushes. The WAL writer flushes those, and with the default delay the read could wait 200 ms.
       ['wal_writer_delay', '10ms'],
       ['checkpoint_timeout', '5min'],
       ['max_wal_size', `${settings.maxWalMb}MB`],
@@ -243,8 +229,7 @@ export function renderConfig(
     ['max_slot_wal_keep_size', `${settings.slotWalKeepMb}MB`],
     // With the default of 5 s, a restarted primary would wait that long for its replicas.
     ['wal_retrieve_retry_interval', '20ms'],
-    // An idle walreceiver requests a reply after half this time. That is often enough for a replica to prove that the
-    // primary is alive, and to veto a failover in time.
+    // An idle walreceiver requests a reply from the primary after half this time. A replica therefore always has a recent message from a live primary, and can report it in time to prevent a needless failover.
     ['wal_receiver_timeout', '2000ms'],
     ['wal_sender_timeout', '2000ms'],
     ['wal_receiver_status_interval', '1s'],
@@ -252,7 +237,7 @@ export function renderConfig(
     ['tcp_keepalives_interval', '1'],
     ['tcp_keepalives_count', '3'],
     ['recovery_target_timeline', 'latest'],
-    // A replica that has promised to receive no WAL must not fetch any from an archive either.
+    // During an election, a replica must stop receiving WAL so that its reported position is final. It must not fetch WAL from an archive either.
     ['restore_command', ''],
     ['recovery_min_apply_delay', `${settings.applyDelayMs}ms`],
     // An automatic restart after a backend crash would reset shared memory, including the received position and the
@@ -279,18 +264,13 @@ export function renderConfig(
     lines.push(['sync_replication_slots', fromPrimary && settings.walLevel === 'logical' ? 'on' : 'off']);
     lines.push(['synchronized_standby_slots', cohortSlotNames(replication.synchronousNames).join(', ')]);
   }
-  // The archive's slots are advanced manually, so PostgreSQL always sees them as idle. It would invalidate them, and
-  // lose their WAL, while the archive is unreachable.
+  // The agent advances the WAL archiver's slots with a function call instead of streaming from them, so PostgreSQL always sees them as idle. While the archive is unreachable, a timeout would invalidate them and their WAL would be lost.
   if (major >= 18) lines.push(['idle_replication_slot_timeout', '0']);
   const text = renderLines('Owned by Understudy and rewritten by it. Put your own settings into user.conf.', lines);
   return `${STATE_PREFIX}${JSON.stringify(replication)}\n${text}`;
 }
 
-/**
- * Returns the physical slots of the cohort (the synchronous standbys). A consumer of a logical failover slot only gets
- * changes that all of them have, so any elected primary has everything that the consumer has seen. Otherwise the
- * consumer could be ahead of the new primary, and would miss what that primary writes at those positions.
- */
+/** Returns the physical slots of the synchronous standbys, for synchronized_standby_slots. A consumer of a logical failover slot then only gets changes that all of these standbys have, so any elected primary has everything that the consumer has seen. Otherwise the consumer could be ahead of the new primary, and would miss what that primary writes at those positions. */
 function cohortSlotNames(names: SynchronousNames): readonly string[] {
   if (names.kind !== 'quorum') return [];
   return names.names.flatMap(name => parseStreamName(name)?.id ?? []).map(memberSlotName);

@@ -1,4 +1,4 @@
-// The description of a server that every function which creates, starts or configures one is given.
+// Defines `ServerSpec`, the parameter of every function that creates, starts or configures a server.
 
 import type { Credentials } from '../client/credentials.ts';
 import type { MemberPaths } from '../formats/layout.ts';

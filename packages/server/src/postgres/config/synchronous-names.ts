@@ -3,16 +3,13 @@
 /**
  * The standbys whose acknowledgement a commit waits for.
  *
- * Every server is `blocked` until a rule says otherwise: commits wait for a standby that never exists. An empty list
- * would be unsafe, because commits would not wait at all after a promotion, or between the postmaster's start and the
- * checkpointer's first reading of the configuration (SyncRepWaitForLSN in syncrep.c skips the wait until
- * sync_standbys_defined is set).
+ * Every server starts as `blocked`, where commits wait for a standby that never exists, until the cluster's quorum rule (which standbys must acknowledge a commit, and how many) is applied. Starting with an empty list would be unsafe. Commits would not wait at all after a promotion, or between the postmaster's start and the checkpointer's first reading of the configuration (SyncRepWaitForLSN in syncrep.c skips the wait until sync_standbys_defined is set).
  */
 export type SynchronousNames =
   | { readonly kind: 'blocked' }
   /** `ANY acks (names)`, where the names are application_names such as n2_t7. */
   | { readonly kind: 'quorum'; readonly acks: number; readonly names: readonly string[] }
-  /** Commits do not wait. Used only under a rule with `acks` 0. */
+  /** Commits do not wait. Used only when the quorum rule requires no acknowledgements. */
   | { readonly kind: 'none' };
 
 const NONEXISTENT_STANDBY = 'understudy_nobody';
@@ -56,10 +53,7 @@ export interface WalSenderPriority {
   readonly syncPriority: number;
 }
 
-/**
- * True if every walsender that could release a commit has loaded this value. Each process reloads its configuration
- * separately, and until then a walsender releases commits by the old names. Its sync_priority shows which value it has.
- */
+/** True if every walsender that could release a waiting commit has loaded this value of synchronous_standby_names. Each walsender reloads its configuration separately, and applies the old value until then. Its sync_priority shows which value it has: the priority is above 0 only if that value lists its standby. */
 export function haveWalSendersReloaded(value: string, senders: readonly WalSenderPriority[]): boolean {
   const names = parseSynchronousNames(value);
   if (names === null) return false;

@@ -36,7 +36,7 @@ export class ArchiveDigests {
       this.#onDrain();
     });
     const digests = computeArchiveDigests(reader, tablespace === null ? '' : `${tablespacePath(tablespace.oid)}/`);
-    // end() reports the error. Until then it must not count as an unhandled rejection.
+    // end() rethrows a failure. This empty handler keeps Node.js from treating it as an unhandled rejection before then.
     digests.catch(() => undefined);
     this.#reader = reader;
     this.#digests.push(digests);

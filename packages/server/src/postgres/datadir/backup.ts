@@ -233,7 +233,7 @@ class FileSink implements BackupSink {
   #open(name: string): WriteStream {
     const file = createWriteStream(join(this.#directory, name), { mode: 0o600 });
     const written = waitForClose(file);
-    // end() reports the error. Until then it must not count as an unhandled rejection.
+    // end() rethrows a failure. This empty handler keeps Node.js from treating it as an unhandled rejection before then.
     written.catch(() => undefined);
     this.#files.push(file);
     this.#written.push(written);

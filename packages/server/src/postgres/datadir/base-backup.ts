@@ -22,10 +22,10 @@ export interface BackupSink {
    * store tablespaces.
    */
   beginArchive(tablespace: Tablespace | null): void;
-  /** Receives the next bytes of the archive. The sink owns the buffer. Returns false to pause the stream. */
+  /** Receives the next bytes of the archive. The sink may keep the buffer. Returns false to pause the stream. */
   writeArchive(data: Buffer): boolean;
   writeManifest(data: Buffer): void;
-  /** Registers the callback to call when the sink can take more data. */
+  /** Registers the function that the sink must call when it can accept more data. */
   onDrain(resume: () => void): void;
 }
 
@@ -122,11 +122,7 @@ async function uploadManifest({ client, stream }: Connection, manifest: Buffer):
   await once(client.query(query), 'end').finally(() => stream.setTimeout(0, abort));
 }
 
-/**
- * Takes CopyData messages off the socket before `pg` parses them. Its parser would copy each several times, which is
- * most of the cost of receiving a backup. All other messages reach the driver unchanged. The callback must copy any
- * data that it keeps. Returns a function that ends the interception; call it between messages.
- */
+/** Takes CopyData messages off the socket before `pg` parses them. The driver's parser would copy each message several times, which is most of the cost of receiving a backup. All other messages reach the driver unchanged. `onCopyData` must copy any data that it keeps. Returns a function that ends the interception; call it between messages. */
 function interceptCopyData(
   stream: Socket,
   onCopyData: (data: Buffer) => void,

@@ -49,12 +49,7 @@ const POLL_MS = 500;
 const STALL_TIMEOUT_MS = 60_000;
 const SEGMENT_NAME = /^[0-9A-F]{24}$/;
 
-/**
- * Creates this member's data directory from an external tool's backup. Members never fetch WAL from an archive (see
- * renderConfig), so the copy catches up before it becomes a member. Meanwhile it accepts no connections, and streams
- * under a name that cannot acknowledge commits. Nothing is left behind on error. Throws `clone-failed`,
- * `system-identifier-mismatch`, the command's error, and the errors of withConnection.
- */
+/** Creates this member's data directory from an external tool's backup. Members never fetch WAL from an archive (their restore_command is empty), so the restored copy first runs as a temporary standby until it has caught up with the source. That standby accepts no connections, and uses an application_name that is never synchronous. Nothing is left behind on error. Throws `clone-failed`, `system-identifier-mismatch`, the command's error, and the errors of withConnection. */
 export async function cloneFromRepository(spec: ServerSpec, options: RepositoryCloneOptions): Promise<void> {
   const { credentials, settings } = spec;
   const { source, slotName, signal } = options;
@@ -66,7 +61,7 @@ export async function cloneFromRepository(spec: ServerSpec, options: RepositoryC
   };
   const withSource: WithSource = use =>
     withConnection(endpoint, { timeoutMs: QUERY_TIMEOUT_MS, applicationName: 'understudy_clone', signal }, use);
-  // The tools restore tablespaces to the same paths as on the source, which may be on this machine.
+  // Tablespaces are not supported. The tools restore them to the same paths as on the source, which would overwrite the source's files if it runs on this machine.
   const [tablespaces = []] = await withSource(connection =>
     connection.query("SELECT pg_catalog.pg_ls_dir('pg_tblspc')"),
   );
@@ -85,10 +80,7 @@ export async function cloneFromRepository(spec: ServerSpec, options: RepositoryC
   await makeDataDirectory(spec, fill, signal);
 }
 
-/**
- * Restores into a uniquely named directory, because a restore driven from another machine may keep writing there after
- * it has been abandoned.
- */
+/** Runs the restore command in a uniquely named directory, and renames that to `staging`. A restore that runs from another machine may keep writing after it was aborted, and must not write into the directory of the next attempt. */
 async function fetchBackup(
   { account }: ServerSpec,
   { repository, signal }: RepositoryCloneOptions,
@@ -122,7 +114,7 @@ async function identifySystem(connection: Connection): Promise<{ systemId: strin
 }
 
 async function assertUsableBackup(staging: string, systemId: string): Promise<void> {
-  // Without backup_label, recovery would silently start too late.
+  // Without backup_label, recovery would start at a later checkpoint than the backup's, and silently skip WAL that the backup needs.
   if (!(await exists(join(staging, 'backup_label'))))
     throw new PostgresError('clone-failed', 'the command left no backup in $PGDATA: backup_label is missing');
   if ((await readControlFile(staging)).systemId !== systemId)
@@ -179,7 +171,7 @@ async function catchUp(
     // An adopted server's postgresql.conf may set data_directory.
     `data_directory=${staging}`,
     `restore_command=${repository.fetchWal}`,
-    // The repository may contain later timelines, from a copy that was restored and promoted elsewhere.
+    // Not `latest`: the repository may contain later timelines, from a copy that was restored and promoted elsewhere.
     `recovery_target_timeline=${timeline}`,
     'wal_retrieve_retry_interval=1s',
     'archive_mode=off',

@@ -135,10 +135,7 @@ export async function receiveBaseBackup(
   });
 }
 
-/**
- * Streams and unpacks concurrently. The first side to fail stops the other, and nothing is still running when this
- * settles.
- */
+/** Streams and unpacks concurrently. If either fails, the other is stopped, and both have finished when this returns or throws. */
 async function transfer(connection: Connection, receiver: UnpackingSink, major: number): Promise<CloneResult> {
   const failures: unknown[] = [];
   const streamed = streamBaseBackup(connection, major, receiver).then(
@@ -232,7 +229,7 @@ class UnpackingSink implements BackupSink {
     this.#archive?.end(null);
     const archive = extract({ highWaterMark: ARCHIVE_BUFFER_BYTES });
     archive.on('drain', () => this.#resume());
-    // The error also reaches the consumer of the entries, which handles it.
+    // The loop that reads the archive's entries gets the same error and handles it.
     archive.on('error', () => undefined);
     this.#archive = archive;
     const entries = archive[Symbol.asyncIterator]();

@@ -17,11 +17,7 @@ interface NewMember {
   readonly paths: MemberPaths;
 }
 
-/**
- * Creates a data directory atomically. `fill` writes a staging directory, which is synced and then renamed into place,
- * so a partial one is never mistaken for a member. Nothing is left behind on abort or error. Throws
- * `data-directory-foreign` if the directory exists, and the errors of `fill`.
- */
+/** Creates a data directory atomically. `populate` writes a staging directory, which is synced and then renamed into place, so an incomplete directory is never mistaken for a member's data. Nothing is left behind on abort or error. Throws `data-directory-foreign` if the directory exists, and the errors of `populate`. */
 export async function makeDataDirectory<T>(
   { account, paths }: NewMember,
   fill: (staging: string) => Promise<T>,

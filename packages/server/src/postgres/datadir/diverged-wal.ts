@@ -19,7 +19,7 @@ interface DivergedWal {
   /** The directory that the segments were copied to. */
   readonly directory: string;
   readonly timeline: number;
-  /** The first byte that the cluster does not have. */
+  /** The LSN of the first WAL byte that the rest of the cluster does not have. */
   readonly fromLsn: Lsn;
   /** This server's latest checkpoint. If the server crashed, the segments also contain WAL after it. */
   readonly toLsn: Lsn;

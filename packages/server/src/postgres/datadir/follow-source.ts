@@ -20,10 +20,7 @@ import { PostgresError } from '../os/errors.ts';
 import { writeFileAtomically } from '../os/files.ts';
 import { monotonicMs, pollUntil } from '../os/wait.ts';
 
-/**
- * The operator's instruction to a copy that is following its source. `switch` requests the cutover, and `force-switch`
- * also accepts that the source is lost.
- */
+/** The operator's instruction to a copy that is following its source. `follow` keeps streaming, and `switch` requests the cutover. `force-switch` requests it even if the source is unreachable and its last writes may be missing. */
 export type FollowCommand = 'follow' | 'switch' | 'force-switch';
 
 /** Callbacks that report on and control a copy while it follows its source. */
@@ -34,10 +31,7 @@ export interface FollowOptions {
   readonly onLag: (lagBytes: number | null) => void;
   /** Polled frequently for the operator's current instruction. */
   readonly getCommand: () => FollowCommand;
-  /**
-   * Called when a requested cutover could lose data. The copy keeps following. `reason` continues a sentence that
-   * starts with the server's name.
-   */
+  /** Called when a requested cutover is refused because it could lose data. The copy keeps following. `reason` is worded to follow the source server's name, as in "does not answer, …". */
   readonly onRefused: (reason: string) => void;
   readonly signal?: AbortSignal;
 }
@@ -140,16 +134,13 @@ export const NO_CONNECTIONS_ARGS: readonly string[] = [
   'fsync=off',
 ];
 
-/** How following ended. `lastLsn` is the source's position at its last response. */
+/** How following ended. `lastSourceLsn` is the source's WAL position when it last responded. */
 type FollowResult = { readonly lastLsn: Lsn } & (
   | { readonly kind: 'caught-up'; readonly sessions: number }
   | { readonly kind: 'unresponsive' }
 );
 
-/**
- * True if the cutover may proceed. An unresponsive source that was shut down cleanly has sent all its WAL, ending with
- * a shutdown checkpoint (see endsWithShutdown), so nothing is missing.
- */
+/** True if the cutover may proceed: the copy has caught up, the cutover is forced, or the source was shut down cleanly. A source that shuts down cleanly first sends all its WAL, so nothing is missing if the copy's WAL ends with a shutdown checkpoint. */
 async function isComplete(
   result: FollowResult,
   directory: string,
@@ -225,7 +216,7 @@ async function streamUntilCutover(
     refusedSinceMs = null;
     onStreaming();
     if (isCutoverRequested) cutoverLsn ??= status.lsn;
-    // If no client is connected any more, one may have written until just now, so wait for the current position.
+    // If the source has no client sessions left, the last client may have written just before it disconnected. In that case wait for the source's current position, not only for the position at the time of the request.
     const needed = status.sessions === 0 ? status.lsn : cutoverLsn;
     if (isCutoverRequested && needed !== null && status.flushedLsn >= needed)
       return { kind: 'caught-up', sessions: status.sessions, lastLsn };

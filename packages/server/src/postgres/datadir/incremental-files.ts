@@ -5,7 +5,7 @@ import { type FileHandle, open, readFile, rename, rm, stat, writeFile } from 'no
 import { join } from 'node:path';
 import { PostgresError } from '../os/errors.ts';
 
-/** The block size and the blocks per relation segment of the builds that incremental backups are taken from. */
+/** The block size and the blocks per relation segment. Incremental backups are only taken from servers built with these default values. */
 export const BLOCK_BYTES = 8192;
 export const BLOCKS_PER_SEGMENT = 131_072;
 
@@ -27,12 +27,9 @@ interface IncrementalHeader {
 }
 
 /**
- * Turns an unpacked incremental backup into a full one, in place, as pg_combinebackup does. `paths` lists its files.
- * Files of `earlier`, the unpacked full backup that it is based on, are moved rather than copied. Throws
- * `clone-unverified`.
+ * Turns an unpacked incremental backup into a full one, in place, as pg_combinebackup does. `paths` lists its files. Files are moved, not copied, out of `fullBackupDirectory`, the unpacked full backup that it is based on. Throws `clone-unverified`.
  *
- * A changed table does not inherit the earlier backup's visibility map. Several releases of 17 and 18 miss changes to
- * the map, and index-only scans would then return deleted rows. VACUUM rebuilds it.
+ * The visibility map of a changed table is deleted. In several releases of PostgreSQL 17 and 18, incremental backups miss changes to the map, and index-only scans would then return deleted rows. VACUUM rebuilds the map.
  */
 export async function combineBackups(
   directory: string,
@@ -95,7 +92,7 @@ async function readIncrementalHeader(file: FileHandle, path: string): Promise<In
     throw new PostgresError('clone-unverified', `${path} is not a file of an incremental backup`);
   const numbers = await readAt(file, FIXED_HEADER_BYTES, 4 * count);
   const blocks = Array.from({ length: count }, (_, i) => numbers.readUInt32LE(4 * i));
-  // For a truncated table, early releases store the length of the whole table in each of its segment files.
+  // For a truncated table, early PostgreSQL releases store the length of the whole table in each of its segment files, so cap it at one segment.
   return { keptBlocks: Math.min(head.readUInt32LE(8), BLOCKS_PER_SEGMENT), blocks, startBytes };
 }
 

@@ -43,11 +43,7 @@ export async function initializeDataDirectory(options: InitdbOptions): Promise<v
   });
 }
 
-/**
- * Smaller than the default of 16 MB to speed up failover. Before the first commit of a new term can be acknowledged,
- * the promotion copies one segment (XLogInitNewTimeline in xlog.c) and each replica creates one (XLogFileInit). A clone
- * also carries one or two.
- */
+/** Smaller than the default of 16 MB to speed up failover. Before a new primary can acknowledge its first commit, the promotion copies one segment (XLogInitNewTimeline in xlog.c) and each replica creates one (XLogFileInit). Every clone also has to transfer one or two segments. */
 const WAL_SEGMENT_MB = 4;
 
 async function runInitdb(options: InitdbOptions, directory: string): Promise<void> {
@@ -115,12 +111,11 @@ function roleStatements(credentials: Credentials): readonly string[] {
     `CREATE ROLE ${AGENT_ROLE} SUPERUSER REPLICATION LOGIN PASSWORD '${agentVerifier}'`,
     `CREATE ROLE ${REPLICATION_ROLE} LOGIN REPLICATION PASSWORD ${quoteLiteral(replication)}`,
     `CREATE ROLE ${ROUTER_ROLE} LOGIN PASSWORD ${quoteLiteral(router)}`,
-    // Create the objects here and copy the database, because a second single-user run in the new database would take
-    // longer than all of this.
+    // Create the agent database's objects in `postgres`, copy that database, and drop them from `postgres` again. That is faster than starting single-user mode a second time in the new database.
     ...managedObjectStatements(agentVerifier),
     `CREATE DATABASE ${AGENT_DATABASE} TEMPLATE postgres`,
     'DROP SCHEMA understudy CASCADE',
-    // The role's privileges in this database would prevent it from being dropped later.
+    // Revoke the router role's privileges in `postgres`, which would otherwise prevent dropping the role later.
     `DROP OWNED BY ${ROUTER_ROLE}`,
     ...AGENT_DATABASE_STATEMENTS,
   ];

@@ -102,10 +102,7 @@ async function unpack({ account }: ServerSpec, backup: string, staging: string):
   await patchTablespaceWal(staging);
 }
 
-/**
- * Patches the WAL included in a backup, which may create a tablespace while the backup was running; see
- * withInPlaceTablespaces.
- */
+/** Rewrites the WAL included in a backup so that a tablespace created during the backup is replayed as an in-place tablespace (a directory inside pg_tblspc) instead of at its original path. */
 export async function patchTablespaceWal(directory: string): Promise<void> {
   const wal = join(directory, 'pg_wal');
   const names = (await readdir(wal)).filter(name => /^[0-9A-F]{24}$/.test(name)).sort();

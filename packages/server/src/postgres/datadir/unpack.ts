@@ -20,7 +20,7 @@ import { tablespacePath } from './archive-digests.ts';
  */
 export type TarEntries = ReturnType<Extract[typeof Symbol.asyncIterator]>;
 
-/** Nearly all of a database's thousand files are smaller than this. */
+/** Files up to this size are written in one call. That covers nearly all of the thousand or so files in a new cluster. */
 const SMALL_FILE_BYTES = 256 * 1024;
 
 /**
@@ -66,10 +66,7 @@ export async function unpackArchive(
   return digests;
 }
 
-/**
- * Like unpackArchive, but reads from a byte stream. No write is in progress when this settles, so the caller can delete
- * the directory after an error.
- */
+/** Like unpackArchive, but reads from a byte stream. No write is in progress when this returns or throws, so the caller can delete the directory after an error. */
 export async function unpackStream(
   source: Readable,
   directory: string,
@@ -127,10 +124,7 @@ async function readAll(content: AsyncIterable<Buffer>): Promise<Buffer> {
   return Buffer.concat(chunks);
 }
 
-/**
- * Synchronous, because it takes four calls into the page cache, and the thread pool would make them twenty times
- * slower.
- */
+/** Synchronous, because the four system calls only touch the page cache. Going through Node.js's thread pool would make them twenty times slower. */
 function writeSmallFile(account: Account | null, path: string, content: Buffer): FileDigest {
   const fd = openSync(path, 'w', 0o600);
   try {

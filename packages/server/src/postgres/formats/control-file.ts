@@ -29,10 +29,7 @@ export interface ControlFile {
   /** Where recovery from that checkpoint begins. */
   readonly redoLsn: Lsn;
   readonly timeline: number;
-  /**
-   * The values that the server which wrote the latest WAL had for the settings that must be at least as high on a
-   * standby. Null if the layout of this PostgreSQL version is unknown.
-   */
+  /** The settings that must be at least as high on a standby as on its primary (such as max_connections), with their values on the server that wrote the latest WAL. Null if the layout of this PostgreSQL version is unknown, or the values are implausible. */
   readonly requiredSettings: Readonly<Record<string, number>> | null;
   /** Null if the layout of this PostgreSQL version is unknown. */
   readonly recovery: {

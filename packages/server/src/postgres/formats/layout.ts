@@ -7,14 +7,14 @@ import { type Account, canAccess } from '../os/account.ts';
 import { PostgresError } from '../os/errors.ts';
 import { exists } from '../os/files.ts';
 
-/** The paths of one member's files. They are all in one directory, so that renames between them are atomic. */
+/** The paths of one member's files. Except for an adopted server's data and configuration, they are all in the member directory, so that renames between them are atomic. */
 export interface MemberPaths {
   readonly memberDirectory: string;
   readonly dataDirectory: string;
   readonly logFile: string;
   /** Holds the walreceiver's password, in one file per application_name; see passfilePath. */
   readonly passfileDirectory: string;
-  /** Holds WAL that only a former primary had, saved for the operator. */
+  /** Holds diverged WAL (WAL that a former primary wrote and no other member received), saved for the operator. */
   readonly divergedDirectory: string;
   /**
    * The path of postgresql.conf if it is outside the data directory, as with an adopted Debian server. Otherwise null.
@@ -90,11 +90,7 @@ export async function chooseClusterDirectory(options: {
   };
 }
 
-/**
- * True if the member has a data directory. Unfinished ones have another name and do not count. Throws
- * `data-directory-foreign` if Understudy does not manage it, or `data-directory-version` if it belongs to another major
- * version.
- */
+/** True if the member has a data directory. A staging directory does not count. Throws `data-directory-foreign` if Understudy does not manage the directory, or `data-directory-version` if it belongs to another major version. */
 export async function hasDataDirectory(paths: MemberPaths, provider: PostgresProvider): Promise<boolean> {
   const [isPresent, version, isManaged] = await Promise.all([
     exists(paths.dataDirectory),

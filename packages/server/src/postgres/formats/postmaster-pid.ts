@@ -30,7 +30,7 @@ export function parsePostmasterFile(text: string): PostmasterFile | null {
   };
 }
 
-/** Returns null if the file does not exist or PostgreSQL is just writing it. */
+/** Returns null if the file does not exist, or if PostgreSQL has not written the PID into it yet. */
 export async function readPostmasterFile(dataDirectory: string): Promise<PostmasterFile | null> {
   try {
     return parsePostmasterFile(await readFile(join(dataDirectory, 'postmaster.pid'), 'utf8'));

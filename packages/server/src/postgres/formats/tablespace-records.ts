@@ -8,9 +8,9 @@ const PAGE = { infoAt: 2, addressAt: 8, remainingAt: 16, blockBytesAt: 36, heade
 const CONTINUES = 1;
 const LONG_HEADER = 2;
 const RECORD = { headerBytes: 24, infoAt: 16, managerAt: 17, crcAt: 20 };
-/** RM_TBLSPC_ID of rmgrlist.h, and XLOG_TBLSPC_CREATE of tablespace.h. */
+/** From rmgrlist.h and tablespace.h. */
 const [RM_TABLESPACE, CREATE] = [5, 0];
-/** XLR_BLOCK_ID_DATA_SHORT: the length of the record's data takes one byte instead of four. */
+/** Marks a record whose data length takes one byte instead of four (xlogrecord.h). */
 const SHORT_DATA = 255;
 const OID_BYTES = 4;
 /** The offset of the path in a record, for the short and the long length format. */
@@ -20,12 +20,9 @@ const SLASH = 0x2f;
 const MAX_RECORD_BYTES = PATH_OFFSETS[1] + 1024;
 
 /**
- * Returns the WAL segment with the location cleared in every CREATE TABLESPACE record, so that replay creates an
- * in-place tablespace. The input buffer may be modified. Otherwise the copy would write into the original's directory,
- * because create_tablespace_directories in tablespace.c reuses an existing one.
+ * Returns the WAL segment with the location cleared in every CREATE TABLESPACE record, so that replay creates an in-place tablespace. Without this, a restored copy would write into the original server's tablespace directory, because create_tablespace_directories in tablespace.c reuses an existing one. The input buffer may be modified.
  *
- * `previous` and `next` fetch the adjacent segments for a record that spans a boundary, and return null if there is
- * none.
+ * `readPrevious` and `readNext` fetch the adjacent segments for a record that spans a boundary, and return null if there is none.
  */
 export async function withInPlaceTablespaces(
   segment: Buffer,
@@ -44,15 +41,12 @@ export async function withInPlaceTablespaces(
   return all.subarray(start, start + segment.length);
 }
 
-/**
- * True if this segment may start inside such a record, before its path. The previous segment then holds too little of
- * the record to patch it.
- */
+/** True if this segment may start inside a CREATE TABLESPACE record, at or before its path. The byte to clear is then in this segment, but the record's header is in the previous one, so both are needed. */
 function mayStartInsideRecord(segment: Buffer): boolean {
   const remaining = segment.readUInt32LE(PAGE.remainingAt);
   if ((segment.readUInt16LE(PAGE.infoAt) & CONTINUES) === 0 || remaining > MAX_RECORD_BYTES) return false;
   const rest = segment.subarray(PAGE.longHeaderBytes, PAGE.longHeaderBytes + remaining);
-  // Records are aligned to 8 bytes.
+  // Records are aligned to 8 bytes, so the previous segment holds a multiple of 8 bytes of this one.
   const starts = PATH_OFFSETS.flatMap(at => [8, 16, 24, 32].map(seen => at - seen));
   return rest.at(-1) === 0 && starts.some(at => at >= 0 && rest[at] === SLASH);
 }

@@ -46,11 +46,7 @@ export async function readTimelineHistory(dataDirectory: string, timeline: numbe
   }
 }
 
-/**
- * The content of a placeholder history file. A promotion takes the first timeline number after its own that has no
- * history file (findNewestTimeLine in timeline.c), so placeholders make it skip numbers. They must not be deleted
- * afterwards, because replicas fetch every history file in between from the new primary.
- */
+/** The content of a placeholder history file. A promotion takes the first timeline number above the current one that has no history file (findNewestTimeLine in timeline.c), so placeholders make it skip numbers. They must not be deleted afterwards, because replicas fetch every history file in between from the new primary. */
 const SKIPPED_TIMELINE_TEXT = '# understudy: this timeline was never written\n';
 
 interface HistoryFiles {
@@ -59,7 +55,7 @@ interface HistoryFiles {
   readonly skipped: readonly number[];
 }
 
-/** Reads the history files in pg_wal for timelines above `after`. A cluster has one for each past failover. */
+/** Reads the history files in pg_wal for timelines above `afterTimeline`. A cluster has one for each past failover. */
 export async function listHistoryFiles(dataDirectory: string, after = 0): Promise<HistoryFiles> {
   const directory = join(dataDirectory, 'pg_wal');
   const names = (await readdir(directory)).filter(name => HISTORY_FILE.test(name) && Number.parseInt(name, 16) > after);
@@ -82,11 +78,7 @@ async function readIfExists(path: string): Promise<string | null> {
   });
 }
 
-/**
- * Returns the timeline that a stopped primary was writing. After a fast promotion, pg_control shows the old timeline
- * until the next checkpoint, but the new history file is written before any WAL. A primary only has the histories of
- * its own promotions and their ancestors.
- */
+/** Returns the timeline that a stopped primary was writing. pg_control is not enough: after a fast promotion it shows the old timeline until the next checkpoint. The newest history file is reliable, because a promotion writes it before any WAL, and a primary only has the history files of its own promotions and their ancestors. */
 export async function readPrimaryTimeline(dataDirectory: string, checkpointTimeline: number): Promise<number> {
   const { newest } = await listHistoryFiles(dataDirectory, checkpointTimeline);
   if (newest <= checkpointTimeline) return checkpointTimeline;
@@ -108,10 +100,7 @@ export async function readDataTimeline(
     : await readPrimaryTimeline(dataDirectory, timeline);
 }
 
-/**
- * Writes placeholder histories, so that the next promotion of a server on `current` takes timeline `wanted`. Throws
- * `timeline-unavailable` unless that number is above all known timelines.
- */
+/** Writes placeholder history files, so that the next promotion of a server on `currentTimeline` takes `targetTimeline`. Throws `timeline-unavailable` unless that number is above all known timelines. */
 export async function reserveTimeline(
   account: Account | null,
   dataDirectory: string,
@@ -131,10 +120,7 @@ export async function reserveTimeline(
   }
 }
 
-/**
- * Removes placeholders left by a promotion that never happened, or by a partly fetched set of histories. PostgreSQL
- * refuses to start if its newest timeline is a placeholder, because that is not a child of its own timeline.
- */
+/** Removes the placeholders above the newest real timeline. They are left by a promotion that never happened, or by a walreceiver that fetched only some of the history files. PostgreSQL refuses to start if the newest history file is a placeholder, because that file does not list the server's current timeline as an ancestor. */
 export async function dropUnusedTimelines(dataDirectory: string): Promise<void> {
   const { newest, skipped } = await listHistoryFiles(dataDirectory);
   for (const timeline of skipped.filter(number => number > newest)) {

@@ -1,5 +1,4 @@
-// Decides where a running standby's WAL ends. Elections compare these positions, so an end is reported only when it is
-// certain.
+// Determines where a running standby's WAL ends. An election compares these positions to choose the new primary, so a position is reported only when it is certain.
 
 import type { Lsn } from '@understudy/core/cluster';
 

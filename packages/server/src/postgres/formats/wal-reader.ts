@@ -27,13 +27,10 @@ const OVERWRITES_RECORD = 0x08;
 
 const RECORD_HEADER_BYTES = 24;
 const CRC_OFFSET = 20;
-/** The XLOG_SWITCH record, after which the rest of the segment is unused. */
+/** After this record, the rest of the segment is unused. */
 const SWITCH = 0x40;
 
-/**
- * Finds the WAL end of an isolated standby from its files alone. It reads from the latest restartpoint to the end of
- * the last complete record, with the same checks as recovery (xlogreader.c). Returns null if the end is uncertain.
- */
+/** Finds the WAL end of a standby that is not receiving WAL, from its files alone. Reads from the latest restartpoint to the end of the last complete record, with the same checks as recovery (xlogreader.c). Returns null if the end is uncertain. */
 export async function readWalEnd(dataDirectory: string): Promise<WalEnd | null> {
   const { redoLsn, systemId } = await readControlFile(dataDirectory);
   const { newest } = await listHistoryFiles(dataDirectory);
@@ -71,13 +68,13 @@ export interface WalRecord {
   readonly lsn: Lsn;
   /** The start of the previous record. */
   readonly previous: Lsn;
-  /** The end of this record. */
+  /** The end of this record, where the next one starts. */
   readonly next: Lsn;
   readonly xid: number;
   /** xl_rmid and xl_info. */
   readonly resourceManager: number;
   readonly info: number;
-  /** The bytes after the header. A long body is truncated, but not below {@link BODY_BYTES}. */
+  /** The bytes after the header. A long body is truncated, but not below {@link MIN_RETAINED_BODY_BYTES}. */
   readonly body: Buffer;
   readonly bodyBytes: number;
 }
@@ -149,7 +146,7 @@ async function readRecord(pages: WalPageReader, at: Lsn, previous: Lsn | null): 
   };
 }
 
-/** The read size. No segment is smaller, and segment sizes are powers of two. */
+/** WAL is read in chunks of this size. A chunk never spans two segments, because segment sizes are powers of two and at least 1 MiB. */
 const CHUNK_BYTES = 1_048_576n;
 
 interface Chunk {

@@ -47,17 +47,14 @@ export interface ExternalServerInfo {
 /** SQL condition for the C and POSIX locales, which exist everywhere and never change. */
 const isBuiltinLocaleSql = (column: string): string => `${column} IN ('C', 'POSIX') OR ${column} LIKE 'C.%'`;
 
-/**
- * Checks that the role may take a base backup and, if `isFollowed`, open a physical replication connection. Throws
- * `clone-failed` and connection errors.
- */
+/** Checks that the role may take a base backup and, if `willFollow`, open a physical replication connection. Throws `clone-failed` and connection errors. */
 export async function assertCanBaseBackup(endpoint: Endpoint, isFollowed: boolean): Promise<void> {
   const options = { timeoutMs: QUERY_TIMEOUT_MS };
   if (isFollowed)
     await withConnection({ ...endpoint, protocol: 'replication' }, options, connection =>
       connection.query('IDENTIFY_SYSTEM'),
     );
-  // Managed services accept other roles too, but only for logical replication.
+  // A successful connection is not enough: managed services also accept roles without REPLICATION, but only for logical replication.
   const sql = 'SELECT rolname FROM pg_catalog.pg_roles WHERE rolname = current_user AND (rolsuper OR rolreplication)';
   const [rows = []] = await withConnection(endpoint, options, connection => connection.query(sql));
   if (rows.length === 0) throw new PostgresError('clone-failed', 'the role does not have REPLICATION');
@@ -133,7 +130,7 @@ export async function importPhysically(
     await rm(join(staging, 'standby.signal'), { force: true });
     for (const name of ['postgresql.conf', 'pg_ident.conf'])
       await writeFileAtomically(account, join(staging, name), '');
-    // Unless the operator has set a value, write it as ALTER SYSTEM would, so that it overrides every other file.
+    // Carry over the source's max_prepared_transactions, unless the operator has set a value. It goes into postgresql.auto.conf, as with ALTER SYSTEM, so that it overrides every other file.
     const needsPreparedSetting =
       preparedTransactions > 0 && settings.operator['max_prepared_transactions'] === undefined;
     const prepared = needsPreparedSetting ? `max_prepared_transactions = ${preparedTransactions}\n` : '';

@@ -44,10 +44,7 @@ export async function copyBinaries(packageDirectory: string, copyDirectory: stri
   return join(copy, 'native');
 }
 
-/**
- * Renames `staging` to `final`. If `final` exists, because it is damaged or another process has just created it, it is
- * moved away first.
- */
+/** Renames `staging` to `destination`. If `destination` exists, because it is damaged or another process has just created it, it is moved away first. */
 async function replaceDirectory(staging: string, final: string): Promise<void> {
   try {
     await rename(staging, final);

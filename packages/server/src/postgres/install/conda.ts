@@ -41,10 +41,7 @@ export async function ensureCondaBinaries(major: number, account: Account | null
   return programs;
 }
 
-/**
- * A conda environment embeds its own path, so it cannot be renamed into place when it is complete. A symbolic link to
- * it is renamed instead.
- */
+/** Installs into a uniquely named directory, and makes `environment` a symbolic link to it once it is complete. The directory itself cannot be renamed into place, because a conda environment embeds its own path. */
 async function installInto(environment: string, packageSpec: string): Promise<void> {
   const prefix = `${environment}.${process.pid}`;
   const link = `${prefix}.link`;

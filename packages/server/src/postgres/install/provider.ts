@@ -40,10 +40,7 @@ export function versionNumber({ major, text }: PostgresVersion): number {
   return major * 10_000 + Number(/^\d+\.(\d+)/.exec(text)?.[1] ?? 0);
 }
 
-/**
- * Runs `postgres --version` as the account, which also proves that the account can reach and load the binaries.
- * Throws `binaries-unusable` or `version-unsupported`.
- */
+/** Runs `postgres --version` as the account, which also checks that the account can access and run the binaries. Throws `binaries-unusable` or `version-unsupported`. */
 export async function detectVersion(postgres: string, account: Account | null): Promise<PostgresVersion> {
   const result = await runCommand(account, postgres, ['--version'], { timeoutMs: 10_000 }).catch((error: unknown) => {
     throw new PostgresError('binaries-unusable', `${postgres} does not start${account ? ` as ${account.name}` : ''}`, {
@@ -76,10 +73,7 @@ export interface EmbeddedProviderOptions {
    * be run in place.
    */
   readonly copyDirectory: string;
-  /**
-   * The major version. Defaults to that of the package installed with Understudy. Any other version is downloaded and
-   * reported as a `system` provider, so that other processes find it by its directory.
-   */
+  /** The major version. Defaults to that of the package installed with Understudy. Any other version is downloaded, and its provider has the kind `system`. Other processes then locate those binaries by `binDirectory`, instead of using the installed package. */
   readonly major?: number | undefined;
 }
 

@@ -1,5 +1,4 @@
-// Observes and promotes a "closed" replica: a standby that has reached consistency but accepts no connections. Such a
-// standby can only be inspected through its files.
+// Observes and promotes a standby that has reached consistency but cannot be queried, because it accepts no connections. Such a standby can only be inspected through its files. Member reports call it `closed`.
 
 import { join } from 'node:path';
 import type { ReplicaServer, ServerReport } from '@understudy/core/cluster';
@@ -13,16 +12,15 @@ import { exists, writeFileAtomically } from '../os/files.ts';
 import { readLog } from './log-file.ts';
 
 /**
- * Tracks one postmaster run of a standby through its files while it accepts no connections. A consistent standby stays
- * closed while it waits for the end of a transaction with more subtransactions than PostgreSQL tracks in memory,
- * because it cannot build a snapshot until then (ProcArrayApplyRecoveryInfo in procarray.c). It cannot be queried, but
- * it has all of its data.
+ * Tracks a standby through its files while it accepts no connections. One instance covers one run of the postmaster.
+ *
+ * A consistent standby refuses connections while it waits for the end of a transaction with more subtransactions than PostgreSQL tracks in memory, because it cannot build a snapshot until then (ProcArrayApplyRecoveryInfo in procarray.c). It still has all of its data, so it can be promoted.
  */
 export class ClosedReplica {
   readonly #paths: MemberPaths;
   /** The offset in the log file at which this run starts. */
   readonly #logOffset: number;
-  /** True if the standby was started without an upstream and has not been given one since. */
+  /** True if the standby cannot be receiving WAL: it was started without an upstream and has not been given one since. */
   #isIsolated: boolean;
   #isConsistent = false;
   #cachedReport: ReplicaServer | null = null;

@@ -28,10 +28,7 @@ const CHUNK_PAGES = 32;
 const READ_ATTEMPTS = 4;
 const REREAD_DELAY_MS = 100;
 
-/**
- * Returns the relation files that are mentioned in error lines of a server log. Any client can cause such a line, so
- * each file must be verified.
- */
+/** Returns the relation files that are mentioned in error lines of a server log. Any client can make such a line appear, for example with RAISE, so a mention alone does not mean that the file is corrupt. */
 export function findRelationPathsInLog(log: string): readonly string[] {
   const lines = log.split('\n').filter(line => /\b(?:ERROR|FATAL|PANIC|WARNING|CONTEXT|DETAIL):/.test(line));
   return [
@@ -62,10 +59,7 @@ interface PageCheckResult {
   readonly pagesChecked: number;
 }
 
-/**
- * Verifies the checksums of about `limit` pages of one file, starting at page `from`. A missing file is not reported as
- * corrupt.
- */
+/** Verifies the checksums of about `maxPages` pages of one file, starting at `firstPage`. A missing file is not reported as corrupt. */
 export async function checkPages(
   dataDirectory: string,
   path: string,
@@ -176,7 +170,7 @@ export class ChecksumScan {
     const { dataDirectory } = this.#options;
     if (this.#found !== null) {
       const { corruption, message } = this.#found;
-      // The data directory is missing while a new clone is in progress.
+      // The data directory is missing while the member is being cloned again. Keep reporting the corruption until the clone is done.
       if (!(await stat(join(dataDirectory, 'PG_VERSION')).catch(() => null))) return message;
       const recheck = await checkRelation(dataDirectory, corruption.path);
       if (recheck !== null && (recheck.block !== null || (await this.#isStillReferenced(recheck)))) return message;
@@ -214,7 +208,7 @@ export class ChecksumScan {
     return this.#hasChecksums === true;
   }
 
-  /** Most files are small, so one step covers several of them. */
+  /** Checks about `pages` more pages of the current pass. Most files are small, so this usually covers several files. */
   async #continuePass(pages: number): Promise<Corruption | null> {
     for (let remaining = pages; remaining > 0 && this.#files.length > 0; ) {
       const from = this.#page;
@@ -232,7 +226,7 @@ export class ChecksumScan {
     return null;
   }
 
-  /** A missing file is harmless if its relation was dropped, in which case PostgreSQL no longer knows the file node. */
+  /** True if a missing file still belongs to a relation. A missing file is harmless if its relation was dropped, in which case pg_filenode_relation finds nothing. */
   async #isStillReferenced({ path }: Corruption): Promise<boolean> {
     return path.endsWith('.map') ? true : (await this.#findRelationName(path)) !== null;
   }
@@ -244,10 +238,7 @@ export class ChecksumScan {
       : `Block ${block} of ${name} (${path}) is damaged`;
   }
 
-  /**
-   * Returns the name of a file's relation with its database, or null if PostgreSQL does not know it or cannot be
-   * queried.
-   */
+  /** Returns the name of a file's relation with its database, or null if there is no such relation or the server cannot be queried. */
   async #findRelationName(path: string): Promise<string | null> {
     const [, space, database, node] = /^(?:pg_tblspc\/(\d+)\/[^/]+|base|global)\/(?:(\d+)\/)?(\d+)/.exec(path) ?? [];
     if (node === undefined) return null;

@@ -1,5 +1,4 @@
-// Fencing: kills all processes of a server, so that it certainly cannot write or acknowledge anything more. Also used
-// before a member's files are removed.
+// Fencing: kills all processes of a server, to guarantee that it can no longer write or acknowledge commits. Also used before a member's files are removed.
 
 import { rm } from 'node:fs/promises';
 import { memberPaths, stagingDirectoryPath } from '../formats/layout.ts';
@@ -57,10 +56,7 @@ function trySignal(pid: number, name: 'SIGSTOP' | 'SIGKILL'): void {
 
 const KILL_TIMEOUT_MS = 10_000;
 
-/**
- * Kills any server that is still running in this directory, such as one that outlived a killed command while building
- * it. Throws `fence-incomplete`.
- */
+/** Kills any server that is still running in this directory. For example, a clone or import that was killed may have left a server running in its staging directory. Throws `fence-incomplete`. */
 export async function killLeftoverServer(directory: string): Promise<void> {
   await fenceServer(directory, KILL_TIMEOUT_MS);
 }

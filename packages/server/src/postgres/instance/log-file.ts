@@ -18,10 +18,7 @@ export async function openLog(account: Account | null, path: string): Promise<Fi
   return file;
 }
 
-/**
- * If the log was deleted or renamed, the server keeps writing to the old file. On Linux, this links the log's path to
- * that file, so that it is still read and rotated, and cannot fill the disk unnoticed.
- */
+/** If the log was deleted or renamed, the server keeps writing to the old file. On Linux, this makes `path` a symbolic link to the postmaster's stderr (/proc/PID/fd/2). The old file is then still read and rotated, and cannot fill the disk unnoticed. */
 export async function relinkLog(path: string, postmasterPid: number): Promise<void> {
   if ((await lstat(path).catch(() => null)) !== null) return;
   const output = `/proc/${postmasterPid}/fd/2`;

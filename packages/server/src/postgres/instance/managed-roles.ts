@@ -33,12 +33,7 @@ const ROUTER_OBJECTS: readonly string[] = [
   `GRANT SELECT ON ${LOGIN_CATALOGS.join(', ')} TO ${ROUTER_ROLE}`,
 ];
 
-/**
- * Returns the statements that set up the agent database: the router's objects, owned by the agent role, and
- * `understudy.restore_agent()`, which makes that role a superuser again. The function runs as the bootstrap superuser
- * (OID 10), whose privileges PostgreSQL does not allow to be removed. Only roles that need one of Understudy's
- * passwords may call it.
- */
+/** Returns the statements that set up the agent database: the router's objects, owned by the agent role, and `understudy.restore_agent()`, which makes that role a superuser again. The function runs as the bootstrap superuser (OID 10), whose privileges PostgreSQL does not allow to be removed. Only the agent role and the replication role may call it. */
 export function managedObjectStatements(agentVerifier: string): readonly string[] {
   return [
     ...ROUTER_OBJECTS,
@@ -55,10 +50,7 @@ export function managedObjectStatements(agentVerifier: string): readonly string[
   ];
 }
 
-/**
- * Sets the owner and privileges of the agent database. Marking it as a template keeps it, and therefore its owner, from
- * being dropped by mistake.
- */
+/** Sets the owner and privileges of the agent database. It is marked as a template, because PostgreSQL refuses to drop templates. That also protects the agent role, which cannot be dropped while it owns a database. */
 export const AGENT_DATABASE_STATEMENTS: readonly string[] = [
   `ALTER DATABASE ${AGENT_DATABASE} OWNER TO ${AGENT_ROLE}`,
   `ALTER DATABASE ${AGENT_DATABASE} ALLOW_CONNECTIONS true CONNECTION LIMIT -1 IS_TEMPLATE true`,
@@ -91,10 +83,7 @@ function managedRoles(credentials: Credentials): readonly ManagedRole[] {
 
 const IS_SUPERUSER_SQL = 'SELECT rolsuper AS yes FROM pg_catalog.pg_roles WHERE rolname = current_user';
 
-/**
- * Commits do not wait for replicas, because a replica that is locked out can only reconnect after these changes. Lock
- * waits are kept short.
- */
+/** Repairs must not wait for a synchronous standby: the standby may be locked out by the very change that is being repaired, and can only reconnect afterwards. Lock waits are kept short. */
 const SESSION_SQL = "SET synchronous_commit = local; SET lock_timeout = '500ms'";
 
 const rolesCheckSql = (roles: readonly ManagedRole[]): string => `SELECT r.rolname AS name, r.rolpassword AS secret,
@@ -161,7 +150,7 @@ export class ManagedObjects {
     }
     if (database?.['here'] !== 't') return { restored, needsReconnect: true };
     const functions = await queryOne(connection, FUNCTIONS_CHECK_SQL);
-    // restore_agent() must not reset the role to a password from before a rotation.
+    // restore_agent() has the agent role's verifier in its body. Recreate the function if that verifier is outdated, or it would reset the role to a password from before a rotation.
     if (
       !functions ||
       !this.#isCorrect(functions, { name: 'restore_agent()', password: agentLogin(this.#credentials).password })
@@ -190,9 +179,9 @@ export class ManagedObjects {
 }
 
 /**
- * Applies a rotation of the superuser's password. That role belongs to people, so its password is set once rather than
- * reconciled. The agent role's verifier shows whether this is still to be done: it is changed right afterwards, so the
- * check also works across a crash or failover. A role that was dropped or has no password is left alone.
+ * Sets the superuser's new password after a rotation. People may change that password themselves, so it is set once rather than reconciled.
+ *
+ * The password still has to be set if the agent role has a password from before the rotation. The caller updates the agent role right afterwards, so this test also works across a crash or failover. A superuser role that was dropped or has no password is left alone.
  */
 async function rotateSuperuser(connection: Connection, credentials: Credentials, agentSecret: string): Promise<void> {
   const { superuser, superuserRole, agentPasswordsBeforeSuperuser = [] } = credentials;
@@ -200,7 +189,7 @@ async function rotateSuperuser(connection: Connection, credentials: Credentials,
   const secret = (
     await queryOne(connection, `SELECT rolpassword FROM pg_catalog.pg_authid WHERE rolname = '${superuserRole}'`)
   )?.['rolpassword'];
-  // Setting the same password with a new salt would invalidate the client keys that routers hold.
+  // Skip the change if the password is already set. Setting it again would pick a new salt, which invalidates the SCRAM client keys that routers hold for this role.
   if (secret && !matchesVerifier(secret, superuser))
     await connection.query(`ALTER ROLE "${superuserRole}" PASSWORD '${createScramVerifier(superuser)}'`);
 }

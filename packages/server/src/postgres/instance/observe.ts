@@ -1,5 +1,4 @@
-// Queries a running server for its role, timeline, WAL positions, walsenders or walreceiver, and slots. The agent
-// builds its member report from this observation.
+// Queries a running server for its role, timeline, WAL positions, walsenders or walreceiver, and slots. The agent builds the report that it sends to the other members from this observation.
 
 import {
   type Lsn,
@@ -43,14 +42,11 @@ interface ReceiverSource {
   readonly receivedAt: string | null;
 }
 
-/** The state of a running primary or replica at one moment. */
+/** The state of a running primary or replica at one moment. On a replica, `source` has details of the walreceiver, or is null if none is running. */
 export type ServerObservation = ServerIdentity &
   (PrimaryServer | (ReplicaServer & { readonly source: ReceiverSource | null }));
 
-/**
- * The order of these statements matters; see readReplica. They call functions instead of the usual views, which join
- * pg_authid and pg_database and would block while either is locked, for example by VACUUM FULL.
- */
+/** The order in which the following statements run matters; see readReplica. They call functions instead of the usual views, which join pg_authid and pg_database and would block while either is locked, for example by VACUUM FULL. */
 const IDENTITY_SQL = `SELECT pg_catalog.pg_is_in_recovery() AS in_recovery, (SELECT system_identifier FROM pg_catalog.pg_control_system()) AS system_id,
   (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1000)::pg_catalog.int8 AS started_at_ms,
   pg_catalog.current_setting('server_version_num') AS version, pg_catalog.current_setting('synchronous_standby_names') AS sync_names,
@@ -75,7 +71,7 @@ export async function observeServer(
   dataDirectory: string,
   major: number,
 ): Promise<ServerObservation> {
-  // A promotion during the observation would mix two roles, so retry once. A server cannot be promoted twice.
+  // If the server is promoted during the observation, the results mix both roles and are discarded. One retry is enough, because a server cannot be promoted twice.
   const observation =
     (await tryObserve(connection, dataDirectory, major)) ?? (await tryObserve(connection, dataDirectory, major));
   if (!observation) throw new PostgresError('server-not-accepting', 'the server is changing its role');
@@ -148,11 +144,7 @@ function readIdentity(row: Row): Omit<ServerIdentity, 'slots'> {
   };
 }
 
-/**
- * Only IDENTIFY_SYSTEM reports the exact timeline that a standby is replaying; pg_control_checkpoint() lags by a
- * restartpoint. It runs after the positions were read, and its result covers them too, because a standby only moves
- * forward.
- */
+/** Returns the timeline that a standby is replaying, and whether it is still a standby. Only IDENTIFY_SYSTEM reports the exact timeline; pg_control_checkpoint() lags by a restartpoint. This runs after the WAL positions were read. A standby only moves forward, so those positions are on this timeline or one of its ancestors. */
 async function currentTimeline(connection: Connection): Promise<readonly [timeline: number, inRecovery: boolean]> {
   const [system] = await connection.query('IDENTIFY_SYSTEM');
   const [recovery] = await connection.query('SELECT pg_catalog.pg_is_in_recovery() AS in_recovery');
@@ -189,9 +181,10 @@ interface ReplicaRows {
 }
 
 /**
- * The WAL end is correct only because the rows were read in this order. If the startup process was waiting, it had
- * replayed everything before the replay position was read. If the received position was reset to the start of a segment
- * by a new timeline, the later replay position covers what had been received.
+ * Builds a replica's report. Its WAL end is correct only because the replay position is read after both the startup process's wait event and the received position:
+ *
+ * - If the startup process was waiting for WAL, it had already replayed everything, so the later replay position is the end.
+ * - A timeline switch resets the received position to the start of a segment. The later replay position then covers what had been received before the switch.
  */
 async function readReplica(
   dataDirectory: string,
@@ -206,7 +199,7 @@ async function readReplica(
     replayTimeline: rows.replayTimeline,
     receivedTimeline: source?.receivedTimeline ?? null,
     startupWaitsForWal: rows.startup?.['waits'] === 't',
-    // Skip the directory listing if there is a walreceiver, because there is one history file per past failover.
+    // If a walreceiver reports the timeline, skip listing the history files. The listing gets slower with every failover, which adds a file.
     newestTimeline: source?.receivedTimeline ?? (await listHistoryFiles(dataDirectory, rows.replayTimeline)).newest,
   });
   const timeline = end?.timeline ?? rows.replayTimeline;

@@ -15,10 +15,7 @@ import { PostgresError } from '../os/errors.ts';
 import { findProcess, listServerProcesses, type ProcessInfo } from '../os/processes.ts';
 import { openLog } from './log-file.ts';
 
-/**
- * How a postmaster exited. Exit code and signal are null for an adopted postmaster, because only the parent process
- * learns them.
- */
+/** How a postmaster exited. Exit code and signal are null if this process did not start the postmaster, because only the parent process receives them. */
 export interface PostmasterExit {
   readonly pid: number;
   readonly exitCode: number | null;
@@ -34,11 +31,7 @@ export interface Postmaster {
 
 const ADOPTED_POLL_MS = 20;
 
-/**
- * Starts `postgres` directly, without pg_ctl, so that its exit is a child process event. It runs in its own session and
- * outlives this process. `otherSockets` are socket directories in addition to the member's own, and `settings` are
- * extra command-line arguments. Throws `start-failed` if the program cannot be run.
- */
+/** Starts `postgres` directly, without pg_ctl, so that its exit is reported as a child process event. The postmaster runs in a separate session and outlives this process. It creates sockets in the member directory and in `extraSocketDirectories`. Throws `start-failed` if the program cannot be run. */
 export async function spawnPostmaster(
   provider: PostgresProvider,
   account: Account | null,
@@ -80,10 +73,7 @@ export async function spawnPostmaster(
   }
 }
 
-/**
- * Removes the socket and lock files of an earlier postmaster. PostgreSQL reuses a socket only if no process has the PID
- * in its lock file, and that PID may have been reused.
- */
+/** Removes the socket and lock files of an earlier postmaster. PostgreSQL refuses to start if a running process has the PID in a socket's lock file, and an unrelated process may have that PID by now. */
 async function removeSockets(directory: string): Promise<void> {
   const names = (await readdir(directory)).filter(isSocketFile);
   await Promise.all(names.map(name => rm(join(directory, name), { force: true })));

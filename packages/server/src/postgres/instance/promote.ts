@@ -1,5 +1,4 @@
-// Promotes a replica onto a given timeline, and records the transaction ID boundary that routers need to resolve
-// commits that were in flight during the failover.
+// Promotes a replica onto a given timeline, and records the transaction ID boundary. No transaction of the old primary with an ID at or above the boundary has survived the failover. Routers use it to find out whether commits that were in flight took effect.
 
 import type { Lsn } from '@understudy/core/cluster';
 import type { Connection } from '../client/connection.ts';
@@ -17,10 +16,7 @@ export interface PromotionResult {
   readonly timeline: number;
   /** Where the new timeline begins. */
   readonly switchLsn: Lsn;
-  /**
-   * The lowest transaction ID (xid8, in decimal) for which the replica had received no commit before its promotion.
-   * Null if it had not replayed all its WAL by then, so that the boundary is unknown.
-   */
+  /** The transaction ID (xid8, in decimal) from which on the replica had received no commit before its promotion. Null if it had not replayed all its WAL by then, so that the boundary is unknown. */
   readonly xidBoundary: string | null;
 }
 
@@ -30,19 +26,12 @@ export interface PromotionResult {
  */
 const REPLAY_IDLE_SQL = `SELECT 1 AS yes FROM ${STAT_ACTIVITY_SQL}
   WHERE backend_type = 'startup' AND wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval', 'RecoveryWalAll')`;
-/**
- * This must be a separate statement: a snapshot taken before the previous query could miss a commit that was replayed
- * in between.
- */
+/** This must be a separate statement that runs after REPLAY_IDLE_SQL. In a combined statement the snapshot would be taken first, and could miss a commit that was replayed before the startup process became idle. */
 const XID_BOUNDARY_SQL = 'SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text AS xid';
-/** The longest that a promotion waits to determine the boundary. The remaining WAL has to be replayed in any case. */
+/** How long a promotion waits for replay to finish in order to read the boundary. The wait costs little, because the promotion would have to replay the remaining WAL anyway. */
 const BOUNDARY_WAIT_MS = 250;
 
-/**
- * Promotes a running, isolated replica, and resolves when it accepts writes. `timeline` is the timeline that it must
- * start, or null to let PostgreSQL choose. Set its synchronous names first, because they apply to the first commit.
- * Throws `promote-timeout`, `timeline-unavailable` and connection errors.
- */
+/** Promotes a running replica that has stopped receiving WAL, and resolves when it accepts writes. `timeline` is the timeline that it must start, or null to let PostgreSQL choose. Set synchronous_standby_names first, because it applies to the first commit. Throws `promote-timeout`, `timeline-unavailable` and connection errors. */
 export async function promoteServer(
   spec: ServerSpec,
   running: RunningServer,

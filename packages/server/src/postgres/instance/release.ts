@@ -33,7 +33,7 @@ const POLL_MS = 50;
 const RESTART_ONLY_SETTINGS_SQL = `SELECT name, pg_catalog.current_setting(name) AS value FROM pg_catalog.pg_settings
   WHERE sourcefile LIKE '%/understudy.conf' AND context = 'postmaster'`;
 
-/** synchronous_standby_names from the server's other files. No replica streams under those names any more. */
+/** The synchronous_standby_names set in the user's own files. It has to be overridden, because the replicas no longer use those names, and commits would wait forever. */
 const USER_SYNC_NAMES_SQL = `SELECT setting FROM pg_catalog.pg_file_settings WHERE name = 'synchronous_standby_names' AND sourcefile NOT LIKE '%/understudy.conf'
   ORDER BY seqno DESC LIMIT 1`;
 
@@ -62,10 +62,7 @@ export async function releaseServer(spec: ServerSpec, running: RunningServer, ti
   await running.withConnection(timeoutMs, connection => dropIdleSlots(connection, spec.provider.version.major));
 }
 
-/**
- * Completes a release: removes Understudy's files from the data directory, and the server's records from the member
- * directory.
- */
+/** Completes `understudy release`: removes Understudy's files from the data directory, and the server's records from the member directory. */
 export async function removeManagedFiles({ paths }: ServerSpec): Promise<void> {
   const { dataDirectory, memberDirectory, passfileDirectory } = paths;
   const record = await readAdoptionRecord(memberDirectory);
@@ -178,9 +175,7 @@ async function waitForStreaming(running: RunningServer, conninfo: string, timeou
     throw new PostgresError('release-failed', `it did not stream with its plain settings within ${timeoutMs} ms`);
 }
 
-/**
- * Drops the inactive slots that were kept for other members, because they would retain WAL forever. Active slots stay.
- */
+/** Drops the inactive slots that Understudy created for other members, because they would retain WAL forever. Active slots stay. */
 async function dropIdleSlots(connection: Connection, major: number): Promise<void> {
   const slots = await listSlots(connection, major);
   const idle = slots.filter(

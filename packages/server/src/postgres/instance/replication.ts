@@ -1,5 +1,6 @@
-// Changes a server's replication settings: its upstream, and its synchronous standby names. Failover safety depends on
-// these changes, so most functions here wait until the change is verifiably in effect.
+// Changes a server's replication settings: its upstream and its synchronous_standby_names. Failover safety depends on these changes, so most functions here wait until the change is verifiably in effect.
+//
+// "Blocked" synchronous names list only a standby that never exists, so that no commit can be acknowledged.
 
 import type { Row } from '../client/connection.ts';
 import { STAT_ACTIVITY_SQL, STAT_REPLICATION_SQL } from '../client/stat-functions.ts';
@@ -88,7 +89,7 @@ export async function followUpstream(
   );
 }
 
-/** Like followUpstream, but does not wait for the change. Used for a server that accepts no connections. */
+/** Like followUpstream, but does not wait for the change to take effect. Used for a server that accepts no connections. */
 export async function requestUpstream(
   spec: ServerSpec,
   running: Pick<RunningServer, 'reload'>,
@@ -106,10 +107,9 @@ const WAL_RECEIVERS_SQL = `SELECT pg_catalog.current_setting('primary_conninfo')
 /**
  * Guarantees that a running server receives no more WAL.
  *
- * The streaming password is deleted first, so that no new walreceiver can connect. The function then waits until no
- * earlier walreceiver is left. It checks pg_stat_activity, which unlike pg_stat_wal_receiver also shows one that is
- * still connecting. The startup process of a delayed replica does not stop its walreceiver while it waits, so that one
- * is terminated here, as ShutdownWalRcv would do.
+ * The streaming password is deleted first, so that no new walreceiver can connect. The function then waits until no earlier walreceiver is left. It checks pg_stat_activity, which unlike pg_stat_wal_receiver also shows a walreceiver that is still connecting.
+ *
+ * Normally the startup process stops the walreceiver. On a delayed replica it does not do so while it waits out the delay, so the walreceiver is terminated here, as ShutdownWalRcv would do.
  *
  * @throws `isolate-timeout`, in which case nothing is guaranteed and the caller must fence the server.
  */
@@ -143,11 +143,9 @@ const SYNC_STATE_SQL = `SELECT pg_catalog.current_setting('synchronous_standby_n
   SELECT application_name, w.state, sync_priority FROM ${STAT_REPLICATION_SQL} LIMIT 200`;
 
 /**
- * Sets the standbys whose acknowledgement commits wait for. Resolves only when the postmaster and every walsender have
- * loaded the value. On a replica only the postmaster matters, because its walsenders release no commits.
+ * Sets the standbys whose acknowledgement commits wait for. Resolves only when the postmaster and every walsender have loaded the value. On a replica only the postmaster matters, because its walsenders release no commits.
  *
- * When there were no names before, it first sets blocked names and waits until a commit is seen to wait. Names that are
- * set are therefore always enforced. Throws `settings-not-in-force`.
+ * After synchronous_standby_names was empty, PostgreSQL can show a new value for a while before it enforces it. In that case this first sets blocked names and checks that a test commit waits. Whenever the server shows real standby names, they are therefore enforced. Throws `settings-not-in-force`.
  */
 export async function setSynchronousNames(
   spec: ServerSpec,
@@ -156,7 +154,7 @@ export async function setSynchronousNames(
   timeoutMs: number,
 ): Promise<void> {
   const { synchronousNames: before } = await loadReplicationSettings(spec.paths.dataDirectory);
-  // Blocked names may be left over from an attempt that never saw a commit wait.
+  // Also run the check if the names are already blocked. An earlier call may have blocked them and then timed out before its test commit waited.
   if (before.kind === 'none' ? names.kind !== 'none' : before.kind === 'blocked' && names.kind === 'quorum') {
     await changeSynchronousNames(spec, running, { kind: 'blocked' }, timeoutMs);
     await waitForSyncCommit(running, timeoutMs);
@@ -186,11 +184,7 @@ async function changeSynchronousNames(
   );
 }
 
-/**
- * Sets the synchronous names without waiting for them to take effect, for a server whose commits are blocked until
- * then. The write is durable, so that after a machine crash the file has the names that the last acknowledgements
- * relied on.
- */
+/** Sets synchronous_standby_names without waiting for it to take effect. Use it only on a server whose commits are blocked until then. The file is synced before the reload, so that after a machine crash it still has the names under which the last commits were acknowledged. */
 export async function requestSynchronousNames(
   spec: ServerSpec,
   running: RunningServer,
@@ -210,11 +204,7 @@ function parseSenderPriority(row: Row): { applicationName: string; state: string
   };
 }
 
-/**
- * Polls a query until `isDone` accepts its result. A new backend inherits the postmaster's settings, and an existing
- * one reloads only after the postmaster has done so and signalled it (process_pm_reload_request in postmaster.c). A
- * result from either therefore proves that the postmaster has the settings.
- */
+/** Polls a query until `isDone` accepts its result. If a backend shows a new setting, the postmaster has loaded it too: a new backend inherits the postmaster's settings, and an existing one reloads only after the postmaster has done so and signalled it (process_pm_reload_request in postmaster.c). */
 async function pollServerUntil(
   running: RunningServer,
   timeoutMs: number,

@@ -1,5 +1,4 @@
-// The small interface through which replication, promotion and release code operates on a running server, so that it
-// need not depend on PostgresServer.
+// The small interface through which the code for replication settings, promotion and `understudy release` operates on a running server, so that it need not depend on PostgresServer.
 
 import type { Connection } from '../client/connection.ts';
 

@@ -3,17 +3,14 @@
 import { type Endpoint, withConnection } from '../client/connection.ts';
 import { AGENT_DATABASE } from '../client/credentials.ts';
 
-/** Further databases are skipped, because the benefit is small and each costs a login. */
+/** Databases beyond this number are skipped, because each needs a new connection during the failover and the benefit is small. */
 const MAX_DATABASES = 10;
 const DATABASES_SQL = `SELECT datname AS name FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate AND datname <> '${AGENT_DATABASE}' ORDER BY oid LIMIT ${MAX_DATABASES}`;
 
-/** SEQ_LOG_VALS in sequence.c: this many values are WAL-logged at a time, before the first of them is handed out. */
+/** As in sequence.c: PostgreSQL WAL-logs this many values of a sequence at a time, before it hands out the first of them. */
 const LOGGED_AHEAD = 32;
 
-/**
- * Advances each sequence that has enough values left. nextval never moves a sequence backwards, whatever other sessions
- * do. The commit need not wait for replicas, because the values are consumed immediately.
- */
+/** Advances each sequence that has enough values left. It uses nextval, which unlike setval can never move a sequence backwards while other sessions use it. The commit need not wait for replicas, because nextval takes effect without a commit. */
 const ADVANCE_SQL = `SET synchronous_commit = off;
   SELECT pg_catalog.count(pg_catalog.nextval(seqrelid::pg_catalog.regclass))
   FROM pg_catalog.pg_sequence JOIN pg_catalog.pg_class c ON c.oid = seqrelid AND relpersistence = 'p',
@@ -23,10 +20,11 @@ const ADVANCE_SQL = `SET synchronous_commit = off;
     AND CASE WHEN seqincrement > 0 THEN last <= seqmax - most ELSE last >= seqmin - most END`;
 
 /**
- * Makes every sequence of a new primary skip the values that the old primary may have handed out last. Their WAL had
- * not arrived, and routers replay the transactions that were open with those same values. PostgreSQL skips as many
- * after a crash. The connections are opened before `promoted` resolves, to get ahead of clients. Throws connection
- * errors.
+ * Makes every sequence of a new primary skip the values that the old primary may have handed out last, as PostgreSQL itself does after a crash.
+ *
+ * The WAL for those values may never have arrived, so the new primary would hand them out again. That would cause duplicates, because routers replay interrupted transactions with the values that they got from the old primary.
+ *
+ * The connections are opened before `promotion` resolves, so that the sequences are advanced before clients can use them. Throws connection errors.
  */
 export async function advanceSequences(
   endpoint: Endpoint,

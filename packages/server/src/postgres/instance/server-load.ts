@@ -21,7 +21,7 @@ export interface ServerLoad {
   readonly sessionsLimit: number;
   /** The number of sessions that are waiting for a lock. */
   readonly blocked: number;
-  /** The number of sessions that have been blocked for over a minute. `blockers` has the PIDs that block them. */
+  /** The number of sessions that have been blocked for over a minute. `blockerPids` has the PIDs that block them. */
   readonly waitingLong: number;
   readonly blockers: readonly number[];
   /** The age of the oldest open client transaction, or 0 if there is none. */

@@ -1,5 +1,4 @@
-// The agent's handle to its PostgreSQL server. It owns the postmaster process and the administrative connections, and
-// delegates most operations to the other files of this folder.
+// The agent's handle to its PostgreSQL server. It manages the postmaster process and the administrative connections, and delegates most operations to the other files of this folder.
 
 import { join } from 'node:path';
 import type { Lsn, PostgresSettings, ReplicaServer, ServerReport } from '@understudy/core/cluster';
@@ -62,10 +61,7 @@ const READY_POLL_MS = 10;
 const MIN_CONNECT_TIMEOUT_MS = 1000;
 const MAX_CONNECT_TIMEOUT_MS = 8000;
 
-/**
- * For end-of-recovery and shutdown checkpoints, the redo position equals the checkpoint's own position. For online
- * checkpoints it does not (CreateCheckPoint in xlog.c).
- */
+/** Returns the next transaction ID as of the latest checkpoint, but only if that is an end-of-recovery or shutdown checkpoint. Only for those does the redo position equal the checkpoint's position (CreateCheckPoint in xlog.c). */
 const NEXT_XID_AT_START_SQL = `SELECT (split_part(next_xid, ':', 1)::numeric * 4294967296 + split_part(next_xid, ':', 2)::numeric)::text AS xid
   FROM pg_catalog.pg_control_checkpoint() WHERE redo_lsn = checkpoint_lsn`;
 
@@ -126,7 +122,7 @@ export class PostgresServer {
     if (written === 'written' && this.#postmaster) this.reload();
   }
 
-  /** The PID of the postmaster that was started or adopted here, or null if none is running. */
+  /** The PID of the postmaster that this object started or attached to, or null if none is running. */
   get pid(): number | null {
     return this.#postmaster?.pid ?? null;
   }
@@ -194,7 +190,7 @@ export class PostgresServer {
   async waitUntilReady(timeoutMs: number, signal?: AbortSignal): Promise<void> {
     const { dataDirectory } = this.spec.paths;
     const postmaster = this.#requirePostmaster();
-    // An overloaded machine responds late, so attempts with only a short timeout would never succeed.
+    // The timeout grows with each attempt, because an overloaded machine may never respond within the shortest one.
     let connectTimeoutMs = MIN_CONNECT_TIMEOUT_MS;
     const ready = await pollUntil(
       async () => {
@@ -219,10 +215,7 @@ export class PostgresServer {
       });
   }
 
-  /**
-   * True if postmaster.pid reports that the server accepts connections, or has no information on this postmaster.
-   * Reading the file avoids connection attempts, each of which would cost a starting server a process.
-   */
+  /** True if postmaster.pid reports that the server accepts connections, or has no information on this postmaster. Always false while logins hang (see probeLogin). Reading the file avoids connection attempts, for each of which a starting server would have to fork a process. */
   async acceptsConnections(): Promise<boolean> {
     if (this.#isLoginBlocked) return false;
     const file = await readPostmasterFile(this.spec.paths.dataDirectory);
@@ -230,12 +223,9 @@ export class PostgresServer {
   }
 
   /**
-   * Checks whether logins hang. Call it when the agent cannot log in to a server that it has not queried yet, and
-   * repeat until it can.
+   * Checks whether logins hang, and updates `isLoginBlocked`. Call it when the agent cannot log in to a server that it has not queried yet, and repeat until it can.
    *
-   * A replica replays its primary's exclusive locks. A lock on a catalog that logins read, as taken by VACUUM FULL,
-   * blocks all logins until that transaction ends or, if the primary is lost meanwhile, until the replica is promoted.
-   * The replica then counts as closed; see isClosed.
+   * A replica replays its primary's exclusive locks. A lock on a catalog that logins read, as taken by VACUUM FULL, blocks all logins until that transaction ends or, if the primary is lost meanwhile, until the replica is promoted. isUnqueryableReplica returns true during that time.
    */
   async probeLogin(timeoutMs: number): Promise<void> {
     const didRespond = await withConnection(this.endpoint, { timeoutMs: timeoutMs }, connection =>
@@ -253,17 +243,14 @@ export class PostgresServer {
     return this.#isLoginBlocked;
   }
 
-  /**
-   * True if the server is a consistent replica that accepts no connections; see ClosedReplica. This is also briefly
-   * true just before a replica opens.
-   */
+  /** True if the server is a consistent replica that accepts no connections; see UnqueryableReplica. This is also briefly true during a normal start, just before a replica accepts connections. */
   async isClosed(): Promise<boolean> {
     if (await this.acceptsConnections()) return false;
     this.#requirePostmaster();
     return await this.#closedReplica.isConsistent();
   }
 
-  /** Reports the state of a closed replica from its files. */
+  /** Reports the state of a replica that accepts no connections, from its files. */
   async observeClosed(): Promise<ReplicaServer | Extract<ServerReport, { kind: 'starting' }>> {
     this.#requirePostmaster();
     return await this.#closedReplica.observe();
@@ -357,10 +344,7 @@ export class PostgresServer {
     return (await readControlFile(this.spec.paths.dataDirectory)).systemId;
   }
 
-  /**
-   * Promotes the isolated replica onto `timeline`, or onto PostgreSQL's choice if null, and resolves when it accepts
-   * writes. This also opens a closed replica.
-   */
+  /** Promotes a replica that has stopped receiving WAL onto `timeline`, or onto PostgreSQL's choice if null, and resolves when it accepts writes. This also works for a replica that accepts no connections yet. */
   async promote(timeline: number | null, timeoutMs: number): Promise<PromotionResult> {
     if (await this.isClosed()) return await this.#promoteClosed(timeline, timeoutMs);
     return await promoteServer(this.spec, this.#asRunningServer(), timeline, timeoutMs);
@@ -389,18 +373,12 @@ export class PostgresServer {
     return { ...done, xidBoundary: null };
   }
 
-  /**
-   * Advances all sequences past the values that the old primary may have handed out, as soon as `promoted`, the
-   * promotion in progress, resolves.
-   */
+  /** Advances all sequences past the values that the old primary may have handed out, as soon as `promotion` resolves. */
   async advanceSequences(promoted: Promise<unknown>, timeoutMs: number): Promise<void> {
     await advanceSequences(this.endpoint, promoted, timeoutMs);
   }
 
-  /**
-   * Makes the replica stream from `upstream`, and waits until the setting is loaded. A closed replica is only reloaded,
-   * because it cannot be queried.
-   */
+  /** Makes the replica stream from `upstream`, and waits until the setting is loaded. If the replica accepts no connections, it cannot be queried, so this returns right after the reload signal. */
   async follow(upstream: Upstream, timeoutMs: number): Promise<void> {
     this.#closedReplica.endIsolation();
     if (await this.isClosed()) return await requestUpstream(this.spec, this.#asRunningServer(), upstream);
@@ -448,16 +426,12 @@ export class PostgresServer {
     return await loadReplicationSettings(this.spec.paths.dataDirectory);
   }
 
-  /**
-   * Turns the running server's configuration into that of a plain server, without a restart. Throws `release-failed`.
-   */
+  /** The first step of `understudy release`: turns the running server's configuration into that of a plain server, without a restart. Throws `release-failed`. */
   async release(timeoutMs: number): Promise<void> {
     await releaseServer(this.#spec, this.#asRunningServer(), timeoutMs);
   }
 
-  /**
-   * Completes a release: removes Understudy's files and closes its connections. The server keeps running, unmanaged.
-   */
+  /** The last step of `understudy release`: removes Understudy's files and closes its connections. The server keeps running, unmanaged. */
   async detach(): Promise<void> {
     await removeManagedFiles(this.#spec);
     if (this.#postmaster) this.reload();
@@ -486,7 +460,7 @@ export class PostgresServer {
     );
   }
 
-  /** Returns the settings that await a restart, and the running and configured standby limits. */
+  /** Returns the settings that await a restart, and the running and configured values of the limits that must be at least as high on a standby as on its primary. */
   async readPending(timeoutMs: number): Promise<PendingSettings> {
     return await this.#withConnection(timeoutMs, readPending);
   }
@@ -512,8 +486,7 @@ export class PostgresServer {
     const { restored, needsReconnect } = await this.#maintenanceConnections
       .use(withFallback, 'kept', timeoutMs, reconcile)
       .catch((error: unknown) => {
-        // All passwords were changed before this server became the primary. A connection that is still open can repair
-        // that.
+        // No login works if all passwords were changed before this server became the primary. A monitoring connection that was opened earlier is still authenticated, so use that for the repair.
         if (!(error instanceof PostgresError && error.code === 'authentication-failed' && this.#connections.isOpen))
           throw error;
         return this.#connections.use(this.endpoint, 'kept', timeoutMs, reconcile);
@@ -553,7 +526,7 @@ export class PostgresServer {
     return await this.#disk.probe(timeoutMs);
   }
 
-  /** Frees a little space on a full disk, for a write that must not fail. */
+  /** Deletes the reserve file, to free a little space on a full disk for a write that must not fail. */
   releaseDiskReserve(): void {
     this.#disk.releaseReserve();
   }

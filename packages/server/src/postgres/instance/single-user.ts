@@ -32,7 +32,7 @@ export interface SingleUserOptions {
 }
 
 export interface SingleUserResult {
-  /** The end of the server's log. */
+  /** The end of the server's log output. */
   readonly log: string;
   /** The values of all result rows, as PostgreSQL printed them. */
   readonly values: readonly string[];
@@ -65,7 +65,7 @@ export async function runSingleUser(options: SingleUserOptions): Promise<SingleU
       ['--single', '-j', ...settings.flatMap(setting => ['-c', setting]), '-D', directory, database],
       { input, timeoutMs: TIMEOUT_MS, ...(signal ? { signal } : {}) },
     );
-    // Recovery runs before the login, so its messages may be in the log of a failed attempt.
+    // Keep the log of every attempt. Recovery runs before the database is opened, so its messages may be in an attempt that failed because the database does not exist.
     log += stderr;
     if (exitCode === 0)
       return { log, values: [...stdout.matchAll(/^\s+\d+: \w+ = "(.*)"\s+\(typeid/gm)].map(match => match[1]!) };

@@ -138,29 +138,21 @@ export function toSourceFault({ host, port }: SourceAddress, error: unknown): So
   return { host, port, code: isLogin ? 'login' : 'unreachable', why };
 }
 
-/**
- * Creates the standby cluster's slot on the source if it is missing. While the slot is inactive, advances it to
- * `flushedLsn`, the WAL that is held locally.
- */
+/** Creates the standby cluster's slot on the source if it is missing. While the slot is inactive, advances it to `flushedLsn`, the position up to which this cluster has flushed WAL. */
 export async function maintainSourceSlot(connection: Connection, slot: string, flushedLsn: Lsn | null): Promise<void> {
   await ensureSlot(connection, slot);
   if (flushedLsn !== null) await advanceSlot(connection, slot, flushedLsn);
 }
 
-/**
- * A shutdown checkpoint is 120 bytes long, or 128 from PostgreSQL 19 on. With any further record, the WAL would extend
- * beyond this size.
- */
+/** A shutdown checkpoint record is 120 bytes long, or 128 from PostgreSQL 19 on. Together with any following record, it would exceed this size. */
 const SHUTDOWN_RECORD_BYTES = 136n;
 const WAL_PAGE_BYTES = 8192n;
 const LONGEST_PAGE_HEADER_BYTES = 40n;
 
 /**
- * True if a replica's WAL ends with the checkpoint of a clean shutdown. Returns null while it has not replayed
- * everything.
+ * True if a replica's WAL ends with the checkpoint of a clean shutdown. Returns null while it has not replayed everything.
  *
- * A forced restartpoint makes pg_control point to the last replayed checkpoint. Only a shutdown checkpoint is its own
- * redo position, because nothing is written concurrently with it (given a wal_level above minimal).
+ * CHECKPOINT forces a restartpoint, which makes pg_control point to the last replayed checkpoint. That is a shutdown checkpoint if its redo position equals its own position. An online checkpoint always has other records in between (given a wal_level above minimal).
  */
 export async function endsWithShutdown(connection: Connection): Promise<boolean | null> {
   await connection.query('CHECKPOINT');

@@ -15,7 +15,7 @@ import { exists, writeFileAtomically } from '../os/files.ts';
 import { fenceServer } from './fence.ts';
 import { writeReplicationSettings } from './replication.ts';
 
-/** The role that a server starts in. A replica always has blocked synchronous names. */
+/** The role that a server starts in. A replica always starts with a synchronous_standby_names that no standby matches, so that it cannot acknowledge commits by accident after a promotion. */
 export type StartRole =
   | { readonly role: 'primary'; readonly synchronousNames: SynchronousNames }
   | { readonly role: 'replica'; readonly upstream: Upstream | null };
@@ -45,10 +45,7 @@ export async function prepareStart(spec: ServerSpec, as: StartRole): Promise<rea
   return [...(as.role === 'replica' ? await computeStandbyArgs(spec) : []), ...(await computeDataArgs(spec))];
 }
 
-/**
- * A standby's data directory, or a base backup, would recover without starting a new timeline and then write on its
- * primary's. Only a promotion may make it a primary.
- */
+/** Throws if the directory belongs to a standby or is a base backup. Started as a primary, it would finish recovery without a timeline switch, and write WAL on the same timeline as the real primary. Only a promotion may make it a primary. */
 async function assertNotStandby(dataDirectory: string): Promise<void> {
   const { state } = await readControlFile(dataDirectory);
   const standby = state === 'shut-down-in-recovery' || state === 'in-archive-recovery';
@@ -70,7 +67,7 @@ async function clearLeftovers(dataDirectory: string): Promise<void> {
   if (file && isPidInUse(file.pid)) await rm(join(dataDirectory, 'postmaster.pid'), { force: true });
 }
 
-/** Applies PostgreSQL's test (CreateLockFile in miscinit.c), in which zombies and other accounts' processes count. */
+/** True if a process with this PID exists, including a zombie or a process of another account. Such a PID in postmaster.pid can make PostgreSQL refuse to start (CreateLockFile in miscinit.c). */
 function isPidInUse(pid: number): boolean {
   try {
     return process.kill(pid, 0);

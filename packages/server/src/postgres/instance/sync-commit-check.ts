@@ -17,12 +17,9 @@ const TEST_COMMIT_SQL = `BEGIN; SET LOCAL synchronous_commit = on; SET LOCAL log
   SELECT pg_logical_emit_message(true, 'understudy', ''); COMMIT`;
 
 /**
- * Resolves once a test commit has been seen to wait. The server must have synchronous names that no standby satisfies.
- * On a replica it resolves at once.
+ * Resolves once a test commit has been seen to wait. The server must have a synchronous_standby_names that no standby satisfies. On a replica it resolves at once.
  *
- * After synchronous_standby_names was empty, commits keep skipping the wait until the checkpointer has read the new
- * value (SyncRepUpdateSyncStandbysDefined in syncrep.c). It does not do so while it flushes a checkpoint, and no view
- * shows whether it has.
+ * After synchronous_standby_names was empty, commits keep skipping the wait until the checkpointer has read the new value (SyncRepUpdateSyncStandbysDefined in syncrep.c). The checkpointer does not reload while it flushes a checkpoint, and no view shows whether it has reloaded.
  *
  * @throws `settings-not-in-force`, and the errors of withConnection.
  */

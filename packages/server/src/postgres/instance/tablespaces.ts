@@ -30,11 +30,7 @@ export async function listLinkedTablespaces(dataDirectory: string): Promise<read
   return found.filter((each): each is Tablespace => each.location !== null);
 }
 
-/**
- * Creates and returns the directory for this member's copy of a tablespace. It uses the original location if that
- * exists and is unused, as on another machine with the same mount point, and otherwise a directory next to the member's
- * data. `version` is the name of PostgreSQL's version-specific subdirectory.
- */
+/** Creates and returns the directory for this member's copy of a tablespace. It uses the original location if that exists and is unused, as on another machine with the same mount point, and otherwise a directory next to the member's data. `versionDirectory` is the name of PostgreSQL's subdirectory, `PG_<major>_<catalog version>`. */
 export async function allocateTablespaceDirectory(
   account: Account | null,
   paths: Pick<MemberPaths, 'memberDirectory'>,
@@ -48,7 +44,7 @@ export async function allocateTablespaceDirectory(
   return privateLocation;
 }
 
-/** The name is unique, because the files of an earlier copy may still be needed. */
+/** Returns a new path for a tablespace inside the member directory. The random suffix keeps it apart from the files of an earlier clone, which may still be needed. */
 function newPrivateLocation({ memberDirectory }: Pick<MemberPaths, 'memberDirectory'>, oid: string): string {
   return join(memberDirectory, 'tablespaces', `${oid}-${randomBytes(3).toString('hex')}`);
 }
@@ -92,10 +88,7 @@ async function listSiblingLocations({
   return names.length === 0 ? null : new Set(found.flat().map(({ location }) => location));
 }
 
-/**
- * Renames the tablespace directories that belong to this member alone, to make way for a new clone. `isAlone` means
- * that no other member runs on this machine, so that locations outside the member directory are also its own.
- */
+/** Renames the tablespace directories that only this member uses, to make way for a new clone. If no other member runs on this machine, that includes all locations outside the member directory. */
 export async function moveTablespacesAside(paths: MemberPaths, isAlone: boolean): Promise<void> {
   for (const path of await versionDirectories(paths, paths.dataDirectory, isAlone)) {
     await rm(`${path}${REPLACED_SUFFIX}`, { recursive: true, force: true });
@@ -103,10 +96,7 @@ export async function moveTablespacesAside(paths: MemberPaths, isAlone: boolean)
   }
 }
 
-/**
- * Deletes the directories that moveTablespacesAside renamed for the old data directory `replaced`. Call it when the new
- * clone is complete.
- */
+/** Deletes the directories that moveTablespacesAside renamed for `oldDataDirectory`. Call it when the new clone is complete. */
 export async function removeReplacedTablespaces(paths: MemberPaths, replaced: string, isAlone: boolean): Promise<void> {
   for (const path of await versionDirectories(paths, replaced, isAlone, REPLACED_SUFFIX)) {
     await rm(path, { recursive: true, force: true });
@@ -142,9 +132,9 @@ async function versionDirectories(
 export type TablespaceRelocation = 'not-shared' | 'separated' | 'shared-files';
 
 /**
- * A replica replays CREATE TABLESPACE with the primary's path, so on the same machine both would write the same files.
- * This points the replica's link to a private directory, normally before anything is written. Returns `shared-files` if
- * it may have been too late, in which case only a new clone is safe.
+ * Gives a replica a separate directory for a tablespace that it shares with another member on the same machine.
+ *
+ * A replica replays CREATE TABLESPACE with the primary's path, so both would write the same files. This function repoints the replica's link in pg_tblspc, normally before anything is written. Returns `shared-files` if the replica may already have written to the shared directory, in which case only a new clone is safe.
  */
 export async function relocateSharedTablespace(
   account: Account | null,

@@ -3,10 +3,7 @@
 
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
 
-/**
- * The limit for all databases together. Preserved data goes through the WAL to every replica, and each table is
- * rewritten twice.
- */
+/** The maximum size of the unlogged relations to preserve, for all databases together. Preserved data goes through the WAL to every replica, and each table is rewritten twice. */
 const MAX_PRESERVED_BYTES = 256 * 1024 ** 2;
 const QUERY_TIMEOUT_MS = 3000;
 const ALTER_TIMEOUT_MS = 60_000;
@@ -19,11 +16,7 @@ const UNLOGGED_RELATIONS_SQL = `SELECT pg_catalog.format('%I.%I', n.nspname, c.r
   WHERE c.relpersistence = 'u' AND pg_catalog.pg_relation_size(c.oid) > 0 AND (c.relkind = 'r' OR c.relkind = 'S' AND NOT EXISTS (
     SELECT FROM pg_catalog.pg_depend d WHERE d.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND d.objid = c.oid AND d.deptype IN ('a', 'i')))
   ORDER BY 3, 1 LIMIT 1000`;
-/**
- * The lock timeout keeps clients from queueing behind a blocked ALTER. Event triggers are disabled, because the
- * definitions end up unchanged. Commits need not wait for replicas: the next commit does, and the primary sends all its
- * WAL before it exits.
- */
+/** Session settings for ALTER … SET LOGGED or UNLOGGED. The lock timeout keeps clients from queueing behind a blocked ALTER. Event triggers are disabled, because the change is only temporary. These commits need not wait for replicas, because any later synchronous commit covers them, and the primary sends all its WAL before it exits. */
 const ALTER_SESSION_SQL =
   "SET lock_timeout = '1s'; SET session_replication_role = replica; SET synchronous_commit = local";
 

@@ -16,14 +16,14 @@ export class BlockWriter {
   #writing: Buffer = Buffer.allocUnsafe(BLOCK_BYTES);
   #filledBytes = 0;
   readonly #releaser = new BufferReleaser();
-  /** Settles when the block in progress has been written. */
+  /** The write in progress, or the last one if it has finished. */
   #written: Promise<void> = Promise.resolve();
 
   #unsyncedBytes = 0;
-  /** The fdatasync in progress, or null. A failed one is kept, because the kernel reports a lost write only once. */
+  /** The fdatasync in progress, or null. A failed one stays here so that end() reports it, because the kernel reports a lost write only once and a later sync would succeed. */
   #syncing: Promise<void> | null = null;
 
-  /** Directs further writes to this file. The previous file must have settled. */
+  /** Directs further writes to this file. Call waitForPendingIo for the previous file first. */
   begin(file: FileHandle): void {
     this.#file = file;
     this.#filledBytes = 0;
@@ -70,7 +70,7 @@ export class BlockWriter {
     await this.#written;
     this.#releaser.releaseConsumed();
     this.#written = this.#file === null ? Promise.resolve() : writeAll(this.#file, block);
-    // The next caller that awaits the write gets the error. Until then it must not count as an unhandled rejection.
+    // The next call that awaits the write gets its error. This empty handler keeps Node.js from treating it as an unhandled rejection before then.
     this.#written.catch(() => undefined);
     this.#unsyncedBytes += block.length;
     if (this.#file === null || this.#syncing !== null || this.#unsyncedBytes < WRITEBACK_BYTES) return;

@@ -1,13 +1,8 @@
-// Frees large buffers as soon as they have been consumed, instead of waiting for the garbage collector. V8 runs a full
-// collection for every 64 MB of buffers allocated, and fresh pages from the kernel cost more than filling them. When
-// streaming gigabytes, these two took a third of the time.
+// Frees large buffers as soon as they have been consumed, instead of waiting for the garbage collector. Otherwise V8 runs a full collection for every 64 MB of buffers allocated, and each new buffer needs fresh pages from the kernel, which take longer to map than to fill. When streaming gigabytes, these two costs took a third of the time.
 
 import { MessageChannel } from 'node:worker_threads';
 
-/**
- * A buffer that is transferred to a closed port is detached and dropped ("message port post message steps" in the HTML
- * standard).
- */
+/** JavaScript has no call that frees a buffer. However, a buffer that is transferred to a closed port is detached and dropped ("message port post message steps" in the HTML standard). */
 const { port1: closedPort } = new MessageChannel();
 closedPort.close();
 
@@ -29,7 +24,7 @@ export function markDisposable(part: Buffer): Buffer {
   return part;
 }
 
-/** Tracks a stream's reader. Once it advances to a new disposable buffer, the previous one counts as consumed. */
+/** Frees the buffers of a stream behind its reader. When the reader advances to the next buffer marked with markBufferFreeable, the previous one counts as consumed. */
 export class BufferReleaser {
   #current: ArrayBufferLike | null = null;
   readonly #consumed: ArrayBufferLike[] = [];

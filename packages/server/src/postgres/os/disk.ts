@@ -17,7 +17,7 @@ export type DiskReport =
   /** The current probe has been running for this long. */
   | { readonly kind: 'hanging'; readonly forMs: number };
 
-/** The file also reserves some disk space; see releaseReserve. */
+/** The file that the probe writes. It also reserves some disk space; see freeReservedSpace. */
 const PROBE_FILE = 'understudy.probe';
 /**
  * This process may be root while another account owns the directory. The flags keep that account from redirecting the
@@ -58,10 +58,7 @@ export class DiskProbe {
     return (await raceTimeout(report, timeoutMs)) ?? { kind: 'hanging', forMs: Math.round(monotonicMs() - sinceMs) };
   }
 
-  /**
-   * Frees one block of the probe file, so that a promise or the synchronous names can still be written on a full disk.
-   * The next successful probe restores the file.
-   */
+  /** Frees one block of the probe file, so that a failover can still write its small files on a full disk: promise.json (the member's vote in an election) and understudy.conf. The next successful probe restores the file. */
   releaseReserve(): void {
     const path = join(this.#directory, PROBE_FILE);
     if (!truncateOneBlock(path)) rmSync(path, { force: true });
@@ -121,7 +118,7 @@ async function writeAndSync(directory: string, walDirectory: string, account: Ac
       await freeBytesAt(directory),
       await freeBytesAt(walDirectory).catch(() => Number.POSITIVE_INFINITY),
     );
-    // Check explicitly, because root could still write into the reserved blocks that PostgreSQL cannot use.
+    // Do not rely on the test write to fail. If this process is root, it can still use the blocks that the file system reserves for root, but PostgreSQL cannot.
     if (freeBytes < MIN_FREE_BYTES) return { kind: 'full', freeBytes };
     const path = join(directory, PROBE_FILE);
     const file = await open(path, PROBE_FLAGS, 0o600);

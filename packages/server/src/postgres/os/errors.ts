@@ -4,7 +4,7 @@
 export type PostgresErrorCode =
   /** There are no binaries for this platform, or none in the given directory. */
   | 'binaries-not-found'
-  /** The binaries exist but do not run, or their version is outside 14 to 19. */
+  /** The binaries exist but do not run. With `version-unsupported`, their major version is outside 14 to 19. */
   | 'binaries-unusable'
   | 'version-unsupported'
   /** Running as root and neither `postgres` nor `nobody` exists. */
@@ -47,7 +47,7 @@ export type PostgresErrorCode =
   | 'disk-full'
   | 'rewind-impossible'
   | 'rewind-failed'
-  /** The server's configuration could not be turned into a plain one, so it remains a member. */
+  /** `understudy release` could not turn the server's configuration into a plain one, so the server remains a member. */
   | 'release-failed'
   | 'archive-too-large';
 
@@ -76,10 +76,7 @@ export function errnoOf(error: unknown): string | null {
   return error instanceof Error && 'code' in error && typeof error.code === 'string' ? error.code : null;
 }
 
-/**
- * Formats an error on one line, followed by up to three lines of its detail. If the detail is a server log, only its
- * error lines are used, because hints and shutdown messages follow them. Otherwise its first lines are used.
- */
+/** Formats an error on one line, followed by up to three lines of its detail. If the detail is a server log, only its error lines are used, since the other lines are hints and shutdown messages. Otherwise its first lines are used. */
 export function formatErrorWithDetail({
   message,
   detail,

@@ -21,11 +21,7 @@ export interface ProcessInfo {
   readonly startedAt: string;
 }
 
-/**
- * Returns all live processes of the server in this data directory. These are the PostgreSQL processes that have it as
- * their working directory, which children keep even after the postmaster dies, and their descendants, such as archive
- * commands.
- */
+/** Returns all live processes of the server in this data directory: the PostgreSQL processes whose working directory it is, and their descendants, such as archive commands. The working directory also identifies the children of a postmaster that has died. */
 export async function listServerProcesses(dataDirectory: string): Promise<readonly ProcessInfo[]> {
   const directory = await realpath(dataDirectory).catch(() => dataDirectory);
   const all = await listProcesses();
@@ -62,10 +58,7 @@ async function listProcesses(): Promise<readonly ProcessInfo[]> {
   return found;
 }
 
-/**
- * Synchronous, because /proc is generated in memory, and round trips through the thread pool would take CPU time from
- * an election.
- */
+/** Reads synchronously, because /proc never blocks on a disk. Asynchronous reads would cost a thread pool round trip per process, which is CPU time that a failover needs. */
 function readProcess(pid: number): ProcessInfo | null {
   try {
     return parseProcStat(readFileSync(`/proc/${pid}/stat`, 'utf8'));

@@ -9,21 +9,14 @@ export interface ProcessVitals {
   readonly stopped: boolean;
   /** True if one of its processes is in uninterruptible sleep, usually for disk I/O. */
   readonly waitsForDisk: boolean;
-  /**
-   * The cumulative time spent waiting for a CPU, in milliseconds, for each server process and each thread of the
-   * calling process. It is kept per task, because a task's counter disappears when it exits.
-   */
+  /** The cumulative time spent waiting for a CPU, in milliseconds, for each server process and each thread of the calling process. The values are not summed, because a task's counter disappears when it exits, so a sum could decrease between two samples. */
   readonly waitedForCpuMs: ReadonlyMap<string, number>;
 }
 
-/** At most this many children are examined. One that waits for a CPU is enough evidence. */
+/** At most this many children are examined. A sample is enough to detect a shortage of CPU. */
 const MAX_CHILDREN = 200;
 
-/**
- * Reads the vitals of a postmaster and its children from proc(5). Returns null outside Linux, or if the process has
- * exited. The reads are synchronous, because these files are generated in memory and a CPU-starved machine would delay
- * asynchronous ones.
- */
+/** Reads the scheduler state of a postmaster and its children from proc(5). Returns null outside Linux, or if the process has exited. The reads are synchronous, because these files are generated in memory and a CPU-starved machine would delay asynchronous ones. */
 export function readVitals(postmasterPid: number): ProcessVitals | null {
   const stat = tryRead(`/proc/${postmasterPid}/stat`);
   const children = tryRead(`/proc/${postmasterPid}/task/${postmasterPid}/children`);
@@ -56,10 +49,7 @@ export function parseRecoveryTitle(title: string): string | null {
   return /\bstartup recovering ([0-9A-F]{24})/.exec(title)?.[1] ?? null;
 }
 
-/**
- * True if a process was stopped by a signal, and false if unknown. It reads one small file, which is cheap enough for
- * every round of the agent.
- */
+/** True if a process was stopped by a signal, and false if unknown. It reads one small file, so the agent can call it in every iteration of its loop. */
 export function isProcessStopped(pid: number): boolean {
   return isStoppedState(tryRead(`/proc/${pid}/stat`) ?? '');
 }
@@ -78,7 +68,7 @@ function listOwnThreads(): readonly string[] {
   return readdirSync('/proc/self/task').map(id => `/proc/self/task/${id}`);
 }
 
-/** Returns the total time in milliseconds that the tasks alive in `now` have waited for a CPU since `before`. */
+/** Returns the total time in milliseconds that the tasks in the `later` sample have waited for a CPU since the `earlier` one. */
 export function cpuWaitSinceMs(before: ProcessVitals, now: ProcessVitals): number {
   let sumMs = 0;
   for (const [task, ms] of now.waitedForCpuMs) sumMs += Math.max(0, ms - (before.waitedForCpuMs.get(task) ?? 0));

@@ -11,7 +11,7 @@ const XLOG = { shutdownCheckpoint: 0x00, onlineCheckpoint: 0x10, parameterChange
 const TRANSACTION = { mask: 0x70, commit: 0x00, commitPrepared: 0x30, abortPrepared: 0x40 };
 const STORAGE = { create: 0x10, truncate: 0x20 };
 const DATABASE_FILE_COPY = 0x00;
-/** XLR_SPECIAL_REL_UPDATE: the record changes files in a way that its block references do not show. */
+/** This flag means that the record changes files in a way that its block references do not show. */
 const SPECIAL_UPDATE = 0x01;
 
 /** The header IDs at the start of a record's body, and their flags (xlogrecord.h). */
@@ -19,7 +19,7 @@ const BLOCK_ID = { lastBlock: 32, topLevel: 252, origin: 253, longData: 254, sho
 const BLOCK = { forkMask: 0x0f, hasImage: 0x10, sameRelation: 0x80 };
 const IMAGE = { hasHole: 0x01, compressedIn14: 0x02, compressed: 0x1c };
 
-/** 32 GB of blocks. A longer list would take too much memory. */
+/** The maximum number of changed blocks (32 GB of data). Tracking more would take too much memory. */
 const MAX_BLOCKS = 4_000_000;
 
 /** Identifies a relation's files, as `tablespace/database/file number`. */
@@ -44,11 +44,9 @@ export function isCheckpointRecord({ resourceManager, info }: WalRecord): boolea
 }
 
 /**
- * Throws `rewind-impossible` if a record that only one of the two servers has commits a transaction older than the
- * checkpoint, whose nextXid is `checkpointXid`.
+ * Throws `rewind-impossible` if the record commits a transaction that began before the checkpoint whose nextXid is `checkpointXid`. Call it for the records after the fork point, which only one of the two servers has.
  *
- * Reads on a standby set hint bits for committed or aborted rows without writing WAL. Replay from the checkpoint clears
- * them again, but not on rows that were written before it (findings/rewind-keeps-a-lost-commit.sh).
+ * The two servers may disagree on whether such a transaction committed, and its rows may carry hint bits with the wrong outcome. A standby sets hint bits without writing WAL, so the rewind cannot tell which pages have them. Replay from the checkpoint rewrites the rows written after it, but not those written before (findings/rewind-keeps-a-lost-commit.sh).
  */
 export function assertNoOldCommit({ resourceManager, info, xid }: WalRecord, checkpointXid: number): void {
   if (resourceManager !== RMGR.transaction || (info & TRANSACTION.mask) !== TRANSACTION.commit) return;
@@ -57,10 +55,7 @@ export function assertNoOldCommit({ resourceManager, info, xid }: WalRecord, che
     throw rewindImpossibleError(`transaction ${xid} committed on one side only, and is older than the last checkpoint`);
 }
 
-/**
- * Throws `rewind-impossible` for a record that cannot be replayed after a rewind. These records operate on the files as
- * they are at replay time, which differs from when they were written (dbase_redo, tblspc_redo).
- */
+/** Throws `rewind-impossible` for a record that cannot be replayed after a rewind. Such records copy or remove whole directories as they are at replay time (dbase_redo, tblspc_redo), and after a rewind the directories no longer have the content that they had when the record was written. */
 export function assertReplayable({ resourceManager, info }: WalRecord): void {
   if (resourceManager === RMGR.database && (info & 0xf0) === DATABASE_FILE_COPY)
     throw rewindImpossibleError('a database was copied or moved file by file');
@@ -136,10 +131,7 @@ interface RecordBody {
   readonly data: Buffer;
 }
 
-/**
- * Decodes a record's block references and main data, like DecodeXLogRecord in xlogreader.c: headers continue until the
- * lengths that they announce fill the record. Throws `rewind-impossible`.
- */
+/** Decodes a record's block references and main data, like DecodeXLogRecord in xlogreader.c. The body starts with a list of headers, each of which declares a payload length. The list ends when the headers and their payloads add up to the record's length. Throws `rewind-impossible`. */
 export function decodeRecordBody(record: WalRecord, major: number): RecordBody {
   const { body, bodyBytes } = record;
   const compressed = major === 14 ? IMAGE.compressedIn14 : IMAGE.compressed;

@@ -1,5 +1,4 @@
-// The analysis phase of a rewind. It finds the fork point and the last checkpoint before it, reads the diverged WAL,
-// and checks the preconditions for rewinding safely.
+// The analysis phase of a rewind. It finds the fork point (where the stopped server's WAL diverges from that of the source, the current primary) and the last checkpoint before it, reads the diverged WAL, and checks the preconditions for rewinding safely.
 
 import { join } from 'node:path';
 import { findLastCommonLsn, formatLsn, type Lsn } from '@understudy/core/cluster';
@@ -30,13 +29,10 @@ export interface Divergence {
 }
 
 const MAX_LSN = 2n ** 64n;
-/** The offset in struct CheckPoint (pg_control.h). */
+/** The offset of fullPageWrites in struct CheckPoint (pg_control.h). */
 const FULL_PAGE_WRITES_OFFSET = 16;
 
-/**
- * Determines the divergence from the stopped server's own WAL. Blocks changed between the checkpoint and the fork need
- * not be collected, because replay overwrites each with its full-page image. Throws `rewind-impossible`.
- */
+/** Determines the divergence from the stopped server's WAL. Blocks changed between the checkpoint and the fork need not be collected, because replay overwrites each with its full-page image. Throws `rewind-impossible`. */
 export async function readDivergence(directory: string, major: number, source: RewindSource): Promise<Divergence> {
   const control = await readControlFile(directory);
   const { recovery } = control;
@@ -103,10 +99,7 @@ export async function verifySourceWal(
   return endLsn;
 }
 
-/**
- * Finds a checkpoint before the fork whose changes are all in the data files. On a standby the search starts at the
- * last restartpoint, even if the WAL contains later checkpoints.
- */
+/** Searches backwards for a checkpoint before the fork whose changes are all in the data files. The search starts at the fork or at the checkpoint in pg_control, whichever is earlier. A standby's WAL may contain later checkpoints than its last restartpoint, but their changes may not have been flushed. */
 async function findCheckpointBefore(
   pages: WalPageReader,
   { checkpointLsn }: ControlFile,

@@ -1,4 +1,4 @@
-// Computes which files and blocks a rewind must remove, truncate and fetch. All functions here are pure.
+// Computes which files and blocks a rewind must remove, truncate and fetch to make the target (the diverged server) match the source (the primary). All functions here are pure.
 
 import { walSegmentName, walSegmentStart } from '@understudy/core/archive';
 import type { Lsn, TimelineHistory } from '@understudy/core/cluster';
@@ -30,10 +30,7 @@ export interface StorageGeometry {
   readonly fileBytes: number;
 }
 
-/**
- * The folders of a data directory that are synchronized with the source, in addition to tablespaces. A member keeps its
- * own configuration and logs.
- */
+/** The folders of a data directory that are synchronized with the source, in addition to tablespaces. Configuration files and logs are not synchronized. */
 export const REWIND_DATA_FOLDERS: readonly string[] = [
   'base',
   'global',
@@ -104,8 +101,7 @@ export function planRewind(
     if (size === null) continue;
     const file = parseRelationFile(path);
     const localSize = local.get(path) ?? null;
-    // Both servers may have assigned a file number to different tables, and WAL does not reference the blocks of an
-    // unlogged one (findings/rewind-keeps-unlogged-rows.sh).
+    // Fetch the whole file unless the WAL shows all its changed blocks. It does not for a locally unlogged table, whose file number the source may have given to a different table (findings/rewind-keeps-unlogged-rows.sh).
     if (
       file?.fork !== 'main' ||
       localSize === null ||
@@ -113,7 +109,7 @@ export function planRewind(
       isUnlogged(path, local)
     ) {
       cut.set(path, 0);
-      // A non-relation file may be replaced by a longer one before it is read.
+      // Request an extra block of a non-relation file, because the source may replace it with a longer one before it is read.
       fetch.push({ path, offset: 0, length: file === null ? size + blockBytes : size });
       continue;
     }

@@ -1,10 +1,6 @@
-// Rewinds a stopped server whose WAL has diverged from the primary's, so that it can follow that primary without a full
-// clone. The method is pg_rewind's; docs/internals/rewind.md lists the differences.
+// Rewinds a stopped server whose WAL has diverged from the primary's, so that it can follow that primary without a full clone. The method is pg_rewind's; docs/internals/rewind.md lists the differences.
 //
-// The server's own WAL shows which blocks it changed after the fork point. Those blocks, all non-relation files and the
-// primary's WAL since the fork are first fetched into a temporary directory and checked. Only then is the data
-// directory renamed, patched, synced and renamed back. A backup_label makes the next start replay from the last
-// checkpoint before the fork, which brings in the primary's changes.
+// The stopped server's WAL shows which blocks it changed after the fork point. Those blocks, all non-relation files and the primary's WAL since the fork are first fetched into a temporary directory and checked. Only then is the data directory renamed, patched, synced and renamed back. A backup_label makes the next start replay from the last checkpoint before the fork, which brings in the primary's changes.
 
 import { constants, copyFile, mkdir, open, readdir, readFile, rename, rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
@@ -217,7 +213,7 @@ async function applyChanges(
     await copyFile(join(walDirectory, name), path, constants.COPYFILE_EXCL);
     await chownToAccount(account, path);
   }
-  // pg_control is the source's copy at this point.
+  // The plan has replaced pg_control with the source's copy. Change it to that of a standby, which becomes consistent at `endLsn`.
   const control = join(directory, 'global', 'pg_control');
   await writeFileAtomically(
     account,

@@ -19,7 +19,7 @@ export interface RewindSource extends StorageGeometry {
   readonly hasChecksums: boolean;
   /** The OIDs of its tablespaces, sorted. */
   readonly tablespaces: readonly string[];
-  /** The version-specific subdirectory of a tablespace. Only this one belongs to the cluster. */
+  /** The name of the subdirectory, `PG_<major>_<catalog version>`, that this cluster uses in each tablespace. Other subdirectories there belong to other clusters. */
   readonly releaseFolder: string;
 }
 

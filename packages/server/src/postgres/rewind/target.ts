@@ -74,7 +74,7 @@ async function writeChunks(target: RewindTarget, path: string, chunks: readonly 
   );
 }
 
-/** Does not follow symbolic links, because this process may be root while PostgreSQL's account owns the directory. */
+/** Opens or creates a file in the target, and runs `use` on it. The file must not be a symbolic link: this process may be root, and PostgreSQL's account, which owns the directory, could use a link to redirect the write. */
 async function withFile(
   { account, directory }: RewindTarget,
   path: string,

@@ -39,7 +39,7 @@ export interface AdminTableRows {
 /** Functions that produce one worker's rows for each table on demand. */
 export type AdminTableSources = { readonly [T in RouterTable]: () => Iterable<AdminTableRows[T]> };
 
-/** Results are built in memory, so further rows are dropped. */
+/** Maximum number of rows in a table. Further rows are dropped, because the result is built in memory. */
 const MAX_ROWS = 10_000;
 
 /** Returns one worker's rows for a table. */
@@ -108,7 +108,7 @@ export function formatAdminTable(
 const poolKey = ({ server, role, user, database }: PoolReport): string =>
   JSON.stringify([server, role, user, database]);
 
-/** Combines items with the same key using `add`, in order of first appearance. */
+/** Merges items that have the same key using `combine`. The result is in order of first appearance. */
 function mergeByKey<T>(all: readonly T[], key: (item: T) => string, add: (a: T, b: T) => T): readonly T[] {
   const found = new Map<string, T>();
   for (const item of all) {

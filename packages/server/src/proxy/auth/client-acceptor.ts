@@ -47,10 +47,7 @@ export type AcceptResult =
   | { readonly kind: 'cancel'; readonly socket: Socket; readonly key: BackendKey }
   | { readonly kind: 'closed' };
 
-/**
- * Beyond `maxClients`, this many more connections are authenticated, because their roles may be entitled to a reserved
- * slot.
- */
+/** Up to this many clients beyond `maxClients` may still authenticate. Whether a role may use a reserved connection is known only after its login. */
 const MAX_RESERVED_SLOTS = 10;
 
 const CLOSED: AcceptResult = { kind: 'closed' };
@@ -84,7 +81,7 @@ export class ClientAcceptor {
     this.#throttle = new LoginThrottle({ ...DEFAULT_LOGIN_THROTTLE, delayMs: options.failureDelayMs });
   }
 
-  /** Runs the handshake and authentication. Client misbehavior never causes a rejection; it results in `closed`. */
+  /** Runs the handshake and authentication. If the client misbehaves, the promise resolves to `closed` instead of rejecting. */
   async accept(socket: Socket): Promise<AcceptResult> {
     this.#evictOldestIfFull();
     this.#pendingLogins.add(socket);

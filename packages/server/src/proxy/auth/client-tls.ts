@@ -42,7 +42,7 @@ export class ClientTls {
 
   /** Rejects if the certificate or key is invalid. */
   static async create(options: ClientTlsOptions): Promise<ClientTls> {
-    // Loaded lazily because it is large.
+    // The module is loaded lazily because the X.509 library that it imports is large.
     const { computeTlsServerEndPoint } = await import('../../certificates/channel-binding.ts');
     return new ClientTls(options, computeTlsServerEndPoint(options.cert));
   }

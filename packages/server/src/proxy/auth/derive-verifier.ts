@@ -15,11 +15,7 @@ const SALT_BYTES = 16;
 /** The SQLSTATE class for invalid authorization. */
 const INVALID_AUTHORIZATION = '28';
 
-/**
- * Derives the verifier with the salt that the servers have for the role, so that the keys from a client's login also
- * work on the servers. The salt is obtained by logging in to the first server that responds. Returns null if that
- * server rejects the password, and rejects if no server responds.
- */
+/** Derives a verifier for `password`, using the salt that the PostgreSQL servers store for the role. The SCRAM keys from a client's login depend on the salt, and the proxy uses those keys to log in to the servers. The salt is obtained by logging in to the first server that responds. Returns null if that server rejects the password, and throws if no server responds. */
 export async function deriveVerifierWithServerSalt(
   servers: readonly ServerAddress[],
   user: string,

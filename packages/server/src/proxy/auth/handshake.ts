@@ -58,7 +58,7 @@ export async function performHandshake(raw: Socket, tls: ClientTls | null): Prom
     } catch (error) {
       if (!(error instanceof ProtocolError)) throw error;
       if (error instanceof InvalidStartupPacket) {
-        // For example, pg sends such bytes when a client is ended before it has connected.
+        // Close without an error message. Such bytes are sent by node-postgres, for example, when a client is ended before it has connected.
         socket.end();
         return { kind: 'gone' };
       }

@@ -68,7 +68,7 @@ export class LoginThrottle {
   }
 }
 
-/** IPv6 addresses in the same /64 count as one, because a single customer usually has the whole prefix. */
+/** Returns the key of the bucket for an address and a role. An IPv6 address is cut to its first four colon-separated fields, which approximates its /64 prefix (a single customer usually has the whole prefix). `::` is not expanded, so if it stands for part of the prefix, as in `2001:db8::1`, addresses in the same /64 can get different keys. */
 function bucketKey(address: string, user: string): string {
   const plain = address.startsWith('::ffff:') ? address.slice(7) : address;
   const network = plain.includes(':') ? plain.split(':').slice(0, 4).join(':') : plain;

@@ -5,11 +5,7 @@ import type { ServerAddress } from '@understudy/router';
 import { BackendLogin, type ServerTls, startBackendTls } from '@understudy/router';
 import { FrameScanner, type ScramCredential, startupMessage } from '@understudy/wire';
 
-/**
- * Logs in to the primary and then pipes bytes unchanged in both directions. Replication commands and bidirectional COPY
- * cannot be routed, so the connection ends when the primary does. Resolves with the server socket once the two are
- * connected. Rejects with LoginRefused or the socket's error.
- */
+/** Logs in to the primary and then pipes bytes unchanged in both directions. Replication commands and bidirectional COPY cannot be routed, so the client's connection does not survive a failover: it closes when the connection to the primary does. Resolves with the server socket once the two are connected. Rejects with LoginRefused or the socket's error. */
 export async function pipeToPrimary(request: {
   readonly client: Socket;
   readonly buffered: Buffer;

@@ -107,7 +107,7 @@ export class VerifierStore {
     return { secret: { kind: 'mock', salt }, connectionLimit: -1, login: UNKNOWN_LOGIN_PROFILE };
   }
 
-  /** Drops the connections when a new term begins, so that a query stuck on a hung server is retried on another. */
+  /** Drops the connections when a new term begins (a new primary was elected), so that a query stuck on a hung server is retried on another. */
   onTerm(term: number): void {
     if (term === this.#term) return;
     this.#term = term;
@@ -127,10 +127,7 @@ export class VerifierStore {
     return cached.role;
   }
 
-  /**
-   * Callers that arrive during a lookup share the next one, because the running one may predate a change that they
-   * depend on.
-   */
+  /** Coalesces concurrent lookups of the same role and database. A caller that arrives during a lookup does not join it, because that lookup may have started before the password was changed. All such callers share one follow-up lookup instead. */
   #lookupShared(user: string, database: string): Promise<Role | null> {
     const name = cacheKey(user, database);
     const pending = this.#pendingLookups.get(name);
@@ -166,10 +163,7 @@ export class VerifierStore {
     return verifier === null ? null : { verifier, connectionLimit: Number(limit ?? -1), login: parseLoginProfile(row) };
   }
 
-  /**
-   * Looks up a role in the users file. Its verifier uses the servers' salt, so that the client's keys work there too.
-   * The servers enforce its connection limit.
-   */
+  /** Looks up a role in the users file. The verifier is derived with the servers' salt, so that the keys from the client's login also work on the servers. The role's connection limit is left to the servers to enforce. */
   async #fetchFromUsersFile(
     user: string,
     database: string,

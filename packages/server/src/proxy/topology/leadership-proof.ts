@@ -1,18 +1,17 @@
-// Confirms without the store that a server is still the primary. A router uses this to keep serving strong reads while
-// the store is unreachable.
+// Confirms that a server is still the primary, without using the store. While the store is unreachable, a router relies on this check to keep serving reads that must see every committed write.
 
 import type { RoutableServer } from '@understudy/core/routing';
 import { BackendConnection, tryEachPassword } from '@understudy/router';
 import type { ProxyOptions } from '../options.ts';
 
 /**
- * Commits a WAL message that the synchronous standbys must acknowledge. If the standby names belong to this term, the
- * acknowledgement proves that no newer term had recruited enough standbys when the commit was sent. The server was then
- * still the primary, whatever the state of the store.
+ * Commits a WAL message that the synchronous standbys must acknowledge, and returns their names.
+ *
+ * Each standby name contains the term (election number) in which that standby follows the primary. A newer primary can be elected only after so many standbys have stopped following the old one that it can no longer commit. If the names are those of the expected term and the commit succeeds, the server was therefore still the primary when the commit was sent.
  */
 const PROOF_SQL = `SELECT pg_catalog.pg_logical_emit_message(true, 'understudy', ''), pg_catalog.current_setting('synchronous_standby_names')`;
 
-/** Runs the proof on a dedicated connection, one at a time. */
+/** Runs the check on a dedicated connection, one at a time. */
 export class LeadershipProver {
   readonly #options: () => ProxyOptions;
   #connection: { readonly key: string; readonly open: Promise<BackendConnection> } | null = null;
@@ -23,10 +22,7 @@ export class LeadershipProver {
     this.#options = options;
   }
 
-  /**
-   * Resolves to true if the server has just proved that it is the primary of `term`. False means only that it did not
-   * prove this in time.
-   */
+  /** Resolves to true if the check shows that the server is still the primary of `term`. False means only that the check did not succeed in time; the server may still be the primary. */
   async prove(server: RoutableServer, term: number, timeoutMs: number): Promise<boolean> {
     if (this.#isBusy) return false;
     this.#isBusy = true;

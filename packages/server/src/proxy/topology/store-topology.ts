@@ -19,11 +19,11 @@ const INITIAL_TOPOLOGY: Topology = {
   history: [],
 };
 
-/** Specifies how a router confirms that its view of the cluster is still valid. */
+/** Specifies how a router confirms that its view (its copy of the cluster state) is still valid. */
 export interface ViewConfirmation {
   /** A view that has not been confirmed for this long is stale. */
   readonly ttlMs: number;
-  /** Asks the server to prove that it is the primary of the term. Called only while the store is unresponsive. */
+  /** Checks with the server itself that it is still the primary of the term (election number). Called only while the store is unresponsive. */
   readonly prove: (server: RoutableServer, term: number, timeoutMs: number) => Promise<boolean>;
 }
 
@@ -35,10 +35,7 @@ export interface StoreTopologyOptions {
   readonly confirmation: ViewConfirmation | null;
 }
 
-/**
- * The primary is asked for proof once the view is older than the TTL divided by this. The age is checked
- * `CHECKS_PER_TTL` times per TTL.
- */
+/** The primary is checked directly once the view is older than the TTL divided by this number. The view's age is checked `CHECKS_PER_TTL` times per TTL. */
 const PROVE_AFTER_TTL_DIVISOR = 3;
 const CHECKS_PER_TTL = 10;
 
@@ -91,7 +88,7 @@ export class StoreTopology implements ManagedTopologySource {
     return this.#topology;
   }
 
-  /** ID of the switchover that the router is draining for, or null. */
+  /** ID of the switchover request (the `intent` in the cluster state) for which the router is draining transactions from the primary, or null. */
   get drainingFor(): string | null {
     return this.#topology.primary.kind === 'draining' ? (this.#drain?.intentId ?? null) : null;
   }
@@ -138,7 +135,7 @@ export class StoreTopology implements ManagedTopologySource {
     return this.#confirmation !== null && this.#now() - this.#confirmedAtMs > this.#confirmation.ttlMs;
   }
 
-  /** While the store is unresponsive, asks the primary for proof instead. Marks the view stale when the TTL expires. */
+  /** If the store has not confirmed the view recently, checks with the primary instead. Marks the view stale when the TTL expires. */
   #checkAge({ ttlMs, prove }: ViewConfirmation): void {
     const startedAtMs = this.#now();
     const rule = this.#versioned?.state.rule;
@@ -165,10 +162,7 @@ export class StoreTopology implements ManagedTopologySource {
   }
 }
 
-/**
- * Marks the primary as unconfirmed, so that new work for it is held. It may no longer be the primary, or may be unable
- * to get commits acknowledged.
- */
+/** Marks the topology as stale and its primary as unconfirmed, so that the router makes new requests for the primary wait. The server may no longer be the primary, or may be unable to get commits acknowledged. */
 function markStale(topology: Topology): Topology {
   const { primary } = topology;
   const held = primary.kind === 'absent' ? primary : ({ kind: 'unconfirmed', server: primary.server } as const);

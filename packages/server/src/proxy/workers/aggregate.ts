@@ -4,10 +4,7 @@ import type { EventDraft } from '@understudy/core/cluster';
 import { addCounts, addTraffic, withoutGauges } from '@understudy/core/routing';
 import type { ProxyStats } from '../proxy-stats.ts';
 
-/**
- * Sums the statistics of all workers. The counters of exited workers are kept, but their gauges (clients, lanes) are
- * not.
- */
+/** Sums the statistics of all workers. The counters of exited workers still count, but their gauges, such as the number of clients, do not. */
 export class StatsAggregator {
   readonly #latest = new Map<number, ProxyStats>();
   readonly #exited: ProxyStats[] = [];
@@ -43,7 +40,7 @@ function addStats(a: ProxyStats, b: ProxyStats): ProxyStats {
   };
 }
 
-/** Filters the workers' events, so that one that every worker observes is reported only once. */
+/** Filters the workers' events, so that an event that every worker emits is reported only once. `router-held` (requests are waiting for a primary) is reported for the first worker, and `router-released` for the last. */
 export class EventDeduplicator {
   readonly #holding = new Set<number>();
   #switchedTerm = 0;
@@ -73,14 +70,14 @@ export class EventDeduplicator {
   }
 }
 
-/** Tracks which workers have drained for a switchover. */
+/** Tracks which workers have drained for a switchover, meaning that they have no transaction open on the primary. `intentId` identifies the switchover request. */
 export class DrainTracker {
   readonly #slots: () => readonly number[];
   #intentId: string | null = null;
   #reported = false;
   readonly #drained = new Set<number>();
 
-  /** @param slots Returns the slots of the running workers. */
+  /** @param getRunningWorkers Returns the indexes of the running workers. */
   constructor(slots: () => readonly number[]) {
     this.#slots = slots;
   }
@@ -96,10 +93,7 @@ export class DrainTracker {
     return this.#shouldReport();
   }
 
-  /**
-   * Returns the switchover's ID if the exit leaves only drained workers and this has not been reported yet. Otherwise
-   * returns null.
-   */
+  /** Handles the exit of a worker. Returns the switchover's ID if all remaining workers have drained and that has not been reported yet. Otherwise returns null. */
   onWorkerExit(slot: number): string | null {
     this.#drained.delete(slot);
     return this.#intentId !== null && this.#drained.size > 0 && this.#shouldReport() ? this.#intentId : null;

@@ -9,17 +9,10 @@ const DUPLICATE_TIMEOUT_MS = 10_000;
 /** A child program that sends back every handle that it receives. The kernel gives each copy a new descriptor. */
 const ECHO_SCRIPT = "process.on('message', (message, handle) => process.send(message, handle));";
 
-/**
- * A bound port with one descriptor per worker. Threads cannot share a descriptor, because it is closed when the thread
- * that listens on it exits. Node.js cannot duplicate descriptors, and cannot set SO_REUSEPORT before version 22, but it
- * can pass sockets to a child process and back.
- */
+/** A bound port with one file descriptor per worker thread. Threads cannot share a descriptor, because Node.js closes it when a thread that listens on it exits. Node.js has no `dup`, and no SO_REUSEPORT before version 22, so the descriptor is duplicated by passing the socket to a child process and back. */
 export class ListeningSocket {
   readonly #handle: BoundHandle;
-  /**
-   * The threads own and close these descriptors. The handles are kept referenced, because closing one here would close
-   * whatever has reused its number.
-   */
+  /** The handles of the descriptors that were given to worker threads, which own and close them. Kept here so that they are not garbage-collected, which would close a descriptor number that may have been reused. */
   readonly #duplicates: BoundHandle[] = [];
 
   private constructor(handle: BoundHandle) {

@@ -1,4 +1,4 @@
-// The hub's bookkeeping for requests between workers.
+// Tracks requests from one proxy worker to others. It runs in the hub (the proxy's main thread), which relays all messages between workers.
 
 import type { PeerRequest, PeerResponse } from './worker-context.ts';
 
@@ -19,7 +19,7 @@ export class PeerRequestTracker {
   readonly #pending = new Map<number, PendingRequest>();
   #lastId = 0;
 
-  /** Sends the request to these workers. `done` is called once, with the responses that arrived. */
+  /** Sends the request to these workers. `onComplete` is called once, with the responses that arrived. */
   request(
     slots: readonly number[],
     request: PeerRequest,

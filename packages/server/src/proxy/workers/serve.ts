@@ -1,5 +1,4 @@
-// Runs one proxy worker, as a process or as a thread. It connects a `ProxyServer` to its topology source and to the
-// control channel of its supervisor or hub.
+// Runs one proxy worker, as a process or as a thread. It connects a `ProxyServer` to its topology source and to the control channel of its parent: the supervisor, or the hub (the main thread of a proxy with several workers).
 
 import type { EventDraft } from '@understudy/core/cluster';
 import type { ManagedTopologySource, RouterEvent, StatementSampler } from '@understudy/router';
@@ -14,7 +13,7 @@ import { StoreTopology } from '../topology/store-topology.ts';
 import type { WorkerContext } from './worker-context.ts';
 
 const STATS_INTERVAL_MS = 500;
-/** Frequent enough for the display to appear live. */
+/** How often sampled statements are sent. This is frequent enough for a display of them to appear live. */
 const STATEMENTS_INTERVAL_MS = 250;
 const DRAIN_POLL_MS = 5;
 
@@ -66,7 +65,7 @@ export function serveProxy(
   });
 }
 
-/** The `hrtime` clock is the only one that all threads and processes of a machine share. */
+/** Returns the milliseconds since `atNs`. That timestamp comes from another process, so it is on the `hrtime` clock, the only monotonic clock that all threads and processes of a machine share. */
 function ageMs(atNs: bigint): number {
   return Number(process.hrtime.bigint() - atNs) / 1e6;
 }
@@ -91,7 +90,7 @@ function createTopologySource(
   }
 }
 
-/** If the store can become unreachable while this process runs, the view of the cluster gets a time to live. */
+/** Creates the topology source that reads the store. `viewTtlMs` is set if the store can become unreachable while this process runs. The topology then counts as stale unless it is confirmed within that time. */
 function createStoreTopology(
   { failover, viewTtlMs, membersDirectory }: Extract<ProxyStartMessage, { kind: 'begin' }>,
   store: RemoteStore,
@@ -171,7 +170,7 @@ function startStatementReports(
   return () => clearInterval(timer);
 }
 
-/** During a switchover, sends `drained` once, as soon as no client has a transaction open on the primary. */
+/** During a switchover, sends `drained` once, as soon as no client has a transaction open on the primary. `intentId` identifies the switchover request. */
 function watchDrain(
   topology: ManagedTopologySource,
   server: ProxyServer,

@@ -1,4 +1,4 @@
-// The `WorkerContext` of a worker thread, and the messages that it exchanges with other workers through the hub.
+// The `WorkerContext` of a worker thread, and the messages that it exchanges with other workers through the hub (the proxy's main thread).
 
 import type { IpcLink } from '../../store/link.ts';
 import type { ProxyStartMessage } from '../messages.ts';

@@ -1,4 +1,4 @@
-// Entry point of a proxy worker thread. The hub starts it.
+// Entry point of a proxy worker thread. `WorkerHub` starts it from the proxy's main thread.
 
 import { parentPort, workerData } from 'node:worker_threads';
 import { openChannel } from '../../store/link.ts';

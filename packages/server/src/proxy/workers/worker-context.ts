@@ -35,7 +35,7 @@ export interface PeerHandler {
 
 /** A worker's link to the other workers of its proxy. They share the port, the client count and the commit counter. */
 export interface WorkerContext {
-  /** This worker's index, from 0 to `slots` - 1. */
+  /** This worker's index, from 0 to `workerCount` - 1. */
   readonly slot: number;
   readonly slots: number;
   /** A bound socket to listen on, or null if the worker binds its own. */
@@ -44,10 +44,7 @@ export interface WorkerContext {
   /** The number of clients of each worker. */
   readonly clients: PerWorkerCounter;
   setPeerHandler(handler: PeerHandler): void;
-  /**
-   * Sends a request to all other workers, or only to the one in `slot`, and resolves with their responses. Workers that
-   * do not respond in time are omitted.
-   */
+  /** Sends a request to all other workers, or only to the one at `workerIndex`, and resolves with their responses. Workers that do not respond in time are omitted. */
   request(request: PeerRequest, slot?: number): Promise<readonly PeerResponse[]>;
   broadcast(notification: PeerNotification): void;
 }

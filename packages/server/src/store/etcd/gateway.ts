@@ -45,7 +45,7 @@ const GRPC_INVALID_ARGUMENT = 3;
 export const GRPC_NOT_FOUND = 5;
 const GRPC_UNAUTHENTICATED = 16;
 const NON_RETRYABLE_CODES: ReadonlySet<number> = new Set([GRPC_INVALID_ARGUMENT, GRPC_NOT_FOUND, 6, 7, 9, 11, 12]);
-/** Errors for a token that this node does not know or that predates a change of the users. */
+/** Matches etcd's errors for an auth token that the node does not recognize, or that was issued before the users or roles last changed. */
 const STALE_TOKEN_ERROR = /auth token|revision of auth store is old|user name is empty/;
 
 const MAX_RESPONSE_BYTES = 8 * 1024 * 1024;
@@ -112,7 +112,7 @@ export class EtcdGateway {
     return secure ? new HttpsAgent({ ...limits, ...tlsOptions(this.#tls) }) : new HttpAgent(limits);
   }
 
-  /** Any HTTP response counts as success, because a rejected certificate closes the connection. */
+  /** Tests whether a node accepts the certificates. Any HTTP response counts as success, because a node that rejects them closes the connection without responding. */
   #tryTls(endpoint: string, tls: EtcdTls): Promise<void> {
     return new Promise((resolve, reject) => {
       const options = { ...tlsOptions(tls), agent: false as const, timeout: this.#options.attemptMs };
@@ -193,10 +193,7 @@ export class EtcdGateway {
     return stream;
   }
 
-  /**
-   * Moves a node to the end of the list and closes its streams, which would otherwise stay open without data for a long
-   * time.
-   */
+  /** Moves an unresponsive node to the end of the list and closes the streams to it. They would otherwise stay open for a long time without delivering data. */
   deprioritize(endpoint: string): void {
     this.#endpoints = [...this.#endpoints.filter(each => each !== endpoint), endpoint];
     for (const stream of this.#streams)

@@ -7,10 +7,7 @@ import { notifyListeners } from '../listeners.ts';
 import { decodeEtcdValue, type EtcdKeyValue, fromBase64, type StampedValue, type WriteStamp } from './values.ts';
 import type { EtcdKeyEvent } from './watch.ts';
 
-/**
- * A message that a router or a machine publishes through the store, other than a member report. `content` is null once
- * the publishing process has exited.
- */
+/** A message that a router or a machine publishes through the store, other than a member report. `from` identifies the publisher. `content` is null once the publishing process has exited. */
 export interface StoreNotice {
   readonly topic: string;
   readonly from: string;
@@ -34,7 +31,7 @@ export class EtcdKeyCache {
   readonly #prefix: string;
   readonly #notices = new Map<string, StoreNotice>();
   readonly #listeners = new Set<NoticeListener>();
-  /** The latest stamp of each key, used to ignore puts that arrive out of order. */
+  /** The stamp (writer ID and sequence number) of each key's latest value, used to ignore puts that arrive out of order. */
   readonly #stamps = new Map<string, WriteStamp>();
 
   constructor(prefix: string) {
@@ -71,10 +68,7 @@ export class EtcdKeyCache {
     }
   }
 
-  /**
-   * Applies one watch event. A foreign or unreadable value is logged and ignored, so a running process continues with
-   * the last state that it could read.
-   */
+  /** Applies one watch event. A value that cannot be decoded is logged and ignored, so a running process continues with the last state that it could read. The exception is a state with a newer schema when no state is cached yet, which throws `state-newer`. */
   applyEvent({ pair, deleted }: EtcdKeyEvent): void {
     const name = this.#relativeKey(pair);
     try {

@@ -1,10 +1,8 @@
 // The store of a multi-machine cluster, backed by etcd.
 //
-// One key holds the cluster state, and changes are compare-and-swap transactions on its `mod_revision`. Each member
-// writes its report to a key of its own, under a lease. A single watch on the prefix feeds all listeners.
+// One key holds the cluster state, and changes are compare-and-swap transactions on its `mod_revision`. Each member writes its report to a separate key, under a lease. A single watch on the prefix feeds all listeners.
 //
-// A report counts as stored only once it has come back through that watch. By then the process has also received
-// everything that others wrote earlier, so a delayed watch cannot make another member appear unresponsive.
+// A report counts as stored only once it has come back through that watch. By then the process has also received everything that other members wrote earlier. Agents measure the absence of other members' reports only up to their own last stored report, so a delayed watch cannot make another member appear unresponsive.
 
 import { randomUUID } from 'node:crypto';
 import { setTimeout as pause } from 'node:timers/promises';
@@ -33,18 +31,12 @@ import { type EtcdKeyEvent, watchPrefix } from './watch.ts';
 
 /** A process's leased keys are deleted this many seconds after it has exited. */
 const LEASE_TTL_S = 5;
-/**
- * A watch that has not delivered this process's write within this many attempt timeouts is considered stuck, for
- * example on a partitioned node, and is replaced.
- */
+/** A watch that has not delivered this process's write within this multiple of `attemptTimeoutMs` is considered stuck, for example on a partitioned node, and is replaced. */
 const WATCH_LAG_ATTEMPTS = 2;
 /** How often etcd's member list is refreshed. */
 const ENDPOINTS_INTERVAL_MS = 30_000;
 const MIN_BACKOFF_MS = 50;
-/**
- * The backoff stays short, because nodes reject requests until they have elected a new leader and a failover may be
- * waiting.
- */
+/** The backoff stays short. etcd nodes reject requests while they elect a new etcd leader, and a PostgreSQL failover may be waiting for the store to return. */
 const MAX_BACKOFF_MS = 250;
 /** Maximum number of broadcasts that are queued while etcd is unreachable. */
 const MAX_QUEUED_BROADCASTS = 1000;
@@ -94,8 +86,7 @@ export class EtcdStore implements Store {
   }
 
   /**
-   * Opens the store. If it has no state yet, writes the one from `initial`; of several concurrent callers, one wins.
-   * Returns null if there is no state and `initial` is null.
+   * Opens the store. If it has no state yet, writes the one from `createInitialState`; of several concurrent callers, one wins. Returns null if there is no state and `createInitialState` is null.
    *
    * @throws `EtcdError`, `state-newer`
    */
@@ -200,11 +191,7 @@ export class EtcdStore implements Store {
     return `${this.#options.prefix}state`;
   }
 
-  /**
-   * Replaces the state if its revision matches. An attempt whose response was lost may have taken effect, or may still
-   * do so. Each change therefore carries a unique ID, by which a retry that fails the comparison recognizes its own
-   * earlier write.
-   */
+  /** Replaces the state if its revision matches. An attempt whose response was lost may have taken effect, or may still do so. The retry on the next node would then fail the comparison. Each change therefore carries a unique ID: if the stored state has this change's ID, the change has succeeded. */
   async #compareAndSwap(expectedRevision: number, state: ClusterState): Promise<CompareAndSwapResult> {
     const key = toBase64(this.#stateKey);
     const content: StoredState = { change: randomUUID(), state };
@@ -279,11 +266,7 @@ export class EtcdStore implements Store {
     return { by: this.#instanceId, n: this.#writeCount };
   }
 
-  /**
-   * Keeps a watch open until the store is closed. A new watch resumes after the last revision, or starts from a full
-   * read if that revision was compacted or the watch fell too far behind. etcd sends a lagging watch up to a thousand
-   * revisions in one message, which can exceed the size limit on every retry.
-   */
+  /** Keeps a watch open until the store is closed. A new watch normally resumes after the last delivered revision. All keys are read again first if that revision was compacted, or if the previous watch lagged or delivered nothing. Resuming a lagging watch could fail forever: etcd sends it up to a thousand revisions in one message, which can exceed the size limit on every retry. */
   async #watchLoop(): Promise<void> {
     let retryMs = MIN_BACKOFF_MS;
     while (!this.#closed) {

@@ -9,10 +9,7 @@ export interface EtcdKeyValue {
   readonly mod_revision?: string;
 }
 
-/**
- * Identifies a write by process instance (`by`) and sequence number (`n`), so that a delayed put that was believed lost
- * is not mistaken for a newer value.
- */
+/** Identifies a write by process instance (`by`) and sequence number (`n`). A put that timed out can still be applied after a later one, and readers use the stamp to ignore it. */
 export interface WriteStamp {
   readonly by: string;
   readonly n: number;

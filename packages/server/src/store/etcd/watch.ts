@@ -57,7 +57,7 @@ export async function watchPrefix(
         return stream.close(new Error(result.cancel_reason || 'etcd canceled the watch'));
       }
       const events = (result.events ?? []).map(({ type, kv }) => ({ pair: kv, deleted: type === 'DELETE' }));
-      // The header's revision cannot be used, because it may be ahead of events that are still to come.
+      // Take the revision from the events. The revision in the response header may be ahead of events that have not been delivered yet.
       const revision = Math.max(0, ...events.map(({ pair }) => Number(pair.mod_revision ?? 0)));
       if (events.length > 0) handlers.onEvents(events, revision);
     },

@@ -5,5 +5,6 @@ import type { TargetOptions } from '../../context/command-context.ts';
 export const DEFAULT_BACKUP_DIRECTORY = './understudy-backups';
 
 export interface BackupCommandOptions extends TargetOptions {
+  /** The directory that holds the backups (--into). */
   readonly into?: string;
 }

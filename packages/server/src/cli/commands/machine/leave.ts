@@ -28,10 +28,7 @@ export async function run(context: CommandContext, options: MachineCommandOption
   return await runSteps(context, options, steps);
 }
 
-/**
- * Returns a function that removes this machine's member, or null if it has none or the member was already removed. The
- * request goes to another member's API, because the member's own service exits during the removal.
- */
+/** Returns a function that removes this machine's member, or null if the machine has no member or it was already removed. The request goes to another running member's API if there is one, because the local member's service exits during the removal. */
 async function planMemberRemoval(
   { env }: CommandContext,
   { directory, components, tls }: Machine,

@@ -12,7 +12,7 @@ import { sleep } from '../../../waiting.ts';
 import type { CommandContext } from '../../context/command-context.ts';
 import { loadMachine, type MachineCommandOptions, runSteps } from './steps.ts';
 
-/** A newly started etcd elects a leader within this time. */
+/** How long to retry connecting to etcd. This allows a newly started etcd cluster to elect a leader. */
 const ETCD_TIMEOUT_MS = 30_000;
 const RETRY_MS = 250;
 

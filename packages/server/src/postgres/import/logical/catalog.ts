@@ -49,11 +49,7 @@ export const USER_DATABASES_SQL: string = `SELECT datname FROM pg_database WHERE
 const USER_TABLES_FROM = `pg_class c WHERE c.oid >= 16384 AND relkind = 'r' AND relpersistence <> 't'
   AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')`;
 
-/**
- * Lists user tables with `name`, `bytes`, `hidden` (the role cannot see all rows) and `followed` (the table can be
- * published). Publishing a table without a replica identity makes the application's UPDATEs fail. From PostgreSQL 18
- * on, so does a generated column in that identity (CheckCmdReplicaIdentity in execReplication.c).
- */
+/** Lists user tables with `name`, `bytes`, `hidden` (the role cannot see all rows) and `followed` (the table can be published). A table without a replica identity must not be published, because the application's UPDATEs on it would then fail. From PostgreSQL 18 on, the same is true if the identity contains a generated column (CheckCmdReplicaIdentity in execReplication.c). */
 export const USER_TABLES_SQL: string = `SELECT c.oid::regclass::text AS name, pg_table_size(c.oid) AS bytes,
   row_security_active(c.oid) OR NOT has_table_privilege(c.oid, 'SELECT') AS hidden, relpersistence = 'p' AND EXISTS (
     SELECT FROM pg_index WHERE indrelid = c.oid AND indimmediate AND indisvalid
@@ -71,11 +67,7 @@ export const COLUMNS_DIGEST_SQL: string = `SELECT sha256(convert_to(string_agg(c
 export const POPULATED_MATVIEWS_SQL =
   "SELECT oid::regclass::text FROM pg_class WHERE relkind = 'm' AND relispopulated ORDER BY oid";
 
-/**
- * Returns a query for the statements that `drop` and later `add` the constraints that would block the import. These are
- * NOT VALID constraints, which old rows may violate, and foreign keys of `deferredTables`, which would forbid a
- * TRUNCATE.
- */
+/** Returns a query for the statements that `drop` and later `add` the constraints that would block the import. These are NOT VALID constraints, which old rows may violate, and the foreign keys of `deferredTables` (the tables that are only copied at the cutover). Those tables are empty until then, and their foreign keys would make a replicated TRUNCATE of the referenced table fail. */
 export function blockingConstraintsSql(deferredTables: readonly string[]): string {
   return `SELECT format('ALTER %s %s DROP CONSTRAINT %I', kind, name, conname) AS drop,
       format('ALTER %s %s ADD CONSTRAINT %I %s; COMMENT ON CONSTRAINT %3$I ON %5$s %2$s IS %6$L', kind, name, conname, pg_get_constraintdef(oid), nullif(kind, 'TABLE'), obj_description(oid, 'pg_constraint')) AS add

@@ -113,7 +113,7 @@ export async function countClientSessions(source: Endpoint): Promise<number> {
   return (await readSlotStatus(source, [])).sessions;
 }
 
-/** Writes a WAL message and returns its position, which is past every commit so far, including unflushed ones. */
+/** Writes a logical message to the WAL and returns its position, which is past every commit so far, including unflushed ones. */
 async function emitWalMarker(source: Endpoint): Promise<Lsn> {
   const [lsn = ''] = await queryColumn(source, "SELECT pg_logical_emit_message(true, 'understudy', 'switch')");
   return parseLsn(lsn);
@@ -123,7 +123,7 @@ async function readSlotStatus(
   source: Endpoint,
   slots: readonly string[],
 ): Promise<{ lsn: Lsn; confirmedLsn: Lsn; sessions: number; prepared: number }> {
-  // For sessions of other roles, an unprivileged role sees little more than the database and the role.
+  // An unprivileged role sees little more than the database and the role of other roles' sessions. backend_type is then null, so such a session is counted as a client.
   const [row] = await runStatements(source, [
     `SELECT pg_current_wal_lsn() AS lsn, coalesce(min(confirmed_flush_lsn), pg_current_wal_lsn()) AS held, count(*) AS slots,
         (SELECT count(*) FROM pg_prepared_xacts) AS prepared,

@@ -28,7 +28,7 @@ const PROGRESS_INTERVAL_MS = 2000;
 const MAX_LISTED_TABLES = 10;
 
 interface LogicalImportOptions {
-  /** The directory that contains pg_dump, as returned by findDumpPrograms. */
+  /** The directory that contains pg_dump, as returned by findPgDumpDirectory. */
   readonly dumpPrograms: string;
   /**
    * How to follow the source until the cutover. If null, each database reflects the moment at which its dump starts.
@@ -146,7 +146,7 @@ function bulkLoadArgs(databases: number, major: number): readonly string[] {
     'synchronous_standby_names=',
     'fsync=off',
     'archive_mode=off',
-    // pg_cron jobs are still running on the source.
+    // The source still runs its pg_cron jobs, so they must not run on the copy as well.
     'cron.launch_active_jobs=off',
     'wal_receiver_timeout=10min',
     'wal_retrieve_retry_interval=1s',
@@ -198,7 +198,7 @@ function createDatabase(
   ]);
 }
 
-/** Reports the size while `work` fills a database, and runs ANALYZE afterwards. */
+/** Reports the size of the copy while `populate` fills a database, and runs ANALYZE afterwards. */
 async function loadDatabase(
   { target, onBytes, signal }: ImportContext,
   database: string,

@@ -29,10 +29,7 @@ export interface SubscriptionOptions {
   readonly signal: AbortSignal;
 }
 
-/**
- * row_security=off turns a policy that would silently omit rows into an error. Values are sent as text, and a
- * PostgreSQL 14 subscriber does not request unambiguous formats by itself.
- */
+/** Settings for the subscription's sessions on the source. With row_security=off, a policy that would silently omit rows raises an error instead. The output formats are fixed because values are sent as text, and a PostgreSQL 14 subscriber does not request unambiguous formats by itself. */
 const PUBLISHER_SETTINGS = [
   'row_security=off',
   'datestyle=ISO',
@@ -53,10 +50,7 @@ export class DatabaseSubscription {
   #schema = '';
   #columnsDigest: string | undefined;
   #publishedTables: readonly string[] = [];
-  /**
-   * Statements that re-enable the ALWAYS and REPLICA triggers. These are disabled meanwhile, because their effects
-   * already arrive from the source.
-   */
+  /** Statements that re-enable the ALWAYS and REPLICA triggers. These triggers are disabled during the import, because they have already fired on the source and their changes are replicated too. */
   #enableTriggerStatements: readonly string[] = [];
   #deferredTables: readonly string[] = [];
   #addConstraintStatements: readonly string[] = [];
@@ -114,7 +108,7 @@ export class DatabaseSubscription {
       signal,
     );
     const conninfo = pg.escapeLiteral(formatConninfo({ ...buildConninfo(source, PUBLISHER_SETTINGS), passfile }));
-    // Apply changes as the superuser, like pg_restore, because a table's owner may be subject to its policies.
+    // Apply changes as the subscription's owner (the superuser), like pg_restore, because a table's owner may be subject to the table's row security policies.
     const options = major >= 16 ? 'streaming = off, run_as_owner = true' : 'streaming = off';
     const slowTimer = setTimeout(
       onNote,
@@ -150,7 +144,7 @@ export class DatabaseSubscription {
    */
   async finish(): Promise<void> {
     const { source, target, name, programs, signal } = this.#options;
-    // Stop replication first, so that no row is newer than its sequence.
+    // Stop replication before the sequences are copied. Otherwise a row could arrive later with a value that its copied sequence has not reached.
     await runStatements(target, [DISABLE_TRIGGERS_SQL, `DROP SUBSCRIPTION IF EXISTS ${name}`]);
     await this.assertColumnsUnchanged();
     if (!isSameDump(await this.#dumpSchema(), this.#schema)) throw this.#schemaChangedError();
@@ -186,10 +180,7 @@ export class DatabaseSubscription {
       await runStatements(source, [`DROP PUBLICATION ${name}`]);
   }
 
-  /**
-   * Refreshes materialized views in repeated passes, because a view that reads another, perhaps through a function,
-   * fails until that one is populated. No search path is guessed, since it could resolve to the wrong tables.
-   */
+  /** Refreshes materialized views in repeated passes, because a view that reads another, perhaps through a function, fails until that one is populated. A view whose functions rely on a search_path fails here. Guessing the path could resolve names to the wrong tables, so such a view is left to the operator. */
   async #refreshViews(views: readonly string[]): Promise<void> {
     const { target, onNote, signal } = this.#options;
     const failures = new Map<string, Error>();
@@ -219,10 +210,7 @@ export class DatabaseSubscription {
   }
 }
 
-/**
- * Returns the error for a change on the source that logical replication does not carry. `what` names the changed
- * object.
- */
+/** Returns the error for a change on the source that logical replication does not carry. */
 export function changedDuringImportError(what: string): PostgresError {
   return new PostgresError(
     'clone-unverified',
