@@ -51,7 +51,7 @@ export async function measureBackups(scale: number, rounds: number, log: (text: 
   try {
     const backRest = await PgBackRest.prepare(bench);
     const source = await bench.member('source', 30, {
-      operator: {
+      operatorSettings: {
         archive_mode: 'on',
         archive_command: `sh ${backRest.push} %p`,
         max_wal_size: '4GB',
@@ -112,22 +112,22 @@ class UnderstudyArchive {
 
   static async prepare(bench: Sandbox, source: TestMember): Promise<UnderstudyArchive> {
     const endpoint = { host: '127.0.0.1', port: source.spec.settings.port, ...superuserLogin(CREDENTIALS) };
-    const wal = await withConnection(endpoint, { timeoutMs: 10_000 }, queryWalInfo);
+    const serverWal = await withConnection(endpoint, { timeoutMs: 10_000 }, queryWalInfo);
     const owner = {
       schema: 1,
       id: 'a',
       cluster: 'main',
-      systemId: wal.systemId,
-      segmentBytes: wal.segmentBytes,
+      systemId: serverWal.systemId,
+      segmentBytes: serverWal.segmentBytes,
     } as const;
-    const archive = await Archive.claim(new DirectoryStorage(join(bench.directory, 'archive')), owner, true);
+    const archive = await Archive.openOrCreate(new DirectoryStorage(join(bench.directory, 'archive')), owner, true);
     const understudy = new UnderstudyArchive(bench, endpoint, archive);
     const onPosition = (position: ArchivedPosition): Promise<void> => archive.setPosition(position);
     understudy.#archiving = archiveWal({
       archive,
       endpoint,
-      wal,
-      archived: null,
+      serverWal,
+      archivedPosition: null,
       signal: understudy.#ended.signal,
       onPosition,
     }).catch(() => undefined);
@@ -139,15 +139,15 @@ class UnderstudyArchive {
   }
 
   async restore(): Promise<void> {
-    const result = await this.#archive.plan({ kind: 'newest' });
-    if (!result.ok) throw new Error(`no way to the newest state: ${result.fault.kind}`);
+    const result = await this.#archive.planRecovery({ kind: 'newest' });
+    if (!result.ok) throw new Error(`no way to the newest state: ${result.error.kind}`);
     const copy = await this.#bench.member(`own${Math.round(performance.now())}`);
     this.#restored = copy;
     const { plan } = result;
     await restoreToTarget(copy.spec, this.#archive, {
       plan,
       recoveryTarget: { kind: 'newest' },
-      timeline: null,
+      minTimeline: null,
       onProgress: () => undefined,
     });
     await copy.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });

@@ -96,7 +96,7 @@ async function diverge(old: TestMember, next: TestMember): Promise<void> {
     async () => (await sql(next, `SELECT WHERE pg_last_wal_replay_lsn() >= '${row!['lsn']}'`)).length,
     'replay',
   );
-  await next.server.isolate(TIMEOUT_MS);
+  await next.server.stopReceivingWal(TIMEOUT_MS);
   await next.server.promote(null, TIMEOUT_MS);
   await next.server.setSynchronousNames({ kind: 'none' }, TIMEOUT_MS);
   for (const member of [old, next]) await runTransactions(member, TRANSACTIONS_AFTER_FORK);

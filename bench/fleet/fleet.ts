@@ -4,19 +4,19 @@ import {
   buildRouterView,
   DEFAULT_READ_POLICY,
   newReplicaState,
-  newRouterCausality,
-  newSessionCausality,
-  observeReplay,
+  newRouterConsistencyState,
+  newSessionConsistencyState,
   type ReplicaState,
   type RoutableServer,
   type RouterView,
   recordCommit,
   recordPrimaryPosition,
   recordProbeSent,
+  recordReplayObservation,
   recordReplicaRead,
   recordRequestFinish,
   recordRequestStart,
-  type SessionCausality,
+  type SessionConsistencyState,
 } from '@understudy/core/routing';
 import { median } from '../lib/stats.ts';
 import { EventQueue } from './event-queue.ts';
@@ -98,7 +98,7 @@ interface Read {
 
 /** A client connection, which runs one statement at a time. */
 interface Session {
-  readonly causality: SessionCausality;
+  readonly causality: SessionConsistencyState;
   /** The newest position that the session has written or read. Its later reads must not be older. */
   seen: bigint;
 }
@@ -154,8 +154,14 @@ export class Fleet {
       history: [],
     } as const;
     const states = servers.map(server => newReplicaState(server, 0, 'warm'));
-    const causality = newRouterCausality();
-    this.#view = buildRouterView({ topology, replicas: states, primary: null, causality, policy: DEFAULT_READ_POLICY });
+    const consistencyState = newRouterConsistencyState();
+    this.#view = buildRouterView({
+      topology,
+      replicas: states,
+      primary: null,
+      consistencyState,
+      policy: DEFAULT_READ_POLICY,
+    });
     this.#servers = states.map((state, i) => ({
       index: i,
       state,
@@ -166,7 +172,12 @@ export class Fleet {
       stoppedUntilMs: 0,
     }));
     for (const server of this.#servers) this.#byState.set(server.state, server);
-    recordPrimaryPosition(causality, recordProbeSent(causality.probes), { timeline: 1, lsn: this.#lsn }, topology);
+    recordPrimaryPosition(
+      consistencyState,
+      recordProbeSent(consistencyState.probes),
+      { timeline: 1, lsn: this.#lsn },
+      topology,
+    );
     this.#policy = POLICIES[plan.policy](this.#view, this.#random);
     this.#latencies = new Float64Array(plan.reads);
     this.#served = new Uint32Array(plan.replicas);
@@ -212,7 +223,7 @@ export class Fleet {
   }
 
   #session(client: number): Session {
-    return this.#idle.get(client)?.pop() ?? { causality: newSessionCausality(), seen: 0n };
+    return this.#idle.get(client)?.pop() ?? { causality: newSessionConsistencyState(), seen: 0n };
   }
 
   #release({ client, session }: Read): void {
@@ -230,7 +241,7 @@ export class Fleet {
       case 'probe-answer':
         this.#probing = false;
         return recordPrimaryPosition(
-          this.#view.causality,
+          this.#view.consistencyState,
           event.number,
           { timeline: 1, lsn: event.lsn },
           this.#view.topology,
@@ -247,7 +258,7 @@ export class Fleet {
   #write(session: Session): void {
     this.#lsn += 100n;
     this.#written.push({ atMs: this.#nowMs, lsn: this.#lsn });
-    recordCommit(this.#view.causality, session.causality);
+    recordCommit(this.#view.consistencyState, session.causality);
     session.seen = this.#lsn;
   }
 
@@ -281,7 +292,7 @@ export class Fleet {
   #probe(): void {
     if (this.#probing) return;
     this.#probing = true;
-    const number = recordProbeSent(this.#view.causality.probes);
+    const number = recordProbeSent(this.#view.consistencyState.probes);
     this.#events.add(this.#nowMs + ROUND_TRIP_MS, { kind: 'probe-answer', number, lsn: this.#lsn });
   }
 
@@ -322,10 +333,10 @@ export class Fleet {
     const replayable = this.#writtenBefore(this.#nowMs - lagMs);
     for (const server of this.#servers) {
       if (server.stoppedUntilMs <= this.#nowMs) server.replayed = replayable;
-      const probe = recordProbeSent(server.state.probes);
+      const probeId = recordProbeSent(server.state.probes);
       const position = { timeline: 1, lsn: server.replayed };
-      const seen = { position, primaryLsn: this.#lsn, lagMs, replayPaused: false, probe };
-      observeReplay(server.state, seen, this.#nowMs, this.#view.policy.balance);
+      const seen = { position, primaryLsn: this.#lsn, lagMs, replayPaused: false, probeId };
+      recordReplayObservation(server.state, seen, this.#nowMs, this.#view.policy.balance);
     }
     this.#events.add(this.#nowMs + POLL_MS, { kind: 'poll' });
   }

@@ -1,6 +1,11 @@
 // The load-balancing policies that the fleet simulation compares.
 
-import { chooseServer, type ReplicaState, type RouterView, type SessionCausality } from '@understudy/core/routing';
+import {
+  chooseServer,
+  type ReplicaState,
+  type RouterView,
+  type SessionConsistencyState,
+} from '@understudy/core/routing';
 
 export type PolicyDecision =
   | { readonly kind: 'replica'; readonly replica: ReplicaState }
@@ -9,7 +14,7 @@ export type PolicyDecision =
 
 /** Chooses a server for a read whose session has already seen the position `seen`. */
 export interface Policy {
-  choose(session: SessionCausality, seen: bigint, waitedMs: number, nowMs: number): PolicyDecision;
+  choose(session: SessionConsistencyState, seen: bigint, waitedMs: number, nowMs: number): PolicyDecision;
 }
 
 export const POLICY_NAMES = ['understudy', 'random', 'round-robin', 'least-connections'] as const;
@@ -24,7 +29,7 @@ export const POLICIES: Readonly<Record<PolicyName, (view: RouterView, random: ()
     choose(session, _seen, waitedMs, nowMs): PolicyDecision {
       const choice = chooseServer(
         view,
-        { demand: 'replica', preference: 'auto', level: { kind: 'session' }, waitedMs },
+        { destination: 'replica', preference: 'auto', level: { kind: 'session' }, waitedMs },
         session,
         nowMs,
         random,

@@ -9,13 +9,13 @@ import {
   chooseServer,
   DEFAULT_READ_POLICY,
   newReplicaState,
-  newRouterCausality,
-  newSessionCausality,
-  observeReplay,
+  newRouterConsistencyState,
+  newSessionConsistencyState,
   type RoutableServer,
   type RouterView,
   recordPrimaryPosition,
   recordProbeSent,
+  recordReplayObservation,
   recordRequestFinish,
   recordRequestStart,
   STRONG_CONSISTENCY,
@@ -100,8 +100,13 @@ const server = (i: number): RoutableServer => ({
 function createView(count: number, freshShare: number): RouterView {
   const servers = Array.from({ length: count }, (_, i) => server(i + 2));
   const topology = { term: 1, primary: { kind: 'open', server: server(1) }, replicas: servers, history: [] } as const;
-  const causality = newRouterCausality();
-  recordPrimaryPosition(causality, recordProbeSent(causality.probes), { timeline: 1, lsn: 1000n }, topology);
+  const consistencyState = newRouterConsistencyState();
+  recordPrimaryPosition(
+    consistencyState,
+    recordProbeSent(consistencyState.probes),
+    { timeline: 1, lsn: 1000n },
+    topology,
+  );
   const replicas = servers.map((one, i) => {
     const replica = newReplicaState(one, 0, 'warm');
     const lsn = i < count * freshShare ? 1000n : 999n;
@@ -110,18 +115,18 @@ function createView(count: number, freshShare: number): RouterView {
       primaryLsn: 1000n,
       lagMs: 0,
       replayPaused: false,
-      probe: recordProbeSent(replica.probes),
+      probeId: recordProbeSent(replica.probes),
     };
-    observeReplay(replica, seen, 0, DEFAULT_READ_POLICY.balance);
+    recordReplayObservation(replica, seen, 0, DEFAULT_READ_POLICY.balance);
     recordRequestFinish(replica, 1 + (i % 7) / 10, 0);
     return replica;
   });
-  return buildRouterView({ topology, replicas, primary: null, causality, policy: DEFAULT_READ_POLICY });
+  return buildRouterView({ topology, replicas, primary: null, consistencyState, policy: DEFAULT_READ_POLICY });
 }
 
 function benchChoose(): void {
-  const request = { demand: 'replica', preference: 'auto', level: STRONG_CONSISTENCY, waitedMs: 0 } as const;
-  const session = newSessionCausality();
+  const request = { destination: 'replica', preference: 'auto', level: STRONG_CONSISTENCY, waitedMs: 0 } as const;
+  const session = newSessionConsistencyState();
   for (const [count, freshShare] of [
     [2, 1],
     [100, 1],

@@ -70,8 +70,8 @@ function login({ host, port, user, password, database }: Endpoint): Promise<Sock
       else if (step.kind === 'ready') resolve(socket);
     };
     const scanner = new FrameScanner(
-      { onFrame, onPart: () => undefined },
-      { streamed: new Set(), streamedFromBytes: 0, maxAssembledBytes: 1 << 20 },
+      { onFrame, onFramePart: () => undefined },
+      { streamedTypes: new Set(), minStreamedBytes: 0, maxAssembledBytes: 1 << 20 },
     );
     socket.on('data', chunk => {
       try {

@@ -6,7 +6,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { agentLogin, ROUTER_ROLE } from '../../packages/server/src/postgres/client/credentials.ts';
 import { REPLICATION_ROLE } from '../../packages/server/src/postgres/config/settings.ts';
 import { copyBinaries } from '../../packages/server/src/postgres/install/binary-copy.ts';
-import { matchesVerifier } from '../../packages/server/src/postgres/instance/managed-roles.ts';
+import { passwordMatchesVerifier } from '../../packages/server/src/postgres/instance/managed-roles.ts';
 import { canSimulateMachines, createDocRunner, RELAXED_FAILOVER_YAML } from '../machines/doc-runner.ts';
 import { DirectWriter } from '../support/direct-writer.ts';
 import { installFromLockFile } from '../support/install.ts';
@@ -152,8 +152,10 @@ describe.skipIf(!canSimulateMachines)('the three-machine guide', () => {
     await follow('New secrets', []);
     const after = secrets();
     const isRotated = async ({ user, password }: { user: string; password: string }): Promise<true | null> =>
-      matchesVerifier(await answerOf(1, `select rolpassword from pg_authid where rolname = '${user}'`), password) ||
-      null;
+      passwordMatchesVerifier(
+        await answerOf(1, `select rolpassword from pg_authid where rolname = '${user}'`),
+        password,
+      ) || null;
     const url = (token: string) =>
       type(`UNDERSTUDY_TOKEN=${token} understudy url --ca understudy-machines/ca/ca.crt --url https://10.0.0.1:8008`);
     // Do not poll by logging in, because the proxy backs off after each failed attempt.

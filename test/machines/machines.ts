@@ -4,7 +4,7 @@ import type { ChildProcess } from 'node:child_process';
 import { mkdirSync, openSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { ClusterEvent } from '../../packages/core/src/cluster/events.ts';
-import type { HistoryResponse, StatusDocument } from '../../packages/server/src/api/types.ts';
+import type { StatusDocument, TermHistoryResponse } from '../../packages/server/src/api/types.ts';
 import { createFetch } from '../../packages/server/src/cli/client/https-fetch.ts';
 import { UNDERSTUDY_BIN } from '../support/cluster.ts';
 import { type ProcessResult, run, waitForExit } from '../support/program.ts';
@@ -108,10 +108,10 @@ export class Machines {
   }
 
   /** Returns the term history from the first member that responds. */
-  async history(): Promise<HistoryResponse['terms']> {
+  async history(): Promise<TermHistoryResponse['terms']> {
     const asked = [0, 1, 2].map(member => this.#get(member, '/history', 5000));
     const response = await Promise.any(asked);
-    return ((await response.json()) as HistoryResponse).terms;
+    return ((await response.json()) as TermHistoryResponse).terms;
   }
 
   /** Runs one statement with psql on a proxy's machine, through that proxy. Times out after three seconds. */

@@ -2,7 +2,7 @@
 
 import pg from 'pg';
 import type { ClusterEvent } from '../../packages/core/src/cluster/events.ts';
-import type { HistoryResponse, StatusDocument } from '../../packages/server/src/api/types.ts';
+import type { StatusDocument, TermHistoryResponse } from '../../packages/server/src/api/types.ts';
 import { type Append, checkHistory, type History, longestGapMs, type Violations } from '../chaos/checker.ts';
 import { Workload } from '../chaos/workload.ts';
 import { primaryOf } from '../support/cluster.ts';
@@ -13,7 +13,7 @@ import type { Machines } from './machines.ts';
 export interface MachinesReport {
   readonly faults: readonly { readonly fault: FaultName; readonly termsPassed: number; readonly outageMs: number }[];
   /** The cause of each term, and the wall-clock times of its phases. */
-  readonly terms: HistoryResponse['terms'];
+  readonly terms: TermHistoryResponse['terms'];
   readonly acknowledged: number;
   readonly reads: number;
   readonly verdict: Violations;
@@ -30,7 +30,7 @@ type Pace = 'brief' | 'whole';
 export interface RestartReport {
   readonly exitCode: number | null;
   readonly termsPassed: number;
-  readonly triggers: readonly HistoryResponse['terms'][number]['trigger'][];
+  readonly triggers: readonly TermHistoryResponse['terms'][number]['trigger'][];
   /** The appends that failed with an error. */
   readonly unacknowledged: History['appends'];
 }

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { type ApiServer, createApi, serveApi } from '../../packages/server/src/api/index.ts';
 import {
   type CertificateWithKey,
-  createAuthority,
+  createCertificateAuthority,
   issueMachineCertificate,
 } from '../../packages/server/src/certificates/authority.ts';
 import type { TlsFiles } from '../../packages/server/src/settings/service.ts';
@@ -32,7 +32,7 @@ export class HttpsApiFixture {
   }
 
   static async start(): Promise<HttpsApiFixture> {
-    const authority = await createAuthority('main', Date.now());
+    const authority = await createCertificateAuthority('main', Date.now());
     const machine = await issueMachineCertificate(authority, '127.0.0.1', Date.now());
     const directory = mkdtempSync(join(tmpdir(), 'understudy-https-'));
     const { ca, cert, key } = filesIn(directory);

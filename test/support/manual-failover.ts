@@ -51,8 +51,8 @@ export async function failOverTo(
   other: TestMember,
   beforePublish: () => Promise<unknown> = () => Promise.resolve(),
 ): Promise<Topology> {
-  await next.server.isolate(5_000);
-  await other.server.isolate(5_000);
+  await next.server.stopReceivingWal(5_000);
+  await other.server.stopReceivingWal(5_000);
   await next.server.setSynchronousNames({ kind: 'none' }, 60_000);
   // A promotion waits only briefly for the end of replay. Without it there is no transaction ID boundary, and the
   // status of an in-doubt commit stays unknown.

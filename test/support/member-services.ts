@@ -5,7 +5,10 @@ import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { stringify } from 'yaml';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
-import { createAuthority, issueMachineCertificate } from '../../packages/server/src/certificates/authority.ts';
+import {
+  createCertificateAuthority,
+  issueMachineCertificate,
+} from '../../packages/server/src/certificates/authority.ts';
 import { type ClusterSecrets, createSecrets } from '../../packages/server/src/cluster-dir/secrets.ts';
 import { UNDERSTUDY_BIN } from './cluster.ts';
 import { freePort } from './free-port.ts';
@@ -118,7 +121,7 @@ export class MemberServiceFactory {
   /** Enables mutual TLS between the members, with certificates like those that `understudy init` writes. */
   async useTls(): Promise<void> {
     const at = (name: string): string => join(this.#directory, name);
-    const authority = await createAuthority('shop', Date.now());
+    const authority = await createCertificateAuthority('shop', Date.now());
     const { cert, key } = await issueMachineCertificate(authority, '127.0.0.1', Date.now());
     writeFileSync(at('ca.crt'), authority.cert);
     writeFileSync(at('machine.crt'), cert);

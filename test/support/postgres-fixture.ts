@@ -80,8 +80,8 @@ export async function createSandbox(kind: 'embedded' | 'system'): Promise<Sandbo
         shared_buffers: '16MB',
         superuser_reserved_connections: '0',
       };
-      const operator = { ...smallSettings, ...change.operator };
-      const settings = { ...DEFAULT_SETTINGS, port: await freePort(), ...change, operator };
+      const operatorSettings = { ...smallSettings, ...change.operatorSettings };
+      const settings = { ...DEFAULT_SETTINGS, port: await freePort(), ...change, operatorSettings };
       const spec: ServerSpec = {
         provider,
         account,

@@ -87,13 +87,13 @@ export interface RunningCluster {
 /** Enough for several routers, each of which has a few internal connections. */
 const MAX_CONNECTIONS = 100;
 
-/** Starts a primary with streaming replicas. `operator` holds PostgreSQL settings for the primary. */
+/** Starts a primary with streaming replicas. `operatorSettings` holds PostgreSQL settings for the primary. */
 export async function startTestCluster(
   replicaCount: number,
-  operator: Readonly<Record<string, string>> = {},
+  operatorSettings: Readonly<Record<string, string>> = {},
 ): Promise<RunningCluster> {
   const sandbox = await createSandbox('embedded');
-  const primary = await sandbox.member('n1', MAX_CONNECTIONS, { operator });
+  const primary = await sandbox.member('n1', MAX_CONNECTIONS, { operatorSettings });
   await startPrimary(primary);
   const systemId = await primary.server.systemId();
   const addReplica = async (_: unknown, i: number): Promise<TestMember> => {
@@ -101,7 +101,7 @@ export async function startTestCluster(
     const slotName = `slot_${replica.id}`;
     // With custom settings the replica must be a clone, because only a clone starts with the values that its primary
     // requires.
-    if (Object.keys(operator).length === 0 && (await copyTemplate(replica)))
+    if (Object.keys(operatorSettings).length === 0 && (await copyTemplate(replica)))
       await primary.server.ensureSlot(slotName, 20_000);
     else
       await cloneServer(replica.spec, {

@@ -3,8 +3,8 @@
 import { once } from 'node:events';
 import { connect, type Socket } from 'node:net';
 import {
-  Backend,
-  type BackendKey,
+  type BackendCancelKey,
+  BackendMessageType,
   backend,
   cancelRequest,
   type FrameHandler,
@@ -26,9 +26,13 @@ export interface ReceivedMessage {
 export class WireClient implements FrameHandler {
   readonly socket: Socket;
   readonly parameters: Map<string, string> = new Map();
-  key: BackendKey | null = null;
+  key: BackendCancelKey | null = null;
   closed = false;
-  readonly #scanner = new FrameScanner(this, { streamed: new Set(), streamedFromBytes: 0, maxAssembledBytes: 1 << 28 });
+  readonly #scanner = new FrameScanner(this, {
+    streamedTypes: new Set(),
+    minStreamedBytes: 0,
+    maxAssembledBytes: 1 << 28,
+  });
   #received: ReceivedMessage[] = [];
   #wake: () => void = () => undefined;
 
@@ -75,7 +79,7 @@ export class WireClient implements FrameHandler {
       if (type === 'Z') return;
       if (type !== 'R') continue;
       const request = backend.readAuthentication(frame);
-      if (request.kind === 'sasl') this.send(frontend.saslInitialResponse(SCRAM_SHA_256, scram.first()));
+      if (request.kind === 'sasl') this.send(frontend.saslInitialResponse(SCRAM_SHA_256, scram.clientFirstMessage()));
       if (request.kind === 'saslContinue') this.send(frontend.saslResponse(scram.respond(request.data)));
       if (request.kind === 'saslFinal') scram.finish(request.data);
     }
@@ -86,7 +90,7 @@ export class WireClient implements FrameHandler {
     this.#wake();
   }
 
-  onPart(): void {
+  onFramePart(): void {
     throw new Error('nothing is streamed here');
   }
 
@@ -140,7 +144,7 @@ export class WireClient implements FrameHandler {
   }
 
   /** Sends a cancel request for this client, and resolves when the server has processed it. */
-  async cancel(key: BackendKey | null = this.key): Promise<void> {
+  async cancel(key: BackendCancelKey | null = this.key): Promise<void> {
     if (key === null) throw new Error('no key');
     const { socket } = await WireClient.raw(this.socket.remotePort!);
     socket.write(cancelRequest(key));
@@ -161,16 +165,16 @@ export class WireClient implements FrameHandler {
  */
 export function formatWireMessage({ type, frame }: ReceivedMessage): string {
   switch (type.charCodeAt(0)) {
-    case Backend.errorResponse:
-    case Backend.noticeResponse: {
+    case BackendMessageType.errorResponse:
+    case BackendMessageType.noticeResponse: {
       const { severity, code, message } = readErrorFields(frame);
       return `${type} ${severity} ${code} ${message}`;
     }
-    case Backend.parameterStatus: {
+    case BackendMessageType.parameterStatus: {
       const { name, value } = backend.readParameterStatus(frame);
       return `S ${name}=${value}`;
     }
-    case Backend.rowDescription:
+    case BackendMessageType.rowDescription:
       // Keep only the column count, because table OIDs differ when a table is created twice.
       return `T ${frame.readUInt16BE(5)}`;
     default:

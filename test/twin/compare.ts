@@ -1,7 +1,7 @@
 // Compares the protocol messages from the plain server with those from the router, after masking values that
 // legitimately differ, such as OIDs and process IDs.
 
-import { Backend, backend, HEADER_BYTES, MessageReader } from '@understudy/wire';
+import { BackendMessageType, backend, FRAME_HEADER_BYTES, MessageReader } from '@understudy/wire';
 
 /** OIDs from this value on are assigned as objects are created, so they differ between the two sides. */
 const FIRST_NORMAL_OID = 16_384;
@@ -38,9 +38,9 @@ interface NormalizedMessage {
 
 function normalizeMessage(frame: Buffer): NormalizedMessage {
   const type = String.fromCharCode(frame[0] as number);
-  const r = new MessageReader(frame, HEADER_BYTES, frame.length);
+  const r = new MessageReader(frame, FRAME_HEADER_BYTES, frame.length);
   switch (frame[0]) {
-    case Backend.rowDescription: {
+    case BackendMessageType.rowDescription: {
       const oids: number[] = [];
       const columns = Array.from({ length: r.int16() }, () => {
         const name = r.cstring();
@@ -51,18 +51,18 @@ function normalizeMessage(frame: Buffer): NormalizedMessage {
       });
       return { text: `${type} ${columns.join(' ')}`, oids };
     }
-    case Backend.parameterDescription: {
+    case BackendMessageType.parameterDescription: {
       const oids = Array.from({ length: r.int16() }, () => r.int32());
       return { text: `${type} ${oids.map(oid => (oid < FIRST_NORMAL_OID ? oid : 'own')).join(' ')}`, oids };
     }
-    case Backend.dataRow: {
+    case BackendMessageType.dataRow: {
       const values = backend
         .readDataRow(frame)
         .map(value => JSON.stringify(value?.replace(SNAPSHOT, 'a snapshot') ?? null));
       return { text: `${type} ${values.join(' ')}`, oids: [] };
     }
-    case Backend.errorResponse:
-    case Backend.noticeResponse: {
+    case BackendMessageType.errorResponse:
+    case BackendMessageType.noticeResponse: {
       const fields: string[] = [];
       for (let field = r.byte(); field !== 0; field = r.byte()) {
         const value = r.cstring();
@@ -72,15 +72,15 @@ function normalizeMessage(frame: Buffer): NormalizedMessage {
       }
       return { text: `${type} ${fields.join(' ')}`, oids: [] };
     }
-    case Backend.parameterStatus: {
+    case BackendMessageType.parameterStatus: {
       const { name, value } = backend.readParameterStatus(frame);
       return { text: `${type} ${name}=${value}`, oids: [] };
     }
-    case Backend.readyForQuery:
+    case BackendMessageType.readyForQuery:
       return { text: `${type} ${backend.readReadyForQuery(frame)}`, oids: [] };
     default:
       return {
-        text: `${type} ${frame.toString('utf8', HEADER_BYTES).replaceAll('\0', ' ').trimEnd()}`.trimEnd(),
+        text: `${type} ${frame.toString('utf8', FRAME_HEADER_BYTES).replaceAll('\0', ' ').trimEnd()}`.trimEnd(),
         oids: [],
       };
   }
@@ -138,7 +138,7 @@ export class ResponseComparator {
 
 /** Excludes DEBUG notices, which describe the backend's caches and so depend on its earlier clients. */
 const isComparable = (frame: Buffer): boolean =>
-  frame[0] !== Backend.noticeResponse || !/\0V(?:DEBUG\d?)\0/.test(frame.toString('latin1'));
+  frame[0] !== BackendMessageType.noticeResponse || !/\0V(?:DEBUG\d?)\0/.test(frame.toString('latin1'));
 
 /**
  * Sorts consecutive DataRow messages, since a query without ORDER BY guarantees no order. Consecutive ParameterStatus
@@ -146,7 +146,7 @@ const isComparable = (frame: Buffer): boolean =>
  */
 function sortUnorderedRuns(frames: readonly Buffer[]): readonly Buffer[] {
   const isAlike = (a: Buffer | undefined, b: Buffer | undefined): boolean =>
-    (a?.[0] === Backend.dataRow || a?.[0] === Backend.parameterStatus) && a[0] === b?.[0];
+    (a?.[0] === BackendMessageType.dataRow || a?.[0] === BackendMessageType.parameterStatus) && a[0] === b?.[0];
   if (!frames.some((frame, i) => isAlike(frame, frames[i + 1]))) return frames;
   const ordered: Buffer[] = [];
   for (let i = 0; i < frames.length; ) {

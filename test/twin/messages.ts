@@ -1,6 +1,6 @@
 // Encodes the messages of a scenario in PostgreSQL's wire protocol.
 
-import { Frontend, frontend, MessageWriter } from '@understudy/wire';
+import { FrontendMessageType, frontend, MessageWriter } from '@understudy/wire';
 import { fillPlaceholders, type Message, type Placeholders } from './scenario.ts';
 
 /** Returns the bytes of a message, with its placeholders replaced. */
@@ -25,11 +25,11 @@ export function encodeMessage(message: Message, names: Placeholders): Buffer {
     case 'E':
       return frontend.execute(message.portal, message.maxRows);
     case 'd':
-      return new MessageWriter().raw(Buffer.from(text(message.text))).frame(Frontend.copyData);
+      return new MessageWriter().raw(Buffer.from(text(message.text))).frame(FrontendMessageType.copyData);
     case 'f':
       return frontend.copyFail(message.text);
     case 'c':
-      return new MessageWriter().frame(Frontend.copyDone);
+      return new MessageWriter().frame(FrontendMessageType.copyDone);
     case 'H':
       return frontend.FLUSH;
     case 'S':
@@ -47,7 +47,7 @@ function bind(portal: string, statement: string, values: readonly (string | null
     if (value === null) w.int32(-1);
     else w.int32(Buffer.byteLength(value)).raw(Buffer.from(value));
   }
-  return (binary ? w.int16(1).int16(1) : w.int16(0)).frame(Frontend.bind);
+  return (binary ? w.int16(1).int16(1) : w.int16(0)).frame(FrontendMessageType.bind);
 }
 
 /** Returns the number of ReadyForQuery messages that these messages produce. */

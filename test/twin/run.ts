@@ -1,7 +1,7 @@
 // Runs one scenario on both sides of the differential test and compares the responses after each step.
 
 import { setTimeout as pause } from 'node:timers/promises';
-import { Backend, backend, frontend } from '@understudy/wire';
+import { BackendMessageType, backend, frontend } from '@understudy/wire';
 import { formatMessages, ResponseComparator } from './compare.ts';
 import { findAllowedDifference, findAllowedDifferences } from './may-differ.ts';
 import { countExpectedReady, encodeMessage } from './messages.ts';
@@ -289,7 +289,7 @@ export class TwinRun {
 }
 
 function firstValue(frames: readonly Buffer[]): string | null {
-  const row = frames.find(frame => frame[0] === Backend.dataRow);
+  const row = frames.find(frame => frame[0] === BackendMessageType.dataRow);
   return row === undefined ? null : (backend.readDataRow(row)[0] ?? null);
 }
 

@@ -172,17 +172,18 @@ export class TwinServers {
   async #startPlain(): Promise<void> {
     const account = await chooseAccount();
     const provider = await embeddedProvider({ account, copyDirectory: '/var/lib/understudy/bin' });
-    const operator = Object.fromEntries(Object.entries(POSTGRES).map(([name, value]) => [name, String(value)]));
+    const operatorSettings = Object.fromEntries(Object.entries(POSTGRES).map(([name, value]) => [name, String(value)]));
     const spec: ServerSpec = {
       provider,
       account,
       paths: memberPaths(join(this.#directory, 'plain')),
-      settings: { ...DEFAULT_SETTINGS, port: this.#ports.plain, operator },
+      settings: { ...DEFAULT_SETTINGS, port: this.#ports.plain, operatorSettings },
       credentials: { superuser: PASSWORD, superuserRole: 'postgres', replication: PASSWORD, router: PASSWORD },
     };
     if (!existsSync(join(spec.paths.dataDirectory, 'PG_VERSION'))) await initializeDataDirectory(spec);
     this.#plain = new PostgresServer(spec, () => undefined);
-    if (!(await this.#plain.adopt())) await this.#plain.start({ role: 'primary', synchronousNames: { kind: 'none' } });
+    if (!(await this.#plain.attachIfRunning()))
+      await this.#plain.start({ role: 'primary', synchronousNames: { kind: 'none' } });
     await this.#plain.waitUntilReady(30_000);
   }
 

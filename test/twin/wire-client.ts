@@ -3,7 +3,7 @@
 import { once } from 'node:events';
 import { connect, type Socket } from 'node:net';
 import {
-  Backend,
+  BackendMessageType,
   backend,
   type FrameHandler,
   FrameScanner,
@@ -27,8 +27,8 @@ const RESPONSE_TIMEOUT_MS = 10_000;
 export class WireClient implements FrameHandler {
   readonly #socket: Socket;
   readonly #scanner: FrameScanner = new FrameScanner(this, {
-    streamed: new Set(),
-    streamedFromBytes: 0,
+    streamedTypes: new Set(),
+    minStreamedBytes: 0,
     maxAssembledBytes: 1 << 28,
   });
   #frames: Buffer[] = [];
@@ -69,32 +69,33 @@ export class WireClient implements FrameHandler {
     for (;;) {
       const frames = await peer.#until('login');
       for (const frame of frames) {
-        if (frame[0] !== Backend.authentication) {
-          if (frame[0] !== Backend.backendKeyData) received.push(frame);
+        if (frame[0] !== BackendMessageType.authentication) {
+          if (frame[0] !== BackendMessageType.backendKeyData) received.push(frame);
           continue;
         }
         const request = backend.readAuthentication(frame);
-        if (request.kind === 'sasl') socket.write(frontend.saslInitialResponse(SCRAM_SHA_256, scram.first()));
+        if (request.kind === 'sasl')
+          socket.write(frontend.saslInitialResponse(SCRAM_SHA_256, scram.clientFirstMessage()));
         if (request.kind === 'saslContinue') socket.write(frontend.saslResponse(scram.respond(request.data)));
       }
-      if (peer.closed || frames.at(-1)?.[0] === Backend.readyForQuery) return { peer, frames: received };
+      if (peer.closed || frames.at(-1)?.[0] === BackendMessageType.readyForQuery) return { peer, frames: received };
     }
   }
 
   onFrame(type: number, chunk: Buffer, start: number, end: number): void {
     const frame = chunk.subarray(start, end);
-    if (type === Backend.notificationResponse) {
+    if (type === BackendMessageType.notificationResponse) {
       this.#notifications.push(frame);
       return;
     }
-    if (type === Backend.backendKeyData) this.processId = backend.readBackendKeyData(frame).processId;
+    if (type === BackendMessageType.backendKeyData) this.processId = backend.readBackendKeyData(frame).processId;
     this.#frames.push(frame);
-    if (type === Backend.readyForQuery) this.#ready += 1;
-    if (type === Backend.copyInResponse) this.#copyInStarted = true;
+    if (type === BackendMessageType.readyForQuery) this.#ready += 1;
+    if (type === BackendMessageType.copyInResponse) this.#copyInStarted = true;
     if (this.#isDone(type)) this.#done();
   }
 
-  onPart(): void {
+  onFramePart(): void {
     throw new Error('nothing is streamed here');
   }
 
@@ -131,9 +132,9 @@ export class WireClient implements FrameHandler {
   #isDone(last: number): boolean {
     switch (this.#waitingFor) {
       case 'login':
-        return last === Backend.authentication
+        return last === BackendMessageType.authentication
           ? this.#frames.at(-1)!.readInt32BE(5) !== 0
-          : last === Backend.readyForQuery;
+          : last === BackendMessageType.readyForQuery;
       case 'data':
         return this.#copyInStarted || this.#ready > 0;
       default:

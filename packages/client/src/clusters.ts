@@ -10,12 +10,15 @@ export interface ClusterDefinition extends RoutingConfig {
    * Each entry is `host`, `host:port` or a connection string. Only the host and port of a connection string are used.
    */
   readonly servers: readonly string[];
-  /** `host:port` addresses of an Understudy cluster's HTTP API. If set, the client gets the topology from the API. That also lets the client find out whether a transaction committed when its server was lost during the COMMIT. */
+  /**
+   * `host:port` addresses of an Understudy cluster's HTTP API. If set, the client gets the topology from the API. That
+   * also lets the client find out whether a transaction committed when its server was lost during the COMMIT.
+   */
   readonly api?: readonly string[];
 }
 
 interface RegisteredCluster {
-  readonly names: ReadonlySet<string>;
+  readonly serverAddresses: ReadonlySet<string>;
   readonly config: ClusterDefinition;
 }
 
@@ -36,17 +39,20 @@ export function defineCluster(config: ClusterDefinition): void {
   registeredClusters.unshift(toRegisteredCluster(config));
 }
 
-/** Returns the definition of the cluster that contains the server at `address` (`host:port`), or null if there is none. */
-export function findClusterDefinition(name: string): ClusterDefinition | null {
-  const found = registeredClusters.find(({ names }) => names.has(name)) ?? fromEnvironment();
-  return found?.names.has(name) ? found.config : null;
+/**
+ * Returns the definition of the cluster that contains the server at `address` (`host:port`), or null if there is none.
+ */
+export function findClusterDefinition(address: string): ClusterDefinition | null {
+  const found =
+    registeredClusters.find(({ serverAddresses }) => serverAddresses.has(address)) ?? clusterFromEnvironment();
+  return found?.serverAddresses.has(address) ? found.config : null;
 }
 
-function fromEnvironment(): RegisteredCluster | null {
+function clusterFromEnvironment(): RegisteredCluster | null {
   const list = process.env['UNDERSTUDY_SERVERS'];
   return list ? toRegisteredCluster({ servers: list.split(',').map(text => text.trim()) }) : null;
 }
 
 function toRegisteredCluster(config: ClusterDefinition): RegisteredCluster {
-  return { config, names: new Set(config.servers.map(text => formatAddress(parseAddress(text)))) };
+  return { config, serverAddresses: new Set(config.servers.map(text => formatAddress(parseAddress(text)))) };
 }

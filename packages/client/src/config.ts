@@ -10,7 +10,7 @@ import {
   type ReadPolicy,
 } from '@understudy/core/routing';
 import type { ConsistencyLevelName } from '@understudy/core/sql';
-import type { ServerSource } from '@understudy/router';
+import type { ServerDiscoveryConfig } from '@understudy/router';
 import pg from 'pg';
 import { parse as parseConnectionString } from 'pg-connection-string';
 import { findClusterDefinition } from './clusters.ts';
@@ -19,10 +19,13 @@ import type { ApiTransport } from './topology/http.ts';
 
 /** Specifies how the topology is discovered. */
 export type TopologySourceConfig =
-  | ServerSource
+  | ServerDiscoveryConfig
   | { readonly kind: 'understudy'; readonly apis: readonly Address[]; readonly transport: ApiTransport };
 
-/** The complete configuration of an in-process router, with defaults applied. The routing fields are documented in `RoutingConfig`. */
+/**
+ * The complete configuration of an in-process router, with defaults applied. The routing fields are documented in
+ * `RoutingConfig`.
+ */
 export interface ResolvedClientConfig {
   readonly source: TopologySourceConfig;
   /** pg's connection options, without host and port. */
@@ -54,7 +57,10 @@ const ROUTING_KEYS: ReadonlySet<string> = new Set<keyof RoutingConfig>([
   'maxHeld',
   'functions',
 ]);
-/** Options that apply only to a pool. They are removed from the router's configuration, so that two pools that differ only in such options share a router. */
+/**
+ * Options that apply only to a pool. They are removed from the router's configuration, so that two pools that differ
+ * only in such options share a router.
+ */
 const POOL_KEYS: ReadonlySet<string> = new Set([
   'max',
   'min',
@@ -75,24 +81,24 @@ const DEFAULT_API_PORT = 8008;
 
 /** Resolves the options of a pool or client. Throws TypeError if they are invalid. */
 export function resolveClientConfig(config: PoolConfig): ResolvedClientConfig {
-  const { scheme, addresses, base } = parseConnectionOptions(config);
-  const [only] = addresses;
+  const { scheme, addresses, pgOptions } = parseConnectionOptions(config);
+  const [firstAddress] = addresses;
   const definition =
-    scheme === 'postgres' && addresses.length === 1 && only && !config.servers
-      ? findClusterDefinition(formatAddress(only))
+    scheme === 'postgres' && addresses.length === 1 && firstAddress && !config.servers
+      ? findClusterDefinition(formatAddress(firstAddress))
       : null;
   const option = <K extends keyof RoutingConfig>(key: K): RoutingConfig[K] | undefined =>
     config[key] ?? definition?.[key];
-  const extra = (option('servers') ?? []).map(text => parseAddress(text));
+  const extraServers = (option('servers') ?? []).map(text => parseAddress(text));
   return {
     source: definition?.api
       ? toTopologySource(
           'understudy',
           definition.api.map(text => parseAddress(text)),
-          base,
+          pgOptions,
         )
-      : toTopologySource(scheme, [...addresses, ...extra], base),
-    base,
+      : toTopologySource(scheme, [...addresses, ...extraServers], pgOptions),
+    base: pgOptions,
     consistency: option('consistency') ?? 'strong',
     strongSees: option('strongSees') ?? 'everybody',
     maxLagMs: option('maxLagMs') ?? 1_000,
@@ -115,17 +121,21 @@ export function firstConfiguredAddress(source: TopologySourceConfig): Address {
 }
 
 /** Returns plain pg options for connecting to one server. */
-export function pgConfigForServer(base: pg.ClientConfig, { host, port }: Address): pg.ClientConfig {
-  return { connectionTimeoutMillis: CONNECT_TIMEOUT_MS, ...base, host, port };
+export function pgConfigForServer(pgOptions: pg.ClientConfig, { host, port }: Address): pg.ClientConfig {
+  return { connectionTimeoutMillis: CONNECT_TIMEOUT_MS, ...pgOptions, host, port };
 }
 
-function toTopologySource(scheme: Scheme, addresses: readonly Address[], base: pg.ClientConfig): TopologySourceConfig {
+function toTopologySource(
+  scheme: Scheme,
+  addresses: readonly Address[],
+  pgOptions: pg.ClientConfig,
+): TopologySourceConfig {
   const unique = [...new Map(addresses.map(address => [formatAddress(address), address])).values()];
   switch (scheme) {
     case 'understudy':
       return { kind: 'understudy', apis: unique, transport: { kind: 'http' } };
     case 'understudy+https':
-      return { kind: 'understudy', apis: unique, transport: { kind: 'https', ca: extractCaCertificates(base) } };
+      return { kind: 'understudy', apis: unique, transport: { kind: 'https', ca: extractCaCertificates(pgOptions) } };
     case 'patroni':
       return { kind: 'patroni', apis: unique };
     case 'postgres':
@@ -156,7 +166,7 @@ function isApiScheme(scheme: string): scheme is ApiScheme {
 interface ParsedConnection {
   readonly scheme: Scheme;
   readonly addresses: readonly Address[];
-  readonly base: pg.ClientConfig;
+  readonly pgOptions: pg.ClientConfig;
 }
 
 /**
@@ -164,28 +174,28 @@ interface ParsedConnection {
  * and `patroni://…`.
  */
 function parseConnectionOptions(config: PoolConfig): ParsedConnection {
-  const pgOptions = Object.fromEntries(
+  const options = Object.fromEntries(
     Object.entries(config).filter(([key]) => !ROUTING_KEYS.has(key) && !POOL_KEYS.has(key)),
   ) as pg.ClientConfig;
   // pg makes the password non-enumerable in a pool's options, so `Object.entries` above missed it.
-  if (config.password !== undefined) pgOptions.password = config.password;
-  const parts = CONNECTION_URL_PATTERN.exec(config.connectionString ?? '');
-  if (!parts?.[3]) return { scheme: 'postgres', ...parseSingleServer(pgOptions) };
-  const [, scheme = '', login, hosts, rest = ''] = parts;
+  if (config.password !== undefined) options.password = config.password;
+  const urlMatch = CONNECTION_URL_PATTERN.exec(config.connectionString ?? '');
+  if (!urlMatch?.[3]) return { scheme: 'postgres', ...parseSingleServer(options) };
+  const [, scheme = '', credentials, hosts, rest = ''] = urlMatch;
   const isApi = isApiScheme(scheme);
   const addresses = hosts.split(',').map(text => parseAddress(text, isApi ? DEFAULT_API_PORT : DEFAULT_PORT));
-  const { connectionString: _text, ...others } = pgOptions;
-  const single = `postgres://${login === undefined ? '' : `${login}@`}server${rest}`;
-  const { host: _host, port: _port, ...parsed } = parseConnectionString(single) as unknown as pg.ClientConfig;
-  return { scheme: isApi ? scheme : 'postgres', addresses, base: { ...others, ...parsed } };
+  const { connectionString: _text, ...otherOptions } = options;
+  const singleHostUrl = `postgres://${credentials === undefined ? '' : `${credentials}@`}server${rest}`;
+  const { host: _host, port: _port, ...parsed } = parseConnectionString(singleHostUrl) as unknown as pg.ClientConfig;
+  return { scheme: isApi ? scheme : 'postgres', addresses, pgOptions: { ...otherOptions, ...parsed } };
 }
 
 /** Resolves host and port the way pg does: from the options, then the environment, then pg's defaults. */
-function parseSingleServer(pgOptions: pg.ClientConfig): Omit<ParsedConnection, 'scheme'> {
-  const { host, port } = new pg.Client(pgOptions);
-  const { connectionString, host: _host, port: _port, ...base } = pgOptions;
+function parseSingleServer(options: pg.ClientConfig): Omit<ParsedConnection, 'scheme'> {
+  const { host, port } = new pg.Client(options);
+  const { connectionString, host: _host, port: _port, ...pgOptions } = options;
   const parsed =
     connectionString === undefined ? {} : (parseConnectionString(connectionString) as unknown as pg.ClientConfig);
   const { host: _h, port: _p, ...rest } = parsed;
-  return { addresses: [{ host, port }], base: { ...base, ...rest } };
+  return { addresses: [{ host, port }], pgOptions: { ...pgOptions, ...rest } };
 }

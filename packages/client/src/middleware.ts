@@ -37,15 +37,16 @@ function resolveTokenOptions({
 
 /** Returns the request's token, or null. The header takes precedence over the cookie. */
 function readRequestToken(
-  header: (name: string) => string | null | undefined,
+  getHeader: (name: string) => string | null | undefined,
   transport: TokenTransport,
 ): string | null {
-  const headerValue = header(transport.header);
+  const headerValue = getHeader(transport.header);
   if (headerValue) return headerValue;
   if (transport.cookie === null) return null;
-  for (const part of (header('cookie') ?? '').split(';')) {
-    const at = part.indexOf('=');
-    if (at > 0 && part.slice(0, at).trim() === transport.cookie) return tryDecode(part.slice(at + 1).trim());
+  for (const part of (getHeader('cookie') ?? '').split(';')) {
+    const equalsIndex = part.indexOf('=');
+    if (equalsIndex > 0 && part.slice(0, equalsIndex).trim() === transport.cookie)
+      return tryDecode(part.slice(equalsIndex + 1).trim());
   }
   return null;
 }
@@ -103,9 +104,9 @@ function setTokenOnWriteHead(response: NodeResponse, session: Session, transport
     if (token !== null && !response.headersSent) {
       response.setHeader(transport.header, token);
       if (transport.cookie !== null) {
-        const before = response.getHeader('set-cookie') ?? [];
-        const others = (Array.isArray(before) ? before : [before]).map(String);
-        response.setHeader('set-cookie', [...others, formatCookie(token, transport)]);
+        const existingCookies = response.getHeader('set-cookie') ?? [];
+        const otherCookies = (Array.isArray(existingCookies) ? existingCookies : [existingCookies]).map(String);
+        response.setHeader('set-cookie', [...otherCookies, formatCookie(token, transport)]);
       }
     }
     return Reflect.apply(writeHead, response, args);

@@ -37,9 +37,15 @@ export interface RoutingConfig {
   readonly readsOnPrimary?: 'never' | 'fallback';
   /** How long a statement waits for a server during a failover before it fails with 57P03. Default 30000. */
   readonly holdTimeoutMs?: number;
-  /** Whether to use lanes: shared connections on which fast reads from many callers are multiplexed (at most two per server, in addition to `max`). Default true. */
+  /**
+   * Whether to use lanes: shared connections on which fast reads from many callers are multiplexed (at most two per
+   * server, in addition to `max`). Default true.
+   */
   readonly lanes?: boolean;
-  /** Maximum number of statements that may wait for a server at the same time, for example during a failover. Default 10000. */
+  /**
+   * Maximum number of statements that may wait for a server at the same time, for example during a failover. Default
+   * 10000.
+   */
   readonly maxHeld?: number;
   /**
    * Routing overrides for functions, given as `name` or `schema.name`. `allow` lists volatile functions that are safe

@@ -4,7 +4,7 @@ import pg from 'pg';
 import { explainRoute } from './driver/explain.ts';
 import { getRouteCounts } from './driver/route-events.ts';
 import { RoutedClient } from './driver/routed-client.ts';
-import { closeRouter, retainRouter } from './driver/router-registry.ts';
+import { releaseAndCloseSharedRouter, retainSharedRouter } from './driver/router-registry.ts';
 import type { SharedRouter } from './driver/shared-router.ts';
 import type { PoolConfig } from './options.ts';
 import type { Explanation, RouteCounts, RouteInfo } from './route.ts';
@@ -29,7 +29,7 @@ export class Pool extends pg.Pool {
   constructor(config: PoolConfig = {}) {
     super(config);
     (this as unknown as { Client: unknown }).Client = RoutedClient;
-    this.#router = retainRouter(this.options as PoolConfig);
+    this.#router = retainSharedRouter(this.options as PoolConfig);
     this.on('connect', client => {
       client.on('route' as never, ((info: RouteInfo) => this.#emitRoute(info)) as never);
     });
@@ -73,7 +73,7 @@ export class Pool extends pg.Pool {
   override end(): Promise<void>;
   override end(callback: (error?: Error) => void): void;
   override end(callback?: (error?: Error) => void): Promise<void> | undefined {
-    const ending = super.end().then(() => closeRouter(this.#router));
+    const ending = super.end().then(() => releaseAndCloseSharedRouter(this.#router));
     if (callback === undefined) return ending;
     ending.then(
       () => process.nextTick(callback),

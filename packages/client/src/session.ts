@@ -1,18 +1,23 @@
-// Application-level sessions, which provide read-your-writes and monotonic reads across requests and processes. A session tracks its floor (the minimum WAL position that its next read must see) and encodes it as a token, which the application passes from one request to the next.
+// Application-level sessions, which provide read-your-writes and monotonic reads across requests and processes. A
+// session tracks its floor (the minimum WAL position that its next read must see) and encodes it as a token, which the
+// application passes from one request to the next.
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 import {
-  applyTokenFloor,
-  formatToken,
-  newSessionCausality,
-  parseToken,
-  type SessionCausality,
+  applyConsistencyToken,
+  formatConsistencyToken,
+  newSessionConsistencyState,
+  parseConsistencyToken,
+  type SessionConsistencyState,
 } from '@understudy/core/routing';
 import type pg from 'pg';
 import type { SharedRouter } from './driver/shared-router.ts';
 
-/** How long `waitForPositions` waits for servers to report their WAL positions. After that, the token covers only the positions known so far. */
-const SETTLE_TIMEOUT_MS = 1_000;
+/**
+ * How long `waitForPositions` waits for servers to report their WAL positions. After that, the token covers only the
+ * positions known so far.
+ */
+const POSITION_WAIT_TIMEOUT_MS = 1_000;
 
 const sessionStorage = new AsyncLocalStorage<Session>();
 
@@ -35,9 +40,9 @@ interface SessionPool {
 export class Session {
   readonly #router: SharedRouter;
   readonly #pool: SessionPool;
-  readonly #causality: SessionCausality = newSessionCausality();
+  readonly #causality: SessionConsistencyState = newSessionConsistencyState();
   #initialToken: string | null;
-  #rejected: string | null = null;
+  #tokenRejectionReason: string | null = null;
 
   /** @internal: use `pool.session()`. */
   constructor(router: SharedRouter, pool: SessionPool, token: string | null | undefined) {
@@ -57,9 +62,12 @@ export class Session {
   readonly connect: pg.Pool['connect'] = ((...args: unknown[]): unknown =>
     this.run(() => Reflect.apply(this.#pool.connect, this.#pool, args))) as pg.Pool['connect'];
 
-  /** Calls `callback` so that every statement issued in it, including from nested asynchronous calls, belongs to this session. Returns the result of `callback`. */
-  run<T>(use: () => T): T {
-    return sessionStorage.run(this, use);
+  /**
+   * Calls `callback` so that every statement issued in it, including from nested asynchronous calls, belongs to this
+   * session. Returns the result of `callback`.
+   */
+  run<T>(callback: () => T): T {
+    return sessionStorage.run(this, callback);
   }
 
   /**
@@ -69,19 +77,19 @@ export class Session {
    */
   get token(): string | null {
     this.#applyInitialToken();
-    const { freshness } = this.#router.current?.context ?? {};
+    const { freshness } = this.#router.startedRouter?.context ?? {};
     // Updates the session's floor with the positions that the servers have reported.
     freshness?.sessionFloor(this.#causality);
     const { floor } = this.#causality;
     if (!freshness?.systemIdentifier || floor.lsn === 0n) return this.#initialToken;
-    return formatToken({ systemIdentifier: freshness.systemIdentifier, floor });
+    return formatConsistencyToken({ systemIdentifier: freshness.systemIdentifier, floor });
   }
 
   /**
    * Like {@link Session.token}, but first waits until the positions of all the session's reads and writes are known.
    */
   async settledToken(): Promise<string | null> {
-    await this.settle();
+    await this.waitForPositions();
     return this.token;
   }
 
@@ -91,27 +99,30 @@ export class Session {
    */
   get rejected(): string | null {
     this.#applyInitialToken();
-    return this.#rejected;
+    return this.#tokenRejectionReason;
   }
 
   /** @internal Waits until the WAL positions of all the session's reads and writes are known, or until a timeout. */
-  async settle(): Promise<void> {
+  async waitForPositions(): Promise<void> {
     this.#applyInitialToken();
-    await this.#router.current?.context.freshness.resolveSessionFloor(this.#causality, SETTLE_TIMEOUT_MS);
+    await this.#router.startedRouter?.context.freshness.resolveSessionFloor(this.#causality, POSITION_WAIT_TIMEOUT_MS);
   }
 
-  /** @internal Returns the record of what the session has read and written. First applies the initial token, if the cluster's system identifier is known. */
-  begin(): SessionCausality {
+  /**
+   * @internal Returns the record of what the session has read and written. First applies the initial token, if the
+   *   cluster's system identifier is known.
+   */
+  getCausality(): SessionConsistencyState {
     this.#applyInitialToken();
     return this.#causality;
   }
 
   #applyInitialToken(): void {
-    const { freshness, watch } = this.#router.current?.context ?? {};
-    if (this.#initialToken === null || !watch || !freshness?.systemIdentifier) return;
-    const parsed = parseToken(this.#initialToken, freshness.systemIdentifier);
-    if (parsed.ok) applyTokenFloor(this.#causality, parsed.floor, watch.topology);
-    else this.#rejected = parsed.message;
+    const { freshness, topologyTracker } = this.#router.startedRouter?.context ?? {};
+    if (this.#initialToken === null || !topologyTracker || !freshness?.systemIdentifier) return;
+    const parsed = parseConsistencyToken(this.#initialToken, freshness.systemIdentifier);
+    if (parsed.ok) applyConsistencyToken(this.#causality, parsed.floor, topologyTracker.topology);
+    else this.#tokenRejectionReason = parsed.message;
     this.#initialToken = null;
   }
 }
@@ -133,6 +144,6 @@ export function currentSession(): Session | null {
  * // This write does not advance the current session's token.
  * await outsideSessions(() => pool.query('INSERT INTO page_views DEFAULT VALUES'));
  */
-export function outsideSessions<T>(use: () => T): T {
-  return sessionStorage.exit(use);
+export function outsideSessions<T>(callback: () => T): T {
+  return sessionStorage.exit(callback);
 }

@@ -34,7 +34,7 @@ export interface FakeMember {
  */
 export class FakeCluster implements ClusterFacade {
   readonly token = 'dev';
-  readonly newMembers = 'here';
+  readonly newMemberLocation = 'here';
   readonly members = new Map<MemberId, FakeMember>();
   term = 3;
   primary: MemberId | null = 'n1';
@@ -107,7 +107,7 @@ export class FakeCluster implements ClusterFacade {
     );
   }
 
-  restartSteps(): readonly [] {
+  planRestart(): readonly [] {
     return [];
   }
 

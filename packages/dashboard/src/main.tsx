@@ -4,7 +4,7 @@ import { effect } from '@preact/signals';
 import { render } from 'preact';
 import { loadToken, takeTokenFromUrl } from './api/token.ts';
 import { startLiveUpdates } from './state/feed.ts';
-import { status, token } from './state/store.ts';
+import { apiToken, clusterStatus } from './state/store.ts';
 import './style/tokens.css';
 import './style/page.css';
 import './style/topology.css';
@@ -13,18 +13,18 @@ import './style/dialogs.css';
 import './style/tour.css';
 import { App } from './view/app.tsx';
 
-const VERDICT_MARKS = { healthy: '●', degraded: '▲', 'no-primary': '✖' } as const;
+const HEALTH_SYMBOLS = { healthy: '●', degraded: '▲', 'no-primary': '✖' } as const;
 
-token.value = takeTokenFromUrl() ?? loadToken();
+apiToken.value = takeTokenFromUrl() ?? loadToken();
 window.addEventListener('hashchange', () => {
-  token.value = takeTokenFromUrl() ?? token.value;
+  apiToken.value = takeTokenFromUrl() ?? apiToken.value;
 });
 
 /** Shows the cluster's health in the tab's title, which is visible even when the page is not. */
 effect(() => {
-  const cluster = status.value;
+  const cluster = clusterStatus.value;
   document.title = cluster
-    ? `${VERDICT_MARKS[cluster.verdict]} ${cluster.cluster}: ${cluster.verdict} · Understudy`
+    ? `${HEALTH_SYMBOLS[cluster.verdict]} ${cluster.cluster}: ${cluster.verdict} · Understudy`
     : 'Understudy';
 });
 

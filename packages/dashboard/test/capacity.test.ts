@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest';
-import type { LoadResponse, MemberLoad } from '../../server/src/api/types.ts';
+import type { MemberResourceUsage, ResourceUsageResponse } from '../../server/src/api/types.ts';
 import { summarizeResources } from '../src/model/capacity.ts';
 
-const member = (id: string, change: Partial<MemberLoad> = {}): MemberLoad => ({
+const member = (id: string, change: Partial<MemberResourceUsage> = {}): MemberResourceUsage => ({
   id,
   databaseBytes: 1024 ** 2,
   walBytes: 1024 ** 2,
@@ -14,8 +14,8 @@ const member = (id: string, change: Partial<MemberLoad> = {}): MemberLoad => ({
   ...change,
 });
 
-function textOf(name: string, change: Partial<LoadResponse>): string | undefined {
-  const load: LoadResponse = {
+function textOf(name: string, change: Partial<ResourceUsageResponse>): string | undefined {
+  const load: ResourceUsageResponse = {
     warnings: [],
     disk: null,
     members: [member('n1')],

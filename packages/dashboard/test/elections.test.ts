@@ -52,7 +52,7 @@ describe('buildElections', () => {
       { name: 'switch', ms: 10 },
     ]);
     expect(electionDurationMs(election!)).toBe(290);
-    expect([election?.reason, election?.choice]).toEqual(["n1's PostgreSQL has exited.", 'n3 holds the most.']);
+    expect([election?.reason, election?.winnerReason]).toEqual(["n1's PostgreSQL has exited.", 'n3 holds the most.']);
   });
 
   it('shows the completed phases of an election in progress', () => {
@@ -165,6 +165,6 @@ describe('buildElections', () => {
       [...makeEvents(FAILOVER), { ...last!, ...interruption, id: last!.id + 1 }],
       [record(3, 'n1')],
     );
-    expect(election?.interrupted).toEqual([interruption.message]);
+    expect(election?.interruptedWork).toEqual([interruption.message]);
   });
 });

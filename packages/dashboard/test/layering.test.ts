@@ -17,7 +17,7 @@ const imports = readdirSync(SOURCES, { recursive: true, encoding: 'utf8' })
   );
 
 /** The only view that imports values from core: the glossary texts, which are shared with the rest of the project. */
-const GLOSSARY_VIEW = 'view/explained.tsx';
+const GLOSSARY_VIEW = 'view/glossary-tooltip.tsx';
 
 describe('the page', () => {
   it('imports only API types, cluster types and the glossary from other packages', () => {

@@ -1,14 +1,14 @@
 import type { ArchiveStatus } from '@understudy/core/archive';
 import { describe, expect, it } from 'vitest';
 import type { MemberStatus } from '../../server/src/api/types.ts';
-import { toApiRequest, toPlanPath } from '../src/api/operation.ts';
+import { toApiRequest, toDryRunPath } from '../src/api/operation.ts';
 import { SseParser } from '../src/api/sse.ts';
 import { summarizeArchive } from '../src/model/archive.ts';
 import { appendEvents, EVENTS_MAX, filterEvents } from '../src/model/events.ts';
 import { formatBytes, formatDuration, formatList, formatPercent, formatRate } from '../src/model/format.ts';
 import { computeStageLags, findSlowestStage, isLagging, parseOptionalLsn } from '../src/model/lag.ts';
-import { buildNotices } from '../src/model/notices.ts';
-import { buildPreview } from '../src/model/preview.ts';
+import { buildHealthNotices } from '../src/model/notices.ts';
+import { buildOperationPreview } from '../src/model/preview.ts';
 import { describeReplicaConfig, findUpstream } from '../src/model/replica-config.ts';
 import { makeEvents, makeMember, makeStatus } from './fixtures.ts';
 
@@ -67,20 +67,20 @@ describe('the archive', () => {
 
   it('shows the recovery window and whether it was verified', () => {
     expect(summarizeArchive(archive, 7_260_000)).toMatchObject({
-      fact: 'any moment of 2 h 0 min',
-      aside: expect.stringMatching(/; not proven yet$/) as string,
+      recoveryWindow: 'any moment of 2 h 0 min',
+      note: expect.stringMatching(/; not proven yet$/) as string,
     });
-    expect(summarizeArchive({ ...archive, provenAtMs: 7_200_000 }, 7_260_000).aside).toMatch(/; proven 1 min 0 s ago$/);
-    expect(summarizeArchive({ ...archive, oldestAtMs: null }, 0).fact).toBe('not yet');
+    expect(summarizeArchive({ ...archive, provenAtMs: 7_200_000 }, 7_260_000).note).toMatch(/; proven 1 min 0 s ago$/);
+    expect(summarizeArchive({ ...archive, oldestAtMs: null }, 0).recoveryWindow).toBe('not yet');
   });
 
   it('produces a notice when it fails', () => {
-    const failing = buildNotices(
+    const failing = buildHealthNotices(
       makeStatus({ archive: { ...archive, state: 'failing', why: 'the disk is full' } }),
       LIVE,
     );
     expect(failing[0]).toMatchObject({
-      tone: 'warning',
+      severity: 'warning',
       title: 'The archive fails',
       text: expect.stringContaining('the disk is full') as string,
     });
@@ -172,8 +172,8 @@ describe('a delayed or cascading replica', () => {
 
 describe('notices', () => {
   it('show the status summary for a healthy cluster', () => {
-    expect(buildNotices(makeStatus(), LIVE)).toEqual([
-      { tone: 'good', title: 'Healthy', text: 'n1 is the primary of term 3 with 2 replicas.' },
+    expect(buildHealthNotices(makeStatus(), LIVE)).toEqual([
+      { severity: 'good', title: 'Healthy', text: 'n1 is the primary of term 3 with 2 replicas.' },
     ]);
   });
 
@@ -184,8 +184,8 @@ describe('notices', () => {
       durability: { mode: 'quorum', acks: 0, cohort: [], protected: false },
       alarms: [{ member: 'n3', code: 'foreign-data', message: 'n3 holds data of another cluster.' }],
     });
-    const lost = { kind: 'lost', sinceMs: 0, why: 'no connection' } as const;
-    expect(buildNotices(status, lost).map(notice => [notice.tone, notice.title])).toEqual([
+    const lost = { kind: 'lost', sinceMs: 0, reason: 'no connection' } as const;
+    expect(buildHealthNotices(status, lost).map(notice => [notice.severity, notice.title])).toEqual([
       ['danger', 'No contact'],
       ['danger', 'n3 needs a decision'],
       ['danger', 'Writes are not protected'],
@@ -200,8 +200,8 @@ describe('notices', () => {
       summary: 'No primary: an election is under way.',
       router: { ...makeStatus().router, held: 37 },
     });
-    expect(buildNotices(status, LIVE)[0]).toEqual({
-      tone: 'danger',
+    expect(buildHealthNotices(status, LIVE)[0]).toEqual({
+      severity: 'danger',
       title: 'No primary',
       text: 'An election is under way. 37 statements held until there is one.',
     });
@@ -212,13 +212,13 @@ describe('notices', () => {
       verdict: 'no-primary',
       summary: 'No primary: n1 was elected in term 3 and is waiting for its replicas.',
     });
-    expect(buildNotices(status, LIVE)[0].text).toBe('n1 was elected in term 3 and is waiting for its replicas.');
+    expect(buildHealthNotices(status, LIVE)[0].text).toBe('n1 was elected in term 3 and is waiting for its replicas.');
   });
 
   it('show async durability as a note, not a warning', () => {
     const durability = { mode: 'async', acks: 0, cohort: [], protected: false } as const;
-    expect(buildNotices(makeStatus({ durability }), LIVE)[0]).toMatchObject({
-      tone: 'note',
+    expect(buildHealthNotices(makeStatus({ durability }), LIVE)[0]).toMatchObject({
+      severity: 'note',
       title: 'Async durability',
     });
   });
@@ -226,9 +226,10 @@ describe('notices', () => {
   it('distinguish a single-member cluster from one that has lost its replicas', () => {
     const durability = { mode: 'quorum', acks: 0, cohort: [], protected: false } as const;
     expect(
-      buildNotices(makeStatus({ durability, members: [makeMember('n1', { role: 'primary' })] }), LIVE)[0].tone,
+      buildHealthNotices(makeStatus({ durability, members: [makeMember('n1', { role: 'primary' })] }), LIVE)[0]
+        .severity,
     ).toBe('warning');
-    expect(buildNotices(makeStatus({ durability }), LIVE)[0].tone).toBe('danger');
+    expect(buildHealthNotices(makeStatus({ durability }), LIVE)[0].severity).toBe('danger');
   });
 });
 
@@ -278,13 +279,13 @@ describe('operations', () => {
   });
 
   it('are previewed by the API where the outcome depends on the cluster', () => {
-    expect(toPlanPath({ kind: 'switchover', to: 'n2' })).toBe('plan?kind=switchover&member=n2');
-    expect(toPlanPath({ kind: 'pause' })).toBe('plan?kind=pause');
+    expect(toDryRunPath({ kind: 'switchover', to: 'n2' })).toBe('plan?kind=switchover&member=n2');
+    expect(toDryRunPath({ kind: 'pause' })).toBe('plan?kind=pause');
   });
 
   it('show the plan of the API, and why it would be refused', () => {
     const refusal = { code: 'cluster-paused', message: 'Paused.', action: 'Resume.', details: {} } as const;
-    const preview = buildPreview(
+    const preview = buildOperationPreview(
       { kind: 'switchover', to: 'n2' },
       { allowed: false, member: null, steps: [], refusal },
     );
@@ -296,7 +297,11 @@ describe('operations', () => {
   });
 
   it('have their labels before the plan has loaded', () => {
-    expect(buildPreview({ kind: 'pause' }, null)).toMatchObject({ tone: 'danger', steps: [], refusal: null });
+    expect(buildOperationPreview({ kind: 'pause' }, null)).toMatchObject({
+      buttonStyle: 'danger',
+      steps: [],
+      refusal: null,
+    });
   });
 });
 

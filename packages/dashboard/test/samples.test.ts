@@ -2,7 +2,7 @@ import { describe, expect, it } from 'vitest';
 import {
   appendSample,
   type ChartSample,
-  prependHistory,
+  prependPastSamples,
   SAMPLE_WINDOW_MS,
   SAMPLES_MAX,
   toChartColumns,
@@ -22,15 +22,20 @@ function taken(
 describe('rates', () => {
   it('are differences of the counters over the time between two polls', () => {
     const samples = taken([1000, routed({ n2: 100, n3: 50 }, 10)], [3000, routed({ n2: 300, n3: 90 }, 14)]);
-    expect(samples.at(-1)?.rates).toEqual({ writes: 2, reads: { n2: 100, n3: 20 }, readsTotal: 120, onReplicas: 1 });
+    expect(samples.at(-1)?.rates).toEqual({
+      writes: 2,
+      reads: { n2: 100, n3: 20 },
+      readsTotal: 120,
+      replicaReadFraction: 1,
+    });
   });
 
   it('include the share of replica reads while the primary stays the same', () => {
     const before = routed({ n1: 0, n2: 0 }, 0);
     const after = routed({ n1: 2, n2: 198 }, 0);
-    expect(taken([0, before], [2000, after]).at(-1)?.rates?.onReplicas).toBeCloseTo(0.99);
-    expect(taken([0, before], [2000, { ...after, primary: 'n2' }]).at(-1)?.rates?.onReplicas).toBeNull();
-    expect(taken([0, before], [2000, before]).at(-1)?.rates?.onReplicas).toBeNull();
+    expect(taken([0, before], [2000, after]).at(-1)?.rates?.replicaReadFraction).toBeCloseTo(0.99);
+    expect(taken([0, before], [2000, { ...after, primary: 'n2' }]).at(-1)?.rates?.replicaReadFraction).toBeNull();
+    expect(taken([0, before], [2000, before]).at(-1)?.rates?.replicaReadFraction).toBeNull();
   });
 
   it('are unknown after one poll, or after polls too close together', () => {
@@ -104,7 +109,7 @@ describe('samples from before the page was opened', () => {
 
   it('are prepended with their rates, without duplicating later samples', () => {
     const own = taken([4000, routed({}, 40)]);
-    const all = prependHistory(own, [past(1000, 10), past(3000, 30), past(4000, 40), past(5000, 50)]);
+    const all = prependPastSamples(own, [past(1000, 10), past(3000, 30), past(4000, 40), past(5000, 50)]);
     expect(all.map(({ atMs, rates }) => [atMs, rates?.writes ?? null])).toEqual([
       [1000, null],
       [3000, 10],

@@ -1,11 +1,11 @@
 import { describe, expect, it } from 'vitest';
 import {
-  computeLayout,
+  computeDiagramLayout,
+  computeReplicationArrow,
+  computeRouterArrow,
   type DiagramLayout,
   isCompactCard,
   type Rect,
-  statementArrow,
-  walArrow,
 } from '../src/model/topology.ts';
 
 const WIDTHS = [296, 328, 560, 700, 930, 1050, 1500] as const;
@@ -27,7 +27,7 @@ function startOf(path: string): readonly number[] {
 
 describe('computeLayout', () => {
   it.each(CASES)('fits everything into %d pixels without overlap for %d members', (width, count) => {
-    const layout = computeLayout(width, count);
+    const layout = computeDiagramLayout(width, count);
     expect(layout.cards).toHaveLength(count);
     for (const [i, rect] of rects(layout).entries()) {
       expect(rect.x).toBeGreaterThanOrEqual(0);
@@ -42,15 +42,15 @@ describe('computeLayout', () => {
   });
 
   it('puts members side by side if they fit, and stacks them otherwise', () => {
-    expect(computeLayout(1050, 3).kind).toBe('columns');
-    expect(computeLayout(1050, 5).kind).toBe('columns');
-    expect(computeLayout(1050, 8).kind).toBe('stack');
-    expect(computeLayout(328, 1).kind).toBe('stack');
+    expect(computeDiagramLayout(1050, 3).kind).toBe('columns');
+    expect(computeDiagramLayout(1050, 5).kind).toBe('columns');
+    expect(computeDiagramLayout(1050, 8).kind).toBe('stack');
+    expect(computeDiagramLayout(328, 1).kind).toBe('stack');
   });
 
   it('detects narrow cards', () => {
-    expect(computeLayout(1050, 3).cards.some(isCompactCard)).toBe(false);
-    expect(computeLayout(1050, 5).cards.every(isCompactCard)).toBe(true);
+    expect(computeDiagramLayout(1050, 3).cards.some(isCompactCard)).toBe(false);
+    expect(computeDiagramLayout(1050, 5).cards.every(isCompactCard)).toBe(true);
   });
 });
 
@@ -58,14 +58,14 @@ describe('arrows', () => {
   it.each(CASES)(
     'start at the router or the primary and have valid coordinates (%d pixels, %d members)',
     (width, count) => {
-      const layout = computeLayout(width, count);
+      const layout = computeDiagramLayout(width, count);
       const bottom = layout.router.y + layout.router.height;
       for (let i = 0; i < count; i += 1) {
-        const arrow = statementArrow(layout, i, i === 0 ? 'writes' : 'reads');
+        const arrow = computeRouterArrow(layout, i, i === 0 ? 'writes' : 'reads');
         expect(startOf(arrow.path)[1]).toBe(bottom);
         expect(arrow.path).not.toMatch(/NaN|Infinity|undefined/);
         if (i === 0) continue;
-        const wal = walArrow(layout, 0, i, 'common');
+        const wal = computeReplicationArrow(layout, 0, i, 'shared');
         expect(startOf(wal.path)[0]).toBeGreaterThanOrEqual(layout.cards[0]!.x);
         expect(startOf(wal.path)[0]).toBeLessThanOrEqual(layout.cards[0]!.x + layout.cards[0]!.width);
         expect(wal.path).not.toMatch(/NaN|Infinity|undefined/);
@@ -74,7 +74,9 @@ describe('arrows', () => {
   );
 
   it('can be drawn apart from the shared path', () => {
-    const layout = computeLayout(1050, 3);
-    expect(walArrow(layout, 0, 1, 'apart').path).not.toBe(walArrow(layout, 0, 1, 'common').path);
+    const layout = computeDiagramLayout(1050, 3);
+    expect(computeReplicationArrow(layout, 0, 1, 'separate').path).not.toBe(
+      computeReplicationArrow(layout, 0, 1, 'shared').path,
+    );
   });
 });

@@ -13,7 +13,7 @@ export class RouterFailure extends Error {
     this.fields = fields;
   }
 
-  frame(): Buffer {
+  toErrorResponse(): Buffer {
     return errorResponse(this.fields);
   }
 }
@@ -64,7 +64,10 @@ export const noPrimaryError = (reason: string): RouterFailure =>
     undefined,
     'Writes wait for a primary up to the hold timeout; try again.',
   );
-/** Rejects a write while the primary's disk is almost full, in the wording of PostgreSQL's own error. The remaining space is reserved for WAL, because a primary that cannot write WAL shuts down, and then reads fail too. */
+/**
+ * Rejects a write while the primary's disk is almost full, in the wording of PostgreSQL's own error. The remaining
+ * space is reserved for WAL, because a primary that cannot write WAL shuts down, and then reads fail too.
+ */
 export const diskFullError = (member: string): RouterFailure =>
   error(
     '53100',
@@ -72,15 +75,18 @@ export const diskFullError = (member: string): RouterFailure =>
     'Reads go on. So do DELETE, TRUNCATE, DROP and VACUUM.',
     'Free some space. Writes then continue automatically.',
   );
-/** Rejects a write in a standby cluster (a read-only cluster that replicates from another cluster at `source`). The write fails at once, because there is no primary to wait for. */
-export const standbyWriteError = (source: string): RouterFailure =>
+/**
+ * Rejects a write in a standby cluster (a read-only cluster that replicates from another cluster at `source`). The
+ * write fails at once, because there is no primary to wait for.
+ */
+export const standbyClusterWriteError = (source: string): RouterFailure =>
   error(
     '25006',
     `this is a standby cluster and takes no writes: its primary cluster is at ${source}`,
     'Only plain reads and READ ONLY transactions can run here.',
     `Connect to ${source}. If that cluster is lost, promote this one with \`understudy promote\`.`,
   );
-export const standbyConsistencyError = (source: string): RouterFailure =>
+export const standbyClusterConsistencyError = (source: string): RouterFailure =>
   error(
     '55000',
     `this standby cluster follows ${source} and cannot know its newest commits, so it has no reads at level strong or session`,
@@ -88,9 +94,9 @@ export const standbyConsistencyError = (source: string): RouterFailure =>
     "SET understudy.consistency = 'eventual' or 'bounded', or read from the primary cluster.",
   );
 /** Too many statements are waiting for a primary (`maxHeld`). */
-export const holdQueueFullError = (): RouterFailure =>
+export const tooManyWaitingForPrimaryError = (): RouterFailure =>
   error('53400', 'too many statements are already waiting for a primary');
-export const noServerError = (reason: string): RouterFailure =>
+export const noServerAvailableError = (reason: string): RouterFailure =>
   error('57P03', `no server can take this statement: ${reason}`);
 export const poolQueueFullError = (): RouterFailure =>
   error('53300', 'too many clients are already waiting for a server connection');
@@ -115,7 +121,7 @@ export const rolledBackError = (reason: string): RouterFailure =>
     'Roll back, then run the transaction again.',
   );
 /** A commit is in doubt. `reason` explains why its status cannot be determined. */
-export const outcomeUnknownError = (reason: string): RouterFailure =>
+export const commitOutcomeUnknownError = (reason: string): RouterFailure =>
   error(
     '08007',
     'the primary was lost before it confirmed: the outcome of the transaction is unknown',
@@ -123,7 +129,7 @@ export const outcomeUnknownError = (reason: string): RouterFailure =>
     'Check the data before you run it again.',
   );
 /** The commit is on the primary, but its wait for synchronous standbys was cancelled. */
-export const notReplicatedError = (): RouterFailure =>
+export const commitNotReplicatedError = (): RouterFailure =>
   error(
     '08007',
     'the wait for replicas was cancelled: the outcome of the transaction is unknown',
@@ -134,7 +140,7 @@ export const notReplicatedError = (): RouterFailure =>
  * The transaction could not continue on another server. Uses SQLSTATE 40001, on which drivers and frameworks retry the
  * whole transaction.
  */
-export const replayFailedError = (reason: string): RouterFailure =>
+export const transactionReplayFailedError = (reason: string): RouterFailure =>
   error(
     '40001',
     `the transaction could not continue on another server: ${reason}`,
@@ -162,7 +168,7 @@ export const readInterruptedError = (): RouterFailure =>
 export const inFailedTransactionError = (): RouterFailure =>
   error('25P02', 'current transaction is aborted, commands ignored until end of transaction block');
 /** A `SET` or `SHOW understudy.…` was sent in the same request as other statements. */
-export const mixedRouterCommandError = (): RouterFailure =>
+export const routerCommandNotAloneError = (): RouterFailure =>
   error(
     '0A000',
     'a statement about understudy.* must be sent on its own, not in one query string or pipeline group with other statements',

@@ -5,14 +5,14 @@ export { BackendConnection } from './backend/connection.ts';
 export { StatementRefused } from './backend/errors.ts';
 export { BackendLogin, LoginRefused } from './backend/login.ts';
 export { SettingsSet } from './backend/settings-set.ts';
-export { readNextChunk, type ServerAddress } from './backend/socket.ts';
-export { type ServerTls, startBackendTls } from './backend/tls.ts';
+export { readNextSocketChunk, type ServerAddress } from './backend/socket.ts';
+export { type BackendTlsCredentials, startBackendTls } from './backend/tls.ts';
 export { loadSqlParser } from './catalog/sql-parser.ts';
 export {
   authUnavailableError,
   invalidStartupParameterError,
   missingUserError,
-  noServerError,
+  noServerAvailableError,
   protocolViolationError,
   RouterFailure,
   roleConnectionLimitError,
@@ -26,23 +26,23 @@ export {
 export { SharedCommitCounter } from './freshness/shared-commit-counter.ts';
 export { type ClientSocket } from './frontend/client-stream.ts';
 export { type ClientActivity } from './frontend/client-timeouts.ts';
-export { type PeerMessage, type SessionContext } from './frontend/session-context.ts';
-export { type RouteListener } from './frontend/session-parts.ts';
+export { type RouteListener } from './frontend/session-components.ts';
+export { type RouterPeerMessage, type SessionContext } from './frontend/session-context.ts';
 export { encodeStartupError } from './frontend/session-startup.ts';
 export { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from './options.ts';
-export { connectAsRouter, tryEachPassword } from './pool/internal-connection.ts';
+export { connectAsRouterRole, tryEachPassword } from './pool/internal-connection.ts';
 export {
   LOGIN_PROFILE_COLUMNS,
   type LoginProfile,
   parseLoginProfile,
   UNKNOWN_LOGIN_PROFILE,
 } from './pool/login-profile.ts';
-export { type PoolReport } from './pool/pool-manager.ts';
+export { type PoolStatsRow } from './pool/pool-manager.ts';
 export { type ClientIdentity, type PoolUser, PoolUserRegistry } from './pool/pool-users.ts';
 export { addStatementText, type ClientRequest, createRequest } from './requests/client-request.ts';
-export { type LocalResult } from './requests/local-response.ts';
+export { type LocalStatementResult } from './requests/local-response.ts';
 export { Router } from './router.ts';
-export { decideRoute, describeDemand } from './session/route.ts';
+export { decideRoute, describeDestinationReason } from './session/route.ts';
 export { Session } from './session/session.ts';
 export {
   type LastRoute,
@@ -52,10 +52,10 @@ export {
 } from './state/router-settings.ts';
 export { SessionSettings } from './state/session-settings.ts';
 export { SessionState } from './state/session-state.ts';
-export { adjustForLogin, parseStartupSettings } from './state/startup-settings.ts';
+export { moveLoginSensitiveSettings, parseStartupSettings } from './state/startup-settings.ts';
 export { RouterCounters } from './stats/counters.ts';
-export { formatInterruptedCounts } from './stats/interrupted-work.ts';
+export { formatFailoverOutcomeCounts } from './stats/interrupted-work.ts';
 export { StatementSampler } from './stats/statement-sampler.ts';
 export { fetchPatroniMembers } from './topology/patroni-poller.ts';
-export { createPolledTopology, type ServerSource } from './topology/polled-topology.ts';
-export { type ManagedTopologySource, type RouterEvent, type TopologySource } from './topology/source.ts';
+export { createPolledTopology, type ServerDiscoveryConfig } from './topology/polled-topology.ts';
+export { type ProxyTopologySource, type RouterEvent, type TopologySource } from './topology/source.ts';

@@ -1,9 +1,9 @@
 // The router's configuration and its defaults, shared by the proxy and the in-process client.
 
 import type { ReadPolicy } from '@understudy/core/routing';
-import type { ConsistencyLevelName, ContinuityMode } from '@understudy/core/sql';
+import type { ConsistencyLevelName, TransactionRecoveryMode } from '@understudy/core/sql';
 import type { BackendConnector } from './backend/connect-options.ts';
-import type { ServerTls } from './backend/tls.ts';
+import type { BackendTlsCredentials } from './backend/tls.ts';
 
 /** Configuration of a router. Times are in milliseconds, sizes in bytes. */
 export interface RouterOptions {
@@ -18,19 +18,28 @@ export interface RouterOptions {
     readonly otherDatabases?: readonly string[];
   };
   /** TLS for backend connections. Null means unencrypted. */
-  readonly serverTls: ServerTls | null;
-  /** A custom way to open and authenticate backend connections. If null, the router logs in with SCRAM-SHA-256, using its own password or the SCRAM key that it obtained from the client's login. */
+  readonly serverTls: BackendTlsCredentials | null;
+  /**
+   * A custom way to open and authenticate backend connections. If null, the router logs in with SCRAM-SHA-256, using
+   * its own password or the SCRAM key that it obtained from the client's login.
+   */
   readonly connect: BackendConnector | null;
   readonly consistency: ConsistencyLevelName;
-  /** How far the router goes to carry a transaction over the loss of its server. The default for sessions that do not set `understudy.continuity`. */
-  readonly continuity: ContinuityMode;
+  /**
+   * How far the router goes to carry a transaction over the loss of its server. The default for sessions that do not
+   * set `understudy.continuity`.
+   */
+  readonly continuity: TransactionRecoveryMode;
   /** Maximum replica lag for `bounded` reads. */
   readonly maxLagMs: number;
   /** How long a read waits for a sufficiently fresh replica before it goes to the primary. */
   readonly freshWaitMs: number;
   /** Behaviour of a read when no replica is fresh enough; see `ReadPolicy`. */
   readonly onStale: ReadPolicy['onStale'];
-  /** Which commits a `strong` read must see: all of them (`everybody`), or only those made through `this-router`. The latter saves queries to the primary, but is correct only if all writes go through this router. */
+  /**
+   * Which commits a `strong` read must see: all of them (`everybody`), or only those made through `this-router`. The
+   * latter saves queries to the primary, but is correct only if all writes go through this router.
+   */
   readonly strongSees: 'everybody' | 'this-router';
   readonly readsOnPrimary: ReadPolicy['readsOnPrimary'];
   /** A replica that lags by more than this serves no reads at any consistency level. Null means no limit. */
@@ -45,7 +54,11 @@ export interface RouterOptions {
   /** Maximum number of statements waiting for a primary. */
   readonly maxHeld: number;
   readonly maxClients: number;
-  /** When a session returns its backend connection to the pool. `auto`: after each transaction, unless the session is pinned to the connection by state that cannot be moved, such as a temporary table. `transaction`: after each transaction, even if session state is lost. `session`: when the client disconnects. */
+  /**
+   * When a session returns its backend connection to the pool. `auto`: after each transaction, unless the session is
+   * pinned to the connection by state that cannot be moved, such as a temporary table. `transaction`: after each
+   * transaction, even if session state is lost. `session`: when the client disconnects.
+   */
   readonly poolMode: 'auto' | 'transaction' | 'session';
   /** Maximum number of connections to one server per user and database. */
   readonly poolSize: number;

@@ -1,6 +1,8 @@
-// The router's top-level object, used by both the proxy and the in-process client. It creates the components that sessions share, and forwards topology changes to them. These are the connection pools, the lanes (connections on which reads of many clients are multiplexed), the tracking of replica freshness, and the catalog caches.
+// The router's top-level object, used by both the proxy and the in-process client. It creates the components that
+// sessions share, and forwards topology changes to them. These are the connection pools, the lanes (connections on
+// which reads of many clients are multiplexed), the tracking of replica freshness, and the catalog caches.
 
-import { newSessionCausality } from '@understudy/core/routing';
+import { newSessionConsistencyState } from '@understudy/core/routing';
 import type { SqlParser } from '@understudy/core/sql';
 import type { ServerAddress } from './backend/socket.ts';
 import { DatabaseRegistry } from './catalog/database-registry.ts';
@@ -9,14 +11,14 @@ import type { SharedCommitCounter } from './freshness/shared-commit-counter.ts';
 import { ClientTimeouts } from './frontend/client-timeouts.ts';
 import { ParameterStatusCache } from './frontend/parameter-status.ts';
 import type { SessionContext } from './frontend/session-context.ts';
-import { LaneManager } from './lanes/lane-manager.ts';
+import { MultiplexedLaneManager } from './lanes/lane-manager.ts';
 import type { RouterOptions } from './options.ts';
 import { PoolManager } from './pool/pool-manager.ts';
 import { PoolUserRegistry } from './pool/pool-users.ts';
 import { LongReadMonitor } from './session/long-reads.ts';
 import { Session, type SessionOptions } from './session/session.ts';
 import type { RouterCounters } from './stats/counters.ts';
-import { InterruptedWorkReporter } from './stats/interrupted-work.ts';
+import { FailoverOutcomeReporter } from './stats/interrupted-work.ts';
 import type { StatementSampler } from './stats/statement-sampler.ts';
 import type { RouterEvent, TopologySource } from './topology/source.ts';
 import { TopologyTracker } from './topology/topology-tracker.ts';
@@ -31,85 +33,86 @@ export interface RouterDependencies {
    * Router.onOptions}.
    */
   readonly options: RouterOptions;
-  readonly source: TopologySource;
+  readonly topologySource: TopologySource;
   readonly parser: SqlParser;
   readonly onEvent: (event: RouterEvent) => void;
   /** Called after the router has applied a new topology. */
   readonly onTopology: () => void;
   readonly stats: RouterCounters;
   readonly statements: StatementSampler;
-  readonly commits: SharedCommitCounter;
+  readonly commitCounter: SharedCommitCounter;
   /** Sends messages to the other worker threads of the proxy. */
   readonly peers: SessionContext['peers'];
   /** Produces the results of `SHOW understudy.<table>`. */
-  readonly tables: SessionContext['tables'];
+  readonly tables: SessionContext['adminTables'];
 }
 
 /** Serves the sessions of authenticated clients, and routes each statement to the appropriate server. */
 export class Router {
   readonly context: SessionContext;
   /** Groups clients with equivalent logins, so that they share connection pools. */
-  readonly users: PoolUserRegistry;
-  readonly #longReads: LongReadMonitor;
-  readonly #timeouts: ClientTimeouts;
-  readonly #interrupted: InterruptedWorkReporter;
+  readonly poolUsers: PoolUserRegistry;
+  readonly #longReadMonitor: LongReadMonitor;
+  readonly #clientTimeouts: ClientTimeouts;
+  readonly #interruptedWorkReporter: FailoverOutcomeReporter;
   readonly #sessions = new Set<Session>();
   readonly #onTopology: () => void;
 
   constructor({
     options,
-    source,
+    topologySource,
     parser,
     onEvent,
     onTopology,
     stats,
     statements,
-    commits,
+    commitCounter,
     peers,
     tables,
   }: RouterDependencies) {
-    const freshness: FreshnessTracker = new FreshnessTracker(options, source.current(), commits, server =>
+    const freshness: FreshnessTracker = new FreshnessTracker(options, topologySource.current(), commitCounter, server =>
       pools.connectionsTo(server),
     );
-    source.onSourcePosition?.((lsn, atMs) => freshness.lag.sample(lsn, atMs));
-    this.#interrupted = new InterruptedWorkReporter(stats.retries, (term, counts) =>
+    topologySource.onUpstreamPosition?.((lsn, atMs) => freshness.lag.recordPrimaryLsn(lsn, atMs));
+    this.#interruptedWorkReporter = new FailoverOutcomeReporter(stats.retries, (term, counts) =>
       onEvent({ kind: 'interrupted', term, counts }),
     );
-    const watch = new TopologyTracker(
-      source,
+    const topologyTracker = new TopologyTracker(
+      topologySource,
       options,
       () => this.#applyTopology(),
       event => {
-        if (event.kind === 'switched') this.#interrupted.onPrimaryChange(event.term);
+        if (event.kind === 'switched') this.#interruptedWorkReporter.onPrimaryChange(event.term);
         onEvent(event);
       },
     );
     const pools = new PoolManager(options, (member, barrier) => freshness.waitUntilReplayed(member, barrier));
-    this.users = new PoolUserRegistry(() => {
-      // A login that was not seen before may be due to a change of the role on the primary. Treat it as a commit, so that a replica serves this login only after it has replayed that change.
-      freshness.noteCommit(newSessionCausality());
+    this.poolUsers = new PoolUserRegistry(() => {
+      // A login that was not seen before may be due to a change of the role on the primary. Treat it as a commit, so
+      // that a replica serves this login only after it has replayed that change.
+      freshness.recordCommit(newSessionConsistencyState());
       return freshness.createBarrier();
     });
     this.context = {
       options,
-      watch,
+      topologyTracker,
       freshness,
       stats,
-      statements,
+      statementSampler: statements,
       peers,
       onEvent,
-      databases: new DatabaseRegistry(options, parser, () => this.addresses),
+      databases: new DatabaseRegistry(options, parser, () => this.serverAddresses),
       pools,
-      lanes: new LaneManager(pools, options),
+      lanes: new MultiplexedLaneManager(pools, options),
       parameterStatusCache: new ParameterStatusCache(),
-      longReads: { protectFromDdl: () => this.#longReads.protectFromDdl() },
-      tables,
+      longReads: { protectReadsFromDdl: () => this.#longReadMonitor.protectReadsFromDdl() },
+      adminTables: tables,
     };
     this.#onTopology = onTopology;
-    this.#timeouts = new ClientTimeouts(options, () => this.#sessions);
-    this.#timeouts.start();
-    this.#longReads = new LongReadMonitor(this.context, () => this.#sessions);
-    this.#longReads.start();
+    this.#clientTimeouts = new ClientTimeouts(options, () => this.#sessions);
+    this.#clientTimeouts.start();
+    this.#longReadMonitor = new LongReadMonitor(this.context, () => this.#sessions);
+    this.#longReadMonitor.start();
   }
 
   /** Starts polling the servers' WAL positions. Resolves when all have responded, or after a short timeout. */
@@ -119,8 +122,8 @@ export class Router {
   }
 
   /** Addresses of all servers, the primary first. */
-  get addresses(): readonly ServerAddress[] {
-    const { primary, replicas } = this.context.watch.topology;
+  get serverAddresses(): readonly ServerAddress[] {
+    const { primary, replicas } = this.context.topologyTracker.topology;
     return primary.kind === 'absent' ? replicas : [primary.server, ...replicas];
   }
 
@@ -141,7 +144,7 @@ export class Router {
   /** Applies options that were changed in place. */
   onOptions(): void {
     const { freshness, databases, pools } = this.context;
-    this.#timeouts.start();
+    this.#clientTimeouts.start();
     freshness.onOptions();
     databases.onOptions();
     pools.onOptions();
@@ -149,11 +152,11 @@ export class Router {
 
   /** Closes all connections to the servers. The caller must end the sessions first. */
   stop(): void {
-    const { watch, freshness, databases, lanes, pools } = this.context;
-    this.#timeouts.stop();
-    this.#interrupted.stop();
-    this.#longReads.stop();
-    watch.stop();
+    const { topologyTracker, freshness, databases, lanes, pools } = this.context;
+    this.#clientTimeouts.stop();
+    this.#interruptedWorkReporter.stop();
+    this.#longReadMonitor.stop();
+    topologyTracker.stop();
     freshness.stop();
     databases.stop();
     lanes.stop();
@@ -161,11 +164,11 @@ export class Router {
   }
 
   #applyTopology(): void {
-    const { watch, freshness, pools, lanes, databases } = this.context;
+    const { topologyTracker, freshness, pools, lanes, databases } = this.context;
     databases.onTopology();
-    freshness.onTopology(watch.topology);
-    pools.onTopology(watch.topology);
-    lanes.onTopology(watch.topology);
+    freshness.onTopology(topologyTracker.topology);
+    pools.onTopology(topologyTracker.topology);
+    lanes.onTopology(topologyTracker.topology);
     for (const session of this.#sessions) session.onTopology();
     this.#onTopology();
   }

@@ -13,10 +13,10 @@ export async function poll<T>(
   timeoutMs: number,
   intervalMs: number,
 ): Promise<T | null> {
-  const endMs = performance.now() + timeoutMs;
+  const deadlineMs = performance.now() + timeoutMs;
   for (;;) {
     const result = await probe();
-    if (result !== null || performance.now() > endMs) return result;
+    if (result !== null || performance.now() > deadlineMs) return result;
     await sleep(intervalMs);
   }
 }

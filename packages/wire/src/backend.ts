@@ -2,26 +2,26 @@
 // itself.
 
 import { MessageReader, MessageWriter } from './bytes.ts';
-import { HEADER_BYTES, ProtocolError } from './frames.ts';
-import { Backend, type TransactionStatus } from './types.ts';
+import { FRAME_HEADER_BYTES, ProtocolError } from './frames.ts';
+import { BackendMessageType, type TransactionStatus } from './types.ts';
 
 /** Type OID of `text`, the only column type in results that the proxy generates. */
 export const TEXT_OID = 25;
 
-const empty = (type: number): Buffer => new MessageWriter().frame(type);
+const emptyMessage = (type: number): Buffer => new MessageWriter().frame(type);
 
-export const PARSE_COMPLETE: Buffer = empty(Backend.parseComplete);
-export const BIND_COMPLETE: Buffer = empty(Backend.bindComplete);
-export const CLOSE_COMPLETE: Buffer = empty(Backend.closeComplete);
-export const NO_DATA: Buffer = empty(Backend.noData);
+export const PARSE_COMPLETE: Buffer = emptyMessage(BackendMessageType.parseComplete);
+export const BIND_COMPLETE: Buffer = emptyMessage(BackendMessageType.bindComplete);
+export const CLOSE_COMPLETE: Buffer = emptyMessage(BackendMessageType.closeComplete);
+export const NO_DATA: Buffer = emptyMessage(BackendMessageType.noData);
 
 export const READY_FOR_QUERY: Readonly<Record<TransactionStatus, Buffer>> = {
-  I: new MessageWriter().byte(0x49).frame(Backend.readyForQuery),
-  T: new MessageWriter().byte(0x54).frame(Backend.readyForQuery),
-  E: new MessageWriter().byte(0x45).frame(Backend.readyForQuery),
+  I: new MessageWriter().byte(0x49).frame(BackendMessageType.readyForQuery),
+  T: new MessageWriter().byte(0x54).frame(BackendMessageType.readyForQuery),
+  E: new MessageWriter().byte(0x45).frame(BackendMessageType.readyForQuery),
 };
 
-export const AUTHENTICATION_OK: Buffer = new MessageWriter().int32(0).frame(Backend.authentication);
+export const AUTHENTICATION_OK: Buffer = new MessageWriter().int32(0).frame(BackendMessageType.authentication);
 
 /** An authentication request from the server. */
 export type AuthenticationRequest =
@@ -34,7 +34,7 @@ export type AuthenticationRequest =
   | { readonly kind: 'unsupported'; readonly code: number };
 
 export function readAuthentication(frame: Buffer, start = 0, end: number = frame.length): AuthenticationRequest {
-  const r = new MessageReader(frame, start + HEADER_BYTES, end);
+  const r = new MessageReader(frame, start + FRAME_HEADER_BYTES, end);
   const code = r.int32();
   switch (code) {
     case 0:
@@ -60,33 +60,33 @@ export function readAuthentication(frame: Buffer, start = 0, end: number = frame
 export function authenticationSasl(mechanisms: readonly string[]): Buffer {
   const w = new MessageWriter().int32(10);
   for (const name of mechanisms) w.cstring(name);
-  return w.byte(0).frame(Backend.authentication);
+  return w.byte(0).frame(BackendMessageType.authentication);
 }
 
 export function authenticationSaslContinue(data: Buffer): Buffer {
-  return new MessageWriter().int32(11).raw(data).frame(Backend.authentication);
+  return new MessageWriter().int32(11).raw(data).frame(BackendMessageType.authentication);
 }
 
 export function authenticationSaslFinal(data: Buffer): Buffer {
-  return new MessageWriter().int32(12).raw(data).frame(Backend.authentication);
+  return new MessageWriter().int32(12).raw(data).frame(BackendMessageType.authentication);
 }
 
 /** Identifies a backend in a CancelRequest. The secret has 4 bytes in protocol 3.0, and 4 to 256 in 3.2. */
-export interface BackendKey {
+export interface BackendCancelKey {
   readonly processId: number;
   readonly secret: Buffer;
 }
 
-export function readBackendKeyData(frame: Buffer, start = 0, end: number = frame.length): BackendKey {
-  const r = new MessageReader(frame, start + HEADER_BYTES, end);
+export function readBackendKeyData(frame: Buffer, start = 0, end: number = frame.length): BackendCancelKey {
+  const r = new MessageReader(frame, start + FRAME_HEADER_BYTES, end);
   const processId = r.int32();
   const secret = Buffer.from(r.rest());
   if (secret.length < 4 || secret.length > 256) throw new ProtocolError(`cancel key of ${secret.length} bytes`);
   return { processId, secret };
 }
 
-export function backendKeyData(key: BackendKey): Buffer {
-  return new MessageWriter().int32(key.processId).raw(key.secret).frame(Backend.backendKeyData);
+export function backendKeyData(key: BackendCancelKey): Buffer {
+  return new MessageWriter().int32(key.processId).raw(key.secret).frame(BackendMessageType.backendKeyData);
 }
 
 /**
@@ -98,17 +98,20 @@ export function readParameterStatus(
   start = 0,
   end: number = frame.length,
 ): { name: string; value: string } {
-  const r = new MessageReader(frame, start + HEADER_BYTES, end);
+  const r = new MessageReader(frame, start + FRAME_HEADER_BYTES, end);
   return { name: r.cstring(), value: r.cstring('latin1') };
 }
 
 export function parameterStatus(name: string, value: string): Buffer {
-  return new MessageWriter().cstring(name).cstring(Buffer.from(value, 'latin1')).frame(Backend.parameterStatus);
+  return new MessageWriter()
+    .cstring(name)
+    .cstring(Buffer.from(value, 'latin1'))
+    .frame(BackendMessageType.parameterStatus);
 }
 
 /** Returns the transaction status of a ReadyForQuery. */
 export function readReadyForQuery(frame: Buffer, start = 0): TransactionStatus {
-  const status = frame[start + HEADER_BYTES];
+  const status = frame[start + FRAME_HEADER_BYTES];
   if (status === 0x49) return 'I';
   if (status === 0x54) return 'T';
   if (status === 0x45) return 'E';
@@ -117,28 +120,28 @@ export function readReadyForQuery(frame: Buffer, start = 0): TransactionStatus {
 
 /** Returns the tag of a CommandComplete, for example `INSERT 0 1`. */
 export function readCommandTag(frame: Buffer, start = 0, end: number = frame.length): string {
-  return new MessageReader(frame, start + HEADER_BYTES, end).cstring('latin1');
+  return new MessageReader(frame, start + FRAME_HEADER_BYTES, end).cstring('latin1');
 }
 
 export function commandComplete(tag: string): Buffer {
-  return new MessageWriter().cstring(tag).frame(Backend.commandComplete);
+  return new MessageWriter().cstring(tag).frame(BackendMessageType.commandComplete);
 }
 
 /** Encodes a RowDescription in which every column has type text. */
 export function rowDescription(columns: readonly string[]): Buffer {
   const w = new MessageWriter().int16(columns.length);
   for (const name of columns) w.cstring(name).int32(0).int16(0).int32(TEXT_OID).int16(-1).int32(-1).int16(0);
-  return w.frame(Backend.rowDescription);
+  return w.frame(BackendMessageType.rowDescription);
 }
 
 export function parameterDescription(types: readonly number[]): Buffer {
   const w = new MessageWriter().int16(types.length);
   for (const oid of types) w.int32(oid);
-  return w.frame(Backend.parameterDescription);
+  return w.frame(BackendMessageType.parameterDescription);
 }
 
 export function dataRow(values: readonly (string | null)[]): Buffer {
-  return new MessageWriter().texts(values).frame(Backend.dataRow);
+  return new MessageWriter().textValues(values).frame(BackendMessageType.dataRow);
 }
 
 /**
@@ -148,9 +151,9 @@ export function dataRow(values: readonly (string | null)[]): Buffer {
 export function readDataRow(frame: Buffer, start = 0, end: number = frame.length): (string | null)[] {
   // Does not use readDataRowAsBuffers, because this runs for every internal query and must be fast.
   const values: (string | null)[] = [];
-  let at = start + HEADER_BYTES + 2;
+  let at = start + FRAME_HEADER_BYTES + 2;
   if (at > end) throw new ProtocolError('a DataRow is cut off');
-  for (let left = frame.readInt16BE(at - 2); left > 0; left--) {
+  for (let remaining = frame.readInt16BE(at - 2); remaining > 0; remaining--) {
     const length = at + 4 > end ? Number.POSITIVE_INFINITY : frame.readInt32BE(at);
     at += 4;
     if (at + length > end) throw new ProtocolError('a DataRow is cut off');
@@ -161,8 +164,8 @@ export function readDataRow(frame: Buffer, start = 0, end: number = frame.length
 }
 
 /** Returns the columns of a DataRow as raw bytes, with null for SQL NULL. */
-export function readRawRow(frame: Buffer, start = 0, end: number = frame.length): (Buffer | null)[] {
-  const r = new MessageReader(frame, start + HEADER_BYTES, end);
+export function readDataRowAsBuffers(frame: Buffer, start = 0, end: number = frame.length): (Buffer | null)[] {
+  const r = new MessageReader(frame, start + FRAME_HEADER_BYTES, end);
   return Array.from({ length: r.int16() }, () => {
     const length = r.int32();
     return length < 0 ? null : r.bytes(length);
@@ -176,5 +179,5 @@ export function readRawRow(frame: Buffer, start = 0, end: number = frame.length)
 export function negotiateProtocolVersion(newestMinor: number, unknownOptions: readonly string[]): Buffer {
   const w = new MessageWriter().int32((3 << 16) | newestMinor).int32(unknownOptions.length);
   for (const option of unknownOptions) w.cstring(option);
-  return w.frame(Backend.negotiateProtocolVersion);
+  return w.frame(BackendMessageType.negotiateProtocolVersion);
 }

@@ -5,7 +5,7 @@ import { ProtocolError } from './frames.ts';
 /** Builds one message. The length is filled in by `frame` or `startupPacket`. */
 export class MessageWriter {
   #parts: Buffer[] = [];
-  #bytes = 0;
+  #bodyBytes = 0;
 
   int16(value: number): this {
     const part = Buffer.allocUnsafe(2);
@@ -34,7 +34,7 @@ export class MessageWriter {
   }
 
   /** Appends a count, then each value as length-prefixed text. Null is SQL NULL. */
-  texts(values: readonly (string | null)[]): this {
+  textValues(values: readonly (string | null)[]): this {
     this.int16(values.length);
     for (const value of values) {
       if (value === null) this.int32(-1);
@@ -48,7 +48,7 @@ export class MessageWriter {
 
   raw(part: Buffer): this {
     this.#parts.push(part);
-    this.#bytes += part.length;
+    this.#bodyBytes += part.length;
     return this;
   }
 
@@ -56,15 +56,15 @@ export class MessageWriter {
   frame(type: number): Buffer {
     const header = Buffer.allocUnsafe(5);
     header[0] = type;
-    header.writeInt32BE(this.#bytes + 4, 1);
-    return Buffer.concat([header, ...this.#parts], this.#bytes + 5);
+    header.writeInt32BE(this.#bodyBytes + 4, 1);
+    return Buffer.concat([header, ...this.#parts], this.#bodyBytes + 5);
   }
 
   /** Returns a startup-phase message, which has a length but no type byte. */
-  untyped(): Buffer {
+  startupPacket(): Buffer {
     const header = Buffer.allocUnsafe(4);
-    header.writeInt32BE(this.#bytes + 4, 0);
-    return Buffer.concat([header, ...this.#parts], this.#bytes + 4);
+    header.writeInt32BE(this.#bodyBytes + 4, 0);
+    return Buffer.concat([header, ...this.#parts], this.#bodyBytes + 4);
   }
 }
 
@@ -74,32 +74,32 @@ const ZERO = Buffer.of(0);
 export class MessageReader {
   readonly #chunk: Buffer;
   readonly #end: number;
-  #at: number;
+  #offset: number;
 
   constructor(chunk: Buffer, start: number, end: number) {
     this.#chunk = chunk;
-    this.#at = start;
+    this.#offset = start;
     this.#end = end;
   }
 
   get remaining(): number {
-    return this.#end - this.#at;
+    return this.#end - this.#offset;
   }
 
   byte(): number {
-    return this.#chunk[this.#take(1)] as number;
+    return this.#chunk[this.#advance(1)] as number;
   }
 
   int16(): number {
-    return this.#chunk.readUInt16BE(this.#take(2));
+    return this.#chunk.readUInt16BE(this.#advance(2));
   }
 
   int32(): number {
-    return this.#chunk.readInt32BE(this.#take(4));
+    return this.#chunk.readInt32BE(this.#advance(4));
   }
 
   bytes(count: number): Buffer {
-    const at = this.#take(count);
+    const at = this.#advance(count);
     return this.#chunk.subarray(at, at + count);
   }
 
@@ -109,21 +109,21 @@ export class MessageReader {
 
   cstring(encoding: 'utf8' | 'latin1' = 'utf8'): string {
     // Fast path: most portal and statement names are empty.
-    if (this.#at < this.#end && this.#chunk[this.#at] === 0) {
-      this.#at += 1;
+    if (this.#offset < this.#end && this.#chunk[this.#offset] === 0) {
+      this.#offset += 1;
       return '';
     }
-    const zero = this.#chunk.indexOf(0, this.#at);
+    const zero = this.#chunk.indexOf(0, this.#offset);
     if (zero < 0 || zero >= this.#end) throw new ProtocolError('a string of the message has no end');
-    const text = this.#chunk.toString(encoding, this.#at, zero);
-    this.#at = zero + 1;
+    const text = this.#chunk.toString(encoding, this.#offset, zero);
+    this.#offset = zero + 1;
     return text;
   }
 
-  #take(count: number): number {
-    const at = this.#at;
+  #advance(count: number): number {
+    const at = this.#offset;
     if (count < 0 || at + count > this.#end) throw new ProtocolError('the message is shorter than its content');
-    this.#at = at + count;
+    this.#offset = at + count;
     return at;
   }
 }

@@ -1,8 +1,8 @@
 // Encodes and decodes ErrorResponse and NoticeResponse messages.
 
 import { MessageReader, MessageWriter } from './bytes.ts';
-import { HEADER_BYTES } from './frames.ts';
-import { Backend } from './types.ts';
+import { FRAME_HEADER_BYTES } from './frames.ts';
+import { BackendMessageType } from './types.ts';
 
 /**
  * Fields of ErrorResponse and NoticeResponse.
@@ -27,34 +27,40 @@ const MESSAGE = 0x4d;
 const DETAIL = 0x44;
 const HINT = 0x48;
 /** The severity in the server's locale. */
-const LOCAL_SEVERITY = 0x53;
-const NAMED_FIELDS: readonly number[] = [SEVERITY, LOCAL_SEVERITY, CODE, MESSAGE, DETAIL, HINT];
+const LOCALIZED_SEVERITY = 0x53;
+const NAMED_FIELDS: readonly number[] = [SEVERITY, LOCALIZED_SEVERITY, CODE, MESSAGE, DETAIL, HINT];
 
 /** Reads an ErrorResponse or NoticeResponse. Throws ProtocolError on a truncated message. */
 export function readErrorFields(frame: Buffer, start = 0, end: number = frame.length): ErrorFields {
-  const r = new MessageReader(frame, start + HEADER_BYTES, end);
-  const found = new Map<number, string>();
-  for (let field = r.byte(); field !== 0; field = r.byte()) found.set(field, r.cstring());
+  const r = new MessageReader(frame, start + FRAME_HEADER_BYTES, end);
+  const fieldsByType = new Map<number, string>();
+  for (let field = r.byte(); field !== 0; field = r.byte()) fieldsByType.set(field, r.cstring());
   // Servers before 9.6 send no V field, so fall back to the localized severity.
-  const severity = (found.get(SEVERITY) ?? found.get(LOCAL_SEVERITY) ?? 'ERROR') as ErrorFields['severity'];
-  const detail = found.get(DETAIL);
-  const hint = found.get(HINT);
-  const read = { severity, code: found.get(CODE) ?? 'XX000', message: found.get(MESSAGE) ?? '' };
-  for (const field of NAMED_FIELDS) found.delete(field);
+  const severity = (fieldsByType.get(SEVERITY) ??
+    fieldsByType.get(LOCALIZED_SEVERITY) ??
+    'ERROR') as ErrorFields['severity'];
+  const detail = fieldsByType.get(DETAIL);
+  const hint = fieldsByType.get(HINT);
+  const requiredFields = {
+    severity,
+    code: fieldsByType.get(CODE) ?? 'XX000',
+    message: fieldsByType.get(MESSAGE) ?? '',
+  };
+  for (const field of NAMED_FIELDS) fieldsByType.delete(field);
   return {
-    ...read,
+    ...requiredFields,
     ...(detail === undefined ? {} : { detail }),
     ...(hint === undefined ? {} : { hint }),
-    ...(found.size === 0 ? {} : { others: found }),
+    ...(fieldsByType.size === 0 ? {} : { others: fieldsByType }),
   };
 }
 
 export function errorResponse(fields: ErrorFields): Buffer {
-  return writeFields(Backend.errorResponse, fields);
+  return writeFields(BackendMessageType.errorResponse, fields);
 }
 
 export function noticeResponse(fields: ErrorFields): Buffer {
-  return writeFields(Backend.noticeResponse, fields);
+  return writeFields(BackendMessageType.noticeResponse, fields);
 }
 
 /** Error messages can contain untrusted text, and a zero byte in it would end the field early. */
@@ -62,7 +68,7 @@ const replaceZeroBytes = (text: string): string => text.replaceAll('\0', '\uFFFD
 
 function writeFields(type: number, fields: ErrorFields): Buffer {
   const w = new MessageWriter();
-  w.byte(LOCAL_SEVERITY).cstring(fields.severity).byte(SEVERITY).cstring(fields.severity);
+  w.byte(LOCALIZED_SEVERITY).cstring(fields.severity).byte(SEVERITY).cstring(fields.severity);
   w.byte(CODE).cstring(fields.code).byte(MESSAGE).cstring(replaceZeroBytes(fields.message));
   if (fields.detail !== undefined) w.byte(DETAIL).cstring(replaceZeroBytes(fields.detail));
   if (fields.hint !== undefined) w.byte(HINT).cstring(replaceZeroBytes(fields.hint));

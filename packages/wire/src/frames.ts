@@ -5,7 +5,7 @@
 // Source: https://www.postgresql.org/docs/current/protocol-overview.html#PROTOCOL-MESSAGE-CONCEPTS
 
 /** Size of a frame header: type and length. */
-export const HEADER_BYTES = 5;
+export const FRAME_HEADER_BYTES = 5;
 
 /** PostgreSQL's limit on the size of a message (MaxAllocSize, src/include/utils/memutils.h). */
 export const MAX_FRAME_BYTES = 0x3fffffff;
@@ -22,14 +22,18 @@ export interface FrameHandler {
   /**
    * Called with a part of a streamed frame that spans chunks. Parts arrive in order, and `last` marks the final one.
    */
-  onPart(type: number, chunk: Buffer, start: number, end: number, last: boolean): void;
+  onFramePart(type: number, chunk: Buffer, start: number, end: number, last: boolean): void;
 }
 
-export interface ScannerLimits {
+export interface FrameScannerLimits {
   /** Message types that are delivered in parts if they are large: rows and COPY data. */
-  readonly streamed: ReadonlySet<number>;
-  /** Minimum size of a frame that is delivered in parts. Smaller frames are reassembled first. Forwarding parts has a risk: if the sender is lost midway, the receiver has an incomplete frame and cannot be sent any other message, not even an error. */
-  readonly streamedFromBytes: number;
+  readonly streamedTypes: ReadonlySet<number>;
+  /**
+   * Minimum size of a frame that is delivered in parts. Smaller frames are reassembled first. Forwarding parts has a
+   * risk: if the sender is lost midway, the receiver has an incomplete frame and cannot be sent any other message, not
+   * even an error.
+   */
+  readonly minStreamedBytes: number;
   /** Maximum size of a frame that is reassembled from several chunks, from 5 to MAX_FRAME_BYTES. */
   readonly maxAssembledBytes: number;
 }
@@ -40,36 +44,36 @@ export interface ScannerLimits {
  */
 export class FrameScanner {
   readonly #handler: FrameHandler;
-  readonly #limits: ScannerLimits;
+  readonly #limits: FrameScannerLimits;
   /** The chunks of an incomplete frame, and their total size. */
   #pending: Buffer[] = [];
   #pendingBytes = 0;
   /** Full size of the incomplete frame, or 0 while its header is incomplete. */
   #pendingFrameBytes = 0;
   /** Remaining bytes and type of the frame that is being streamed. */
-  #streamLeft = 0;
+  #streamBytesLeft = 0;
   #streamType = 0;
 
-  constructor(handler: FrameHandler, limits: ScannerLimits) {
+  constructor(handler: FrameHandler, limits: FrameScannerLimits) {
     this.#handler = handler;
     this.#limits = limits;
   }
 
   /** True between frames, when no partial frame is buffered. */
   get atBoundary(): boolean {
-    return this.#pendingBytes === 0 && this.#streamLeft === 0;
+    return this.#pendingBytes === 0 && this.#streamBytesLeft === 0;
   }
 
   push(chunk: Buffer): void {
     let at = 0;
-    if (this.#streamLeft > 0) at = this.#continueStream(chunk, at);
+    if (this.#streamBytesLeft > 0) at = this.#continueStream(chunk, at);
     if (this.#pendingBytes > 0) at = this.#continuePending(chunk, at);
     const length = chunk.length;
-    while (length - at >= HEADER_BYTES) {
+    while (length - at >= FRAME_HEADER_BYTES) {
       const type = chunk[at] as number;
       const end = at + frameBytes(chunk, at);
       if (end > length) {
-        at = this.#beginSpanning(type, chunk, at, end);
+        at = this.#beginIncompleteFrame(type, chunk, at, end);
         break;
       }
       this.#handler.onFrame(type, chunk, at, end);
@@ -79,21 +83,21 @@ export class FrameScanner {
   }
 
   #continueStream(chunk: Buffer, at: number): number {
-    const end = Math.min(chunk.length, at + this.#streamLeft);
-    this.#streamLeft -= end - at;
-    if (end > at) this.#handler.onPart(this.#streamType, chunk, at, end, this.#streamLeft === 0);
+    const end = Math.min(chunk.length, at + this.#streamBytesLeft);
+    this.#streamBytesLeft -= end - at;
+    if (end > at) this.#handler.onFramePart(this.#streamType, chunk, at, end, this.#streamBytesLeft === 0);
     return end;
   }
 
   /** Handles a frame whose header is complete but whose body is not: streams it or starts to reassemble it. */
-  #beginSpanning(type: number, chunk: Buffer, at: number, end: number): number {
+  #beginIncompleteFrame(type: number, chunk: Buffer, at: number, end: number): number {
     const bytes = end - at;
     if (this.#isStreamed(type, bytes)) {
       this.#streamType = type;
-      this.#streamLeft = end - chunk.length;
-      this.#handler.onPart(type, chunk, at, chunk.length, false);
+      this.#streamBytesLeft = end - chunk.length;
+      this.#handler.onFramePart(type, chunk, at, chunk.length, false);
     } else {
-      this.#checkAssembled(bytes);
+      this.#checkAssembledSize(bytes);
       this.#pendingFrameBytes = bytes;
       this.#addPending(chunk.subarray(at));
     }
@@ -101,10 +105,10 @@ export class FrameScanner {
   }
 
   #isStreamed(type: number, bytes: number): boolean {
-    return bytes >= this.#limits.streamedFromBytes && this.#limits.streamed.has(type);
+    return bytes >= this.#limits.minStreamedBytes && this.#limits.streamedTypes.has(type);
   }
 
-  #checkAssembled(bytes: number): void {
+  #checkAssembledSize(bytes: number): void {
     if (bytes > this.#limits.maxAssembledBytes) {
       throw new ProtocolError(`message of ${bytes} bytes is over the limit of ${this.#limits.maxAssembledBytes}`);
     }
@@ -118,19 +122,19 @@ export class FrameScanner {
   #continuePending(chunk: Buffer, from: number): number {
     let at = from;
     if (this.#pendingFrameBytes === 0) {
-      const take = Math.min(chunk.length - at, HEADER_BYTES - this.#pendingBytes);
+      const take = Math.min(chunk.length - at, FRAME_HEADER_BYTES - this.#pendingBytes);
       if (take > 0) this.#addPending(chunk.subarray(at, at + take));
       at += take;
-      if (this.#pendingBytes < HEADER_BYTES) return at;
+      if (this.#pendingBytes < FRAME_HEADER_BYTES) return at;
       const header = this.#takePending();
       const bytes = frameBytes(header, 0);
-      if (bytes > HEADER_BYTES && this.#isStreamed(header[0] as number, bytes)) {
+      if (bytes > FRAME_HEADER_BYTES && this.#isStreamed(header[0] as number, bytes)) {
         this.#streamType = header[0] as number;
-        this.#streamLeft = bytes - HEADER_BYTES;
-        this.#handler.onPart(this.#streamType, header, 0, HEADER_BYTES, false);
+        this.#streamBytesLeft = bytes - FRAME_HEADER_BYTES;
+        this.#handler.onFramePart(this.#streamType, header, 0, FRAME_HEADER_BYTES, false);
         return this.#continueStream(chunk, at);
       }
-      this.#checkAssembled(bytes);
+      this.#checkAssembledSize(bytes);
       this.#pendingFrameBytes = bytes;
       this.#addPending(header);
     }

@@ -3,8 +3,8 @@
 // encoding.
 
 import { MessageReader, MessageWriter } from './bytes.ts';
-import { HEADER_BYTES, ProtocolError } from './frames.ts';
-import { Frontend } from './types.ts';
+import { FRAME_HEADER_BYTES, ProtocolError } from './frames.ts';
+import { FrontendMessageType } from './types.ts';
 
 export interface ParseMessage {
   readonly name: string;
@@ -13,12 +13,12 @@ export interface ParseMessage {
   readonly parameterTypes: readonly number[];
 }
 
-export interface BindTarget {
+export interface BindNames {
   readonly portal: string;
   readonly statement: string;
 }
 
-export interface NamedTarget {
+export interface DescribeOrCloseTarget {
   readonly kind: 'statement' | 'portal';
   readonly name: string;
 }
@@ -29,16 +29,16 @@ export interface ExecuteMessage {
   readonly maxRows: number;
 }
 
-const reader = (frame: Buffer, start: number, end: number): MessageReader =>
-  new MessageReader(frame, start + HEADER_BYTES, end);
+const bodyReader = (frame: Buffer, start: number, end: number): MessageReader =>
+  new MessageReader(frame, start + FRAME_HEADER_BYTES, end);
 
 /** Returns the text of a Query message. */
 export function readQuery(frame: Buffer, start = 0, end: number = frame.length): string {
-  return reader(frame, start, end).cstring();
+  return bodyReader(frame, start, end).cstring();
 }
 
 export function readParse(frame: Buffer, start = 0, end: number = frame.length): ParseMessage {
-  const r = reader(frame, start, end);
+  const r = bodyReader(frame, start, end);
   const name = r.cstring('latin1');
   const text = r.cstring();
   const count = r.int16();
@@ -47,14 +47,14 @@ export function readParse(frame: Buffer, start = 0, end: number = frame.length):
   return { name, text, parameterTypes };
 }
 
-export function readBindTarget(frame: Buffer, start = 0, end: number = frame.length): BindTarget {
-  const r = reader(frame, start, end);
+export function readBindNames(frame: Buffer, start = 0, end: number = frame.length): BindNames {
+  const r = bodyReader(frame, start, end);
   return { portal: r.cstring('latin1'), statement: r.cstring('latin1') };
 }
 
 /** Returns the target of a Describe or Close message. */
-export function readNamedTarget(frame: Buffer, start = 0, end: number = frame.length): NamedTarget {
-  const r = reader(frame, start, end);
+export function readDescribeOrCloseTarget(frame: Buffer, start = 0, end: number = frame.length): DescribeOrCloseTarget {
+  const r = bodyReader(frame, start, end);
   const kind = r.byte();
   if (kind !== 0x53 && kind !== 0x50)
     throw new ProtocolError(`a message names neither a statement nor a portal: ${kind}`);
@@ -62,7 +62,7 @@ export function readNamedTarget(frame: Buffer, start = 0, end: number = frame.le
 }
 
 export function readExecute(frame: Buffer, start = 0, end: number = frame.length): ExecuteMessage {
-  const r = reader(frame, start, end);
+  const r = bodyReader(frame, start, end);
   return { portal: r.cstring('latin1'), maxRows: r.int32() };
 }
 
@@ -71,7 +71,7 @@ export function readSaslInitialResponse(
   start = 0,
   end: number = frame.length,
 ): { mechanism: string; data: Buffer } {
-  const r = reader(frame, start, end);
+  const r = bodyReader(frame, start, end);
   const mechanism = r.cstring();
   const length = r.int32();
   return { mechanism, data: length < 0 ? Buffer.alloc(0) : r.bytes(length) };
@@ -79,61 +79,70 @@ export function readSaslInitialResponse(
 
 /** Returns the body of a SASLResponse message. */
 export function readSaslResponse(frame: Buffer, start = 0, end: number = frame.length): Buffer {
-  return reader(frame, start, end).rest();
+  return bodyReader(frame, start, end).rest();
 }
 
 const latin1 = (name: string): Buffer => Buffer.from(name, 'latin1');
 
 export function query(text: string): Buffer {
-  return new MessageWriter().cstring(text).frame(Frontend.query);
+  return new MessageWriter().cstring(text).frame(FrontendMessageType.query);
 }
 
 export function parse(name: string, text: string, parameterTypes: readonly number[] = []): Buffer {
   const w = new MessageWriter().cstring(latin1(name)).cstring(text).int16(parameterTypes.length);
   for (const oid of parameterTypes) w.int32(oid);
-  return w.frame(Frontend.parse);
+  return w.frame(FrontendMessageType.parse);
 }
 
-/** Encodes a Parse with a new statement name. `textAndParameterTypes` is the part of another Parse message after its name. */
-export function parseWithTail(name: string, tail: Buffer): Buffer {
-  return new MessageWriter().cstring(latin1(name)).raw(tail).frame(Frontend.parse);
+/**
+ * Encodes a Parse with a new statement name. `textAndParameterTypes` is the part of another Parse message after its
+ * name.
+ */
+export function encodeParseWithName(name: string, textAndParameterTypes: Buffer): Buffer {
+  return new MessageWriter().cstring(latin1(name)).raw(textAndParameterTypes).frame(FrontendMessageType.parse);
 }
 
 /**
  * Encodes the start of an unnamed Parse. It must be followed by `textBytes` of text, including the terminating zero,
  * and two zero bytes for an empty list of types.
  */
-export function parseHead(textBytes: number): Buffer {
-  const head = Buffer.allocUnsafe(HEADER_BYTES + 1);
-  head[0] = Frontend.parse;
-  head.writeInt32BE(4 + 1 + textBytes + 2, 1);
-  head[HEADER_BYTES] = 0;
-  return head;
+export function encodeUnnamedParsePrefix(textBytes: number): Buffer {
+  const prefix = Buffer.allocUnsafe(FRAME_HEADER_BYTES + 1);
+  prefix[0] = FrontendMessageType.parse;
+  prefix.writeInt32BE(4 + 1 + textBytes + 2, 1);
+  prefix[FRAME_HEADER_BYTES] = 0;
+  return prefix;
 }
 
 /** Returns the offset in a Bind after the portal and statement names, where the parameters start. */
-export function bindTailStart(chunk: Buffer, start: number, end: number): number {
-  return skipName(chunk, skipName(chunk, start + HEADER_BYTES, end), end);
+export function findBindParametersOffset(chunk: Buffer, start: number, end: number): number {
+  return skipName(chunk, skipName(chunk, start + FRAME_HEADER_BYTES, end), end);
 }
 
-/** Returns the offset after the zero-terminated name at `from`. Names are short or empty, so a loop is faster than `indexOf`. */
+/**
+ * Returns the offset after the zero-terminated name at `from`. Names are short or empty, so a loop is faster than
+ * `indexOf`.
+ */
 function skipName(chunk: Buffer, from: number, end: number): number {
   for (let at = from; at < end; at++) if (chunk[at] === 0) return at + 1;
   throw new ProtocolError('a string of the message has no end');
 }
 
-/** Encodes the start of the same Bind with another statement name. The caller appends the original bytes from {@link findBindParametersOffset} onwards, so that the parameters are not copied. */
-export function renamedBindHead(chunk: Buffer, start: number, end: number, statement: string): Buffer {
-  const tailStart = bindTailStart(chunk, start, end);
-  const portalBytes = skipName(chunk, start + HEADER_BYTES, end) - start - HEADER_BYTES;
-  const head = Buffer.allocUnsafe(HEADER_BYTES + portalBytes + statement.length + 1);
-  head[0] = Frontend.bind;
-  head.writeInt32BE(head.length - 1 + end - tailStart, 1);
-  let at = HEADER_BYTES;
-  for (; at < HEADER_BYTES + portalBytes; at++) head[at] = chunk[start + at] as number;
-  for (let i = 0; i < statement.length; i++) head[at++] = statement.charCodeAt(i);
-  head[head.length - 1] = 0;
-  return head;
+/**
+ * Encodes the start of the same Bind with another statement name. The caller appends the original bytes from {@link
+ * findBindParametersOffset} onwards, so that the parameters are not copied.
+ */
+export function encodeRenamedBindPrefix(chunk: Buffer, start: number, end: number, statement: string): Buffer {
+  const parametersOffset = findBindParametersOffset(chunk, start, end);
+  const portalBytes = skipName(chunk, start + FRAME_HEADER_BYTES, end) - start - FRAME_HEADER_BYTES;
+  const prefix = Buffer.allocUnsafe(FRAME_HEADER_BYTES + portalBytes + statement.length + 1);
+  prefix[0] = FrontendMessageType.bind;
+  prefix.writeInt32BE(prefix.length - 1 + end - parametersOffset, 1);
+  let at = FRAME_HEADER_BYTES;
+  for (; at < FRAME_HEADER_BYTES + portalBytes; at++) prefix[at] = chunk[start + at] as number;
+  for (let i = 0; i < statement.length; i++) prefix[at++] = statement.charCodeAt(i);
+  prefix[prefix.length - 1] = 0;
+  return prefix;
 }
 
 /** Encodes a Bind with text parameters and text results. Null is SQL NULL. */
@@ -142,20 +151,20 @@ export function bind(portal: string, statement: string, values: readonly (string
     .cstring(latin1(portal))
     .cstring(latin1(statement))
     .int16(0)
-    .texts(values)
+    .textValues(values)
     .int16(0)
-    .frame(Frontend.bind);
+    .frame(FrontendMessageType.bind);
 }
 
-export function describe(target: NamedTarget): Buffer {
-  return namedTarget(Frontend.describe, target);
+export function describe(target: DescribeOrCloseTarget): Buffer {
+  return encodeDescribeOrClose(FrontendMessageType.describe, target);
 }
 
-export function close(target: NamedTarget): Buffer {
-  return namedTarget(Frontend.close, target);
+export function close(target: DescribeOrCloseTarget): Buffer {
+  return encodeDescribeOrClose(FrontendMessageType.close, target);
 }
 
-function namedTarget(type: number, target: NamedTarget): Buffer {
+function encodeDescribeOrClose(type: number, target: DescribeOrCloseTarget): Buffer {
   return new MessageWriter()
     .byte(target.kind === 'statement' ? 0x53 : 0x50)
     .cstring(latin1(target.name))
@@ -163,21 +172,21 @@ function namedTarget(type: number, target: NamedTarget): Buffer {
 }
 
 export function execute(portal = '', maxRows = 0): Buffer {
-  return new MessageWriter().cstring(latin1(portal)).int32(maxRows).frame(Frontend.execute);
+  return new MessageWriter().cstring(latin1(portal)).int32(maxRows).frame(FrontendMessageType.execute);
 }
 
 export function saslInitialResponse(mechanism: string, data: Buffer): Buffer {
-  return new MessageWriter().cstring(mechanism).int32(data.length).raw(data).frame(Frontend.password);
+  return new MessageWriter().cstring(mechanism).int32(data.length).raw(data).frame(FrontendMessageType.password);
 }
 
 export function saslResponse(data: Buffer): Buffer {
-  return new MessageWriter().raw(data).frame(Frontend.password);
+  return new MessageWriter().raw(data).frame(FrontendMessageType.password);
 }
 
 export function copyFail(reason: string): Buffer {
-  return new MessageWriter().cstring(reason).frame(Frontend.copyFail);
+  return new MessageWriter().cstring(reason).frame(FrontendMessageType.copyFail);
 }
 
-export const SYNC: Buffer = new MessageWriter().frame(Frontend.sync);
-export const FLUSH: Buffer = new MessageWriter().frame(Frontend.flush);
-export const TERMINATE: Buffer = new MessageWriter().frame(Frontend.terminate);
+export const SYNC: Buffer = new MessageWriter().frame(FrontendMessageType.sync);
+export const FLUSH: Buffer = new MessageWriter().frame(FrontendMessageType.flush);
+export const TERMINATE: Buffer = new MessageWriter().frame(FrontendMessageType.terminate);

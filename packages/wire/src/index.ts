@@ -1,12 +1,12 @@
 // PostgreSQL's frontend/backend protocol, version 3, and SCRAM authentication. This package only encodes and decodes
 // bytes; it does no I/O.
 
-export type { AuthenticationRequest, BackendKey } from './backend.ts';
+export type { AuthenticationRequest, BackendCancelKey } from './backend.ts';
 export * as backend from './backend.ts';
 export * from './bytes.ts';
 export * from './fields.ts';
 export * from './frames.ts';
-export type { BindTarget, ExecuteMessage, NamedTarget, ParseMessage } from './frontend.ts';
+export type { BindNames, DescribeOrCloseTarget, ExecuteMessage, ParseMessage } from './frontend.ts';
 export * as frontend from './frontend.ts';
 export * from './scram-client.ts';
 export * from './scram-keys.ts';

@@ -2,14 +2,14 @@
 
 import { timingSafeEqual } from 'node:crypto';
 import { ProtocolError } from './frames.ts';
-import { type ClientKeys, deriveKeys, hmac, sha256, xor } from './scram-keys.ts';
+import { deriveKeys, hmac, type ScramClientKeys, sha256, xor } from './scram-keys.ts';
 
 /**
  * A password, or only the keys from a client's login (pass-through authentication, where the password is never known).
  */
 export type ScramCredential =
   | { readonly kind: 'password'; readonly password: string }
-  | { readonly kind: 'keys'; readonly keys: ClientKeys };
+  | { readonly kind: 'keys'; readonly keys: ScramClientKeys };
 
 export const SCRAM_SHA_256 = 'SCRAM-SHA-256';
 export const SCRAM_SHA_256_PLUS = 'SCRAM-SHA-256-PLUS';
@@ -30,7 +30,7 @@ export interface ScramSalt {
 export class ScramClient {
   readonly #credential: ScramCredential;
   readonly #nonce: string;
-  #firstBare = '';
+  #clientFirstBare = '';
   #expectedSignature: Buffer | null = null;
   #awaiting: 'challenge' | 'signature' | 'nothing' = 'nothing';
   /** The salt from the server's challenge, or null before it has arrived. */
@@ -42,10 +42,10 @@ export class ScramClient {
     this.#nonce = nonce;
   }
 
-  first(): Buffer {
-    this.#firstBare = `n=,r=${this.#nonce}`;
+  clientFirstMessage(): Buffer {
+    this.#clientFirstBare = `n=,r=${this.#nonce}`;
     this.#awaiting = 'challenge';
-    return Buffer.from(`n,,${this.#firstBare}`, 'utf8');
+    return Buffer.from(`n,,${this.#clientFirstBare}`, 'utf8');
   }
 
   /**
@@ -63,9 +63,9 @@ export class ScramClient {
     if (Number(iterations) < 1 || Number(iterations) > MAX_ITERATIONS)
       throw new ProtocolError('SCRAM iteration count out of range');
     this.salt = { salt: Buffer.from(salt, 'base64'), iterations: Number(iterations) };
-    const keys = this.#keys(this.salt);
+    const keys = this.#getKeys(this.salt);
     const withoutProof = `c=biws,r=${nonce}`;
-    const authMessage = `${this.#firstBare},${text},${withoutProof}`;
+    const authMessage = `${this.#clientFirstBare},${text},${withoutProof}`;
     const proof = xor(keys.clientKey, hmac(sha256(keys.clientKey), authMessage));
     this.#expectedSignature = keys.serverKey === null ? null : hmac(keys.serverKey, authMessage);
     this.#awaiting = 'signature';
@@ -73,10 +73,10 @@ export class ScramClient {
   }
 
   /** Verifies the server's signature. Throws ProtocolError if it is wrong. */
-  finish(final: Buffer): void {
+  finish(serverFinal: Buffer): void {
     if (this.#awaiting !== 'signature') throw new ProtocolError('SCRAM signature out of order');
     this.#awaiting = 'nothing';
-    const match = /^v=([A-Za-z0-9+/=]+)$/.exec(final.toString('utf8'));
+    const match = /^v=([A-Za-z0-9+/=]+)$/.exec(serverFinal.toString('utf8'));
     if (!match) throw new ProtocolError('malformed SCRAM signature');
     const signature = Buffer.from(match[1] as string, 'base64');
     const expected = this.#expectedSignature;
@@ -85,7 +85,7 @@ export class ScramClient {
       throw new ProtocolError('the server does not know the secret');
   }
 
-  #keys({ salt, iterations }: ScramSalt): ClientKeys {
+  #getKeys({ salt, iterations }: ScramSalt): ScramClientKeys {
     switch (this.#credential.kind) {
       case 'keys':
         return this.#credential.keys;

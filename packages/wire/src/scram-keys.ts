@@ -16,11 +16,11 @@ export interface ScramVerifier {
 
 export const SCRAM_KEY_BYTES = 32;
 
-const VERIFIER = /^SCRAM-SHA-256\$(\d{1,9}):([A-Za-z0-9+/=]+)\$([A-Za-z0-9+/=]+):([A-Za-z0-9+/=]+)$/;
+const VERIFIER_PATTERN = /^SCRAM-SHA-256\$(\d{1,9}):([A-Za-z0-9+/=]+)\$([A-Za-z0-9+/=]+):([A-Za-z0-9+/=]+)$/;
 
 /** Parses a stored secret. Returns null if it is not a SCRAM-SHA-256 verifier, for example an md5 hash. */
 export function parseVerifier(secret: string): ScramVerifier | null {
-  const match = VERIFIER.exec(secret);
+  const match = VERIFIER_PATTERN.exec(secret);
   if (!match) return null;
   const [, iterations, salt, storedKey, serverKey] = match as unknown as [string, string, string, string, string];
   const verifier = {
@@ -42,7 +42,7 @@ export function formatVerifier(v: ScramVerifier): string {
 }
 
 /** The keys derived from a password. `clientKey` is enough to log in as the role. */
-export interface ClientKeys {
+export interface ScramClientKeys {
   readonly clientKey: Buffer;
   /** Authenticates the server to the client. Null if unknown. */
   readonly serverKey: Buffer | null;
@@ -53,7 +53,7 @@ export function deriveKeys(
   password: string,
   salt: Buffer,
   iterations: number,
-): ClientKeys & { readonly serverKey: Buffer } {
+): ScramClientKeys & { readonly serverKey: Buffer } {
   const salted = pbkdf2Sync(saslprep(password), salt, iterations, SCRAM_KEY_BYTES, 'sha256');
   return { clientKey: hmac(salted, 'Client Key'), serverKey: hmac(salted, 'Server Key') };
 }

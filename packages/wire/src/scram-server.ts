@@ -3,7 +3,7 @@
 import { timingSafeEqual } from 'node:crypto';
 import { ProtocolError } from './frames.ts';
 import { SCRAM_SHA_256, SCRAM_SHA_256_PLUS } from './scram-client.ts';
-import { type ClientKeys, hmac, SCRAM_KEY_BYTES, type ScramVerifier, sha256, xor } from './scram-keys.ts';
+import { hmac, SCRAM_KEY_BYTES, type ScramClientKeys, type ScramVerifier, sha256, xor } from './scram-keys.ts';
 
 /**
  * The secret that a client is checked against. `mock` runs the full exchange for a role that does not exist or cannot
@@ -14,7 +14,11 @@ export type ScramSecret =
   | { readonly kind: 'mock'; readonly salt: Buffer };
 
 export type ScramOutcome =
-  | { readonly kind: 'accepted'; readonly final: Buffer; readonly keys: ClientKeys & { readonly serverKey: Buffer } }
+  | {
+      readonly kind: 'accepted';
+      readonly serverFinal: Buffer;
+      readonly keys: ScramClientKeys & { readonly serverKey: Buffer };
+    }
   | { readonly kind: 'refused' };
 
 /** PostgreSQL's SCRAM_SHA_256_DEFAULT_ITERATIONS. */
@@ -26,12 +30,12 @@ const MOCK_ITERATIONS = 4096;
  */
 export class ScramServer {
   readonly #verifier: ScramVerifier;
-  readonly #mock: boolean;
+  readonly #isMock: boolean;
   readonly #nonce: string;
   readonly #channelBinding: Buffer | null;
   #gs2Header = '';
-  #plus = false;
-  #firstBare = '';
+  #usesChannelBinding = false;
+  #clientFirstBare = '';
   #serverFirst = '';
   #fullNonce = '';
 
@@ -40,7 +44,7 @@ export class ScramServer {
    * @param channelBinding tls-server-end-point data of the TLS connection (RFC 5929); null without TLS.
    */
   constructor(secret: ScramSecret, nonce: string, channelBinding: Buffer | null) {
-    this.#mock = secret.kind === 'mock';
+    this.#isMock = secret.kind === 'mock';
     this.#verifier =
       secret.kind === 'verifier'
         ? secret.verifier
@@ -66,12 +70,12 @@ export class ScramServer {
   challenge(mechanism: string, clientFirst: Buffer): Buffer {
     if (!ScramServer.mechanisms(this.#channelBinding).includes(mechanism))
       throw new ProtocolError('client selected an invalid SASL authentication mechanism');
-    this.#plus = mechanism === SCRAM_SHA_256_PLUS;
+    this.#usesChannelBinding = mechanism === SCRAM_SHA_256_PLUS;
     const match = /^((?:n|y|p=([A-Za-z0-9.-]+)),,)(n=[^,]*,r=([\x21-\x2b\x2d-\x7e]+))$/.exec(
       clientFirst.toString('utf8'),
     );
     if (!match) throw new ProtocolError('malformed SCRAM message');
-    const [, header, bindingType, bare, clientNonce] = match as unknown as [
+    const [, header, bindingType, clientFirstBare, clientNonce] = match as unknown as [
       string,
       string,
       string | undefined,
@@ -80,19 +84,20 @@ export class ScramServer {
     ];
     this.#checkBinding(header, bindingType);
     this.#gs2Header = header;
-    this.#firstBare = bare;
+    this.#clientFirstBare = clientFirstBare;
     this.#fullNonce = clientNonce + this.#nonce;
     this.#serverFirst = `r=${this.#fullNonce},s=${this.#verifier.salt.toString('base64')},i=${this.#verifier.iterations}`;
     return Buffer.from(this.#serverFirst, 'utf8');
   }
 
   #checkBinding(header: string, bindingType: string | undefined): void {
-    if (this.#plus) {
+    if (this.#usesChannelBinding) {
       if (bindingType !== 'tls-server-end-point') throw new ProtocolError('unsupported SCRAM channel-binding type');
     } else if (bindingType !== undefined) {
       throw new ProtocolError('SCRAM channel binding without the PLUS mechanism');
     } else if (header.startsWith('y') && this.#channelBinding !== null) {
-      // The client supports channel binding but reports that the server did not offer it. The server did, so an attacker must have removed the offer.
+      // The client supports channel binding but reports that the server did not offer it. The server did, so an
+      // attacker must have removed the offer.
       throw new ProtocolError('SCRAM channel binding negotiation error');
     }
   }
@@ -109,7 +114,7 @@ export class ScramServer {
     const [, withoutProof, binding, nonce, proofText] = match as unknown as [string, string, string, string, string];
     const expected = Buffer.concat([
       Buffer.from(this.#gs2Header, 'utf8'),
-      this.#plus && this.#channelBinding ? this.#channelBinding : Buffer.alloc(0),
+      this.#usesChannelBinding && this.#channelBinding ? this.#channelBinding : Buffer.alloc(0),
     ]);
     if (!constantTimeEqual(Buffer.from(binding, 'base64'), expected))
       throw new ProtocolError('SCRAM channel binding check failed');
@@ -117,14 +122,14 @@ export class ScramServer {
       throw new ProtocolError('SCRAM nonce does not match');
     const proof = Buffer.from(proofText, 'base64');
     if (proof.length !== SCRAM_KEY_BYTES) throw new ProtocolError('malformed SCRAM message');
-    const authMessage = `${this.#firstBare},${this.#serverFirst},${withoutProof}`;
+    const authMessage = `${this.#clientFirstBare},${this.#serverFirst},${withoutProof}`;
     const clientKey = xor(proof, hmac(this.#verifier.storedKey, authMessage));
-    const proven = constantTimeEqual(sha256(clientKey), this.#verifier.storedKey);
-    if (!proven || this.#mock) return { kind: 'refused' };
+    const isProofValid = constantTimeEqual(sha256(clientKey), this.#verifier.storedKey);
+    if (!isProofValid || this.#isMock) return { kind: 'refused' };
     const signature = hmac(this.#verifier.serverKey, authMessage);
     return {
       kind: 'accepted',
-      final: Buffer.from(`v=${signature.toString('base64')}`, 'utf8'),
+      serverFinal: Buffer.from(`v=${signature.toString('base64')}`, 'utf8'),
       keys: { clientKey, serverKey: this.#verifier.serverKey },
     };
   }

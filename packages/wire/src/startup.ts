@@ -1,8 +1,9 @@
-// The packets that start a connection, which have no type byte: SSLRequest, GSSENCRequest, CancelRequest and StartupMessage.
+// The packets that start a connection, which have no type byte: SSLRequest, GSSENCRequest, CancelRequest and
+// StartupMessage.
 //
 // Source: https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-START-UP
 
-import type { BackendKey } from './backend.ts';
+import type { BackendCancelKey } from './backend.ts';
 import { MessageReader, MessageWriter } from './bytes.ts';
 import { ProtocolError } from './frames.ts';
 
@@ -22,7 +23,7 @@ export const TLS_HANDSHAKE_BYTE = 0x16;
 export type StartupPacket =
   | { readonly kind: 'ssl' }
   | { readonly kind: 'gssenc' }
-  | { readonly kind: 'cancel'; readonly key: BackendKey }
+  | { readonly kind: 'cancel'; readonly key: BackendCancelKey }
   | { readonly kind: 'startup'; readonly minor: number; readonly parameters: ReadonlyMap<string, string> };
 
 export type StartupReadResult =
@@ -48,7 +49,7 @@ export class UnsupportedProtocol extends ProtocolError {
  * Reads one startup-phase packet from the start of `data`. Throws ProtocolError as soon as the bytes cannot be a valid
  * packet.
  */
-export function readStartup(data: Buffer): StartupReadResult {
+export function readStartupPacket(data: Buffer): StartupReadResult {
   if (data.length < 4) return { kind: 'partial' };
   const bytes = data.readInt32BE(0);
   if (bytes < 8 || bytes > MAX_STARTUP_BYTES) throw new InvalidStartupPacket('invalid length of startup packet');
@@ -92,9 +93,9 @@ export interface ProtocolNegotiation {
  */
 export function negotiateProtocol(minor: number, parameters: ReadonlyMap<string, string>): ProtocolNegotiation {
   const unknownOptions = [...parameters.keys()].filter(name => name.startsWith('_pq_.'));
-  const settled = Math.min(minor, LATEST_PROTOCOL_MINOR);
+  const negotiatedMinor = Math.min(minor, LATEST_PROTOCOL_MINOR);
   return {
-    minor: settled,
+    minor: negotiatedMinor,
     unknownOptions,
     mustNotifyClient: minor > LATEST_PROTOCOL_MINOR || unknownOptions.length > 0,
   };
@@ -103,12 +104,12 @@ export function negotiateProtocol(minor: number, parameters: ReadonlyMap<string,
 export function startupMessage(parameters: ReadonlyMap<string, string>, minor = 0): Buffer {
   const w = new MessageWriter().int32((3 << 16) | minor);
   for (const [name, value] of parameters) w.cstring(name).cstring(value);
-  return w.byte(0).untyped();
+  return w.byte(0).startupPacket();
 }
 
-export function cancelRequest(key: BackendKey): Buffer {
-  return new MessageWriter().int32(CANCEL_REQUEST_CODE).int32(key.processId).raw(key.secret).untyped();
+export function cancelRequest(key: BackendCancelKey): Buffer {
+  return new MessageWriter().int32(CANCEL_REQUEST_CODE).int32(key.processId).raw(key.secret).startupPacket();
 }
 
-export const SSL_REQUEST: Buffer = new MessageWriter().int32(SSL_REQUEST_CODE).untyped();
-export const GSSENC_REQUEST: Buffer = new MessageWriter().int32(GSSENC_REQUEST_CODE).untyped();
+export const SSL_REQUEST: Buffer = new MessageWriter().int32(SSL_REQUEST_CODE).startupPacket();
+export const GSSENC_REQUEST: Buffer = new MessageWriter().int32(GSSENC_REQUEST_CODE).startupPacket();

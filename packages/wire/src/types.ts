@@ -3,7 +3,7 @@
 // Source: https://www.postgresql.org/docs/current/protocol-message-formats.html
 
 /** Messages that a client sends after the startup. */
-export const Frontend = {
+export const FrontendMessageType = {
   bind: 0x42, // B
   close: 0x43, // C
   copyData: 0x64, // d
@@ -22,7 +22,7 @@ export const Frontend = {
 } as const;
 
 /** Messages that a server sends. */
-export const Backend = {
+export const BackendMessageType = {
   authentication: 0x52, // R
   backendKeyData: 0x4b, // K
   bindComplete: 0x32, // 2

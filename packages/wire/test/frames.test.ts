@@ -1,8 +1,8 @@
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
-import { Backend, backend, type FrameHandler, FrameScanner, frontend, ProtocolError } from '../src/index.ts';
+import { BackendMessageType, backend, type FrameHandler, FrameScanner, frontend, ProtocolError } from '../src/index.ts';
 
-const STREAMED: ReadonlySet<number> = new Set([Backend.dataRow, Backend.copyData]);
+const STREAMED: ReadonlySet<number> = new Set([BackendMessageType.dataRow, BackendMessageType.copyData]);
 
 /** Reassembles streamed frames, so that runs with different splits can be compared. */
 class Collector implements FrameHandler {
@@ -15,7 +15,7 @@ class Collector implements FrameHandler {
     this.frames.push(chunk.toString('hex', start, end));
   }
 
-  onPart(type: number, chunk: Buffer, start: number, end: number, last: boolean): void {
+  onFramePart(type: number, chunk: Buffer, start: number, end: number, last: boolean): void {
     this.#parts.push(chunk.subarray(start, end));
     if (!last) return;
     const whole = Buffer.concat(this.#parts);
@@ -28,10 +28,10 @@ class Collector implements FrameHandler {
 function scan(
   chunks: readonly Buffer[],
   maxAssembledBytes = 1 << 20,
-  streamedFromBytes = 0,
+  minStreamedBytes = 0,
 ): { frames: string[]; atBoundary: boolean } {
   const collector = new Collector();
-  const scanner = new FrameScanner(collector, { streamed: STREAMED, streamedFromBytes, maxAssembledBytes });
+  const scanner = new FrameScanner(collector, { streamedTypes: STREAMED, minStreamedBytes, maxAssembledBytes });
   for (const chunk of chunks) scanner.push(chunk);
   return { frames: collector.frames, atBoundary: scanner.atBoundary };
 }
@@ -48,7 +48,7 @@ function cut(stream: Buffer, cuts: readonly number[]): Buffer[] {
 }
 
 const anyFrame = fc
-  .tuple(fc.constantFrom(...Object.values(Backend)), fc.uint8Array({ maxLength: 40 }))
+  .tuple(fc.constantFrom(...Object.values(BackendMessageType)), fc.uint8Array({ maxLength: 40 }))
   .map(([type, body]) => {
     const frame = Buffer.alloc(5 + body.length);
     frame[0] = type;
@@ -90,11 +90,11 @@ describe('FrameScanner', () => {
     const handler = {
       seen: [] as string[],
       onFrame: () => handler.seen.push('whole'),
-      onPart: () => handler.seen.push('part'),
+      onFramePart: () => handler.seen.push('part'),
     };
     const scanner = new FrameScanner(handler, {
-      streamed: STREAMED,
-      streamedFromBytes: rows[1].length,
+      streamedTypes: STREAMED,
+      minStreamedBytes: rows[1].length,
       maxAssembledBytes: 1000,
     });
     for (const row of rows) for (const half of [row.subarray(0, 50), row.subarray(50)]) scanner.push(half);
@@ -106,8 +106,11 @@ describe('FrameScanner', () => {
   it('does not copy a frame that is contained in one chunk', () => {
     const chunk = Buffer.concat([backend.READY_FOR_QUERY.I, backend.dataRow(['x'])]);
     const seen: Buffer[] = [];
-    const handler: FrameHandler = { onFrame: (_type, from) => seen.push(from), onPart: () => expect.unreachable() };
-    new FrameScanner(handler, { streamed: STREAMED, streamedFromBytes: 0, maxAssembledBytes: 100 }).push(chunk);
+    const handler: FrameHandler = {
+      onFrame: (_type, from) => seen.push(from),
+      onFramePart: () => expect.unreachable(),
+    };
+    new FrameScanner(handler, { streamedTypes: STREAMED, minStreamedBytes: 0, maxAssembledBytes: 100 }).push(chunk);
     expect(seen).toEqual([chunk, chunk]);
     expect(seen.every(from => from.buffer === chunk.buffer)).toBe(true);
   });
@@ -119,10 +122,10 @@ describe('FrameScanner', () => {
       b.writeInt32BE(length, 1);
       return b;
     };
-    expect(() => scan([header(Backend.readyForQuery, 3)])).toThrow(ProtocolError);
-    expect(() => scan([header(Backend.readyForQuery, -1)])).toThrow(ProtocolError);
-    expect(() => scan([header(Backend.errorResponse, 0x7fffffff)])).toThrow(ProtocolError);
-    expect(() => scan([header(Backend.errorResponse, 1000)], 999)).toThrow(/over the limit/);
-    expect(scan([header(Backend.dataRow, 1 << 25), Buffer.alloc(1 << 20)], 999).atBoundary).toBe(false);
+    expect(() => scan([header(BackendMessageType.readyForQuery, 3)])).toThrow(ProtocolError);
+    expect(() => scan([header(BackendMessageType.readyForQuery, -1)])).toThrow(ProtocolError);
+    expect(() => scan([header(BackendMessageType.errorResponse, 0x7fffffff)])).toThrow(ProtocolError);
+    expect(() => scan([header(BackendMessageType.errorResponse, 1000)], 999)).toThrow(/over the limit/);
+    expect(scan([header(BackendMessageType.dataRow, 1 << 25), Buffer.alloc(1 << 20)], 999).atBoundary).toBe(false);
   });
 });

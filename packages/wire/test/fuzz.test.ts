@@ -8,7 +8,7 @@ import {
   makeVerifier,
   ProtocolError,
   readErrorFields,
-  readStartup,
+  readStartupPacket,
   SCRAM_SHA_256,
   ScramClient,
   ScramServer,
@@ -47,11 +47,11 @@ const SEEDS: readonly Buffer[] = [
 const READERS: readonly ((frame: Buffer) => unknown)[] = [
   frontend.readQuery,
   frontend.readParse,
-  frontend.readBindTarget,
-  frontend.readNamedTarget,
+  frontend.readBindNames,
+  frontend.readDescribeOrCloseTarget,
   frontend.readExecute,
   frontend.readSaslInitialResponse,
-  frame => frontend.renamedBindHead(frame, 0, frame.length, 'other'),
+  frame => frontend.encodeRenamedBindPrefix(frame, 0, frame.length, 'other'),
   backend.readAuthentication,
   backend.readBackendKeyData,
   backend.readParameterStatus,
@@ -59,7 +59,7 @@ const READERS: readonly ((frame: Buffer) => unknown)[] = [
   backend.readCommandTag,
   backend.readDataRow,
   readErrorFields,
-  readStartup,
+  readStartupPacket,
 ];
 
 function mutate(seed: Buffer, random: () => number): Buffer {
@@ -94,13 +94,13 @@ describe('mutated frames', () => {
         const frame = chunk.subarray(start, end);
         for (const read of READERS) refusedProperly(() => read(frame));
       },
-      onPart: () => undefined,
+      onFramePart: () => undefined,
     };
     const perStream = 4;
     for (let sent = 0; sent < FRAMES; sent += perStream) {
       const scanner = new FrameScanner(handler, {
-        streamed: new Set([0x44, 0x64]),
-        streamedFromBytes: 500,
+        streamedTypes: new Set([0x44, 0x64]),
+        minStreamedBytes: 500,
         maxAssembledBytes: MAX_ASSEMBLED_BYTES,
       });
       const stream = Buffer.concat(
@@ -124,7 +124,7 @@ describe('mutated frames', () => {
     for (let run = 0; run < 2_000; run++) {
       const client = new ScramClient({ kind: 'password', password: 'pencil' }, 'abcdefghijkl');
       const server = new ScramServer({ kind: 'verifier', verifier }, 'mnopqrstuvwx', null);
-      const first = client.first();
+      const first = client.clientFirstMessage();
       refusedProperly(() => {
         const answer = client.respond(server.challenge(SCRAM_SHA_256, first));
         const changed = mutate(answer, random);

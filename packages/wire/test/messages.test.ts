@@ -16,13 +16,16 @@ describe('frontend messages', () => {
           text: sql,
           parameterTypes: types,
         });
-        expect(frontend.readBindTarget(frontend.bind(portal, statement, ['1', null]))).toEqual({ portal, statement });
+        expect(frontend.readBindNames(frontend.bind(portal, statement, ['1', null]))).toEqual({ portal, statement });
         for (const kind of ['statement', 'portal'] as const) {
-          expect(frontend.readNamedTarget(frontend.describe({ kind, name: statement }))).toEqual({
+          expect(frontend.readDescribeOrCloseTarget(frontend.describe({ kind, name: statement }))).toEqual({
             kind,
             name: statement,
           });
-          expect(frontend.readNamedTarget(frontend.close({ kind, name: portal }))).toEqual({ kind, name: portal });
+          expect(frontend.readDescribeOrCloseTarget(frontend.close({ kind, name: portal }))).toEqual({
+            kind,
+            name: portal,
+          });
         }
         expect(frontend.readExecute(frontend.execute(portal, maxRows))).toEqual({ portal, maxRows });
       }),
@@ -34,13 +37,16 @@ describe('frontend messages', () => {
     fc.assert(
       fc.property(name, name, name, text, (portal, before, after, value) => {
         const parse = frontend.parse(before, value, [23]);
-        expect(frontend.parseWithTail(after, parse.subarray(parse.indexOf(0, 5) + 1))).toEqual(
+        expect(frontend.encodeParseWithName(after, parse.subarray(parse.indexOf(0, 5) + 1))).toEqual(
           frontend.parse(after, value, [23]),
         );
         const chunk = Buffer.concat([frontend.SYNC, frontend.bind(portal, before, [value, null])]);
         const [start, end] = [frontend.SYNC.length, chunk.length];
-        const head = frontend.renamedBindHead(chunk, start, end, after);
-        const renamed = Buffer.concat([head, chunk.subarray(frontend.bindTailStart(chunk, start, end), end)]);
+        const head = frontend.encodeRenamedBindPrefix(chunk, start, end, after);
+        const renamed = Buffer.concat([
+          head,
+          chunk.subarray(frontend.findBindParametersOffset(chunk, start, end), end),
+        ]);
         expect(renamed).toEqual(frontend.bind(portal, after, [value, null]));
       }),
       { seed: 3 },

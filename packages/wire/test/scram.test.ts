@@ -22,7 +22,7 @@ const real: ScramSecret = { kind: 'verifier', verifier };
 function exchange(credential: ScramCredential, secret: ScramSecret): { outcome: ScramOutcome; client: ScramClient } {
   const client = new ScramClient(credential, randomBytes(18).toString('base64'));
   const server = new ScramServer(secret, randomBytes(18).toString('base64'), null);
-  const outcome = server.verify(client.respond(server.challenge(SCRAM_SHA_256, client.first())));
+  const outcome = server.verify(client.respond(server.challenge(SCRAM_SHA_256, client.clientFirstMessage())));
   return { outcome, client };
 }
 
@@ -39,7 +39,7 @@ describe('SCRAM-SHA-256', () => {
         'c=biws,r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0,p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ=',
       ),
     );
-    expect(outcome.kind === 'accepted' && outcome.final.toString()).toBe(
+    expect(outcome.kind === 'accepted' && outcome.serverFinal.toString()).toBe(
       'v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=',
     );
   });
@@ -47,7 +47,7 @@ describe('SCRAM-SHA-256', () => {
   it('accepts the right password and authenticates the server', () => {
     const { outcome, client } = exchange({ kind: 'password', password: 'pencil' }, real);
     if (outcome.kind !== 'accepted') throw new Error('refused');
-    expect(() => client.finish(outcome.final)).not.toThrow();
+    expect(() => client.finish(outcome.serverFinal)).not.toThrow();
     expect(outcome.keys.clientKey).toEqual(deriveKeys('pencil', SALT, 4096).clientKey);
   });
 
@@ -56,8 +56,8 @@ describe('SCRAM-SHA-256', () => {
     if (first.kind !== 'accepted') throw new Error('refused');
     const second = exchange({ kind: 'keys', keys: first.keys }, real);
     if (second.outcome.kind !== 'accepted') throw new Error('refused');
-    const { final } = second.outcome;
-    expect(() => second.client.finish(final)).not.toThrow();
+    const { serverFinal } = second.outcome;
+    expect(() => second.client.finish(serverFinal)).not.toThrow();
   });
 
   it('accepts Unicode-equivalent forms of a password (RFC 4013)', () => {
@@ -78,13 +78,13 @@ describe('SCRAM-SHA-256', () => {
       { kind: 'verifier', verifier: { ...verifier, serverKey: Buffer.alloc(32) } },
     );
     if (outcome.kind !== 'accepted') throw new Error('refused');
-    expect(() => client.finish(outcome.final)).toThrow(/does not know the secret/);
+    expect(() => client.finish(outcome.serverFinal)).toThrow(/does not know the secret/);
   });
 
   it('rejects a foreign nonce, malformed messages and excessive iteration counts', () => {
     const client = new ScramClient({ kind: 'password', password: 'pencil' }, 'abcdef');
     expect(() => client.respond(Buffer.from('r=abcdefX,s=QQ==,i=4096'))).toThrow(/out of order/);
-    client.first();
+    client.clientFirstMessage();
     expect(() => client.respond(Buffer.from('r=xyz,s=QQ==,i=4096'))).toThrow(/nonce/);
     expect(() => client.respond(Buffer.from('r=abcdefX,s=QQ==,i=999999999'))).toThrow(/iteration/);
     const server = new ScramServer(real, 'srv', null);

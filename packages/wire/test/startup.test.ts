@@ -5,13 +5,13 @@ import {
   GSSENC_REQUEST,
   negotiateProtocol,
   ProtocolError,
-  readStartup,
+  readStartupPacket,
   SSL_REQUEST,
   startupMessage,
 } from '../src/index.ts';
 
 const packet = (data: Buffer): unknown => {
-  const read = readStartup(data);
+  const read = readStartupPacket(data);
   return read.kind === 'packet' ? read.packet : read.kind;
 };
 
@@ -28,7 +28,7 @@ describe('the startup phase', () => {
       const key = { processId: 99, secret: Buffer.alloc(bytes, 5) };
       expect(packet(cancelRequest(key))).toEqual({ kind: 'cancel', key });
     }
-    const read = readStartup(Buffer.concat([SSL_REQUEST, Buffer.from('more')]));
+    const read = readStartupPacket(Buffer.concat([SSL_REQUEST, Buffer.from('more')]));
     expect(read).toMatchObject({ kind: 'packet', bytes: 8 });
   });
 
@@ -38,19 +38,19 @@ describe('the startup phase', () => {
   });
 
   it('refuses what cannot be a startup packet as soon as that is certain', () => {
-    expect(() => readStartup(Buffer.from('GET / HTTP/1.1\r\n\r\n'))).toThrow(/length of startup packet/);
-    expect(() => readStartup(Buffer.from([0, 0, 0, 7, 0, 3, 0, 0]))).toThrow(ProtocolError);
-    expect(() => readStartup(Buffer.from([0, 0, 0, 9, 0, 2, 0, 0]))).toThrow(/protocol 2\.0/);
+    expect(() => readStartupPacket(Buffer.from('GET / HTTP/1.1\r\n\r\n'))).toThrow(/length of startup packet/);
+    expect(() => readStartupPacket(Buffer.from([0, 0, 0, 7, 0, 3, 0, 0]))).toThrow(ProtocolError);
+    expect(() => readStartupPacket(Buffer.from([0, 0, 0, 9, 0, 2, 0, 0]))).toThrow(/protocol 2\.0/);
     const unterminated = startupMessage(new Map([['user', 'ann']]));
     unterminated[unterminated.length - 1] = 1;
-    expect(() => readStartup(unterminated)).toThrow(ProtocolError);
+    expect(() => readStartupPacket(unterminated)).toThrow(ProtocolError);
   });
 
   it('never crashes on random bytes', () => {
     fc.assert(
       fc.property(fc.uint8Array({ maxLength: 64 }), bytes => {
         try {
-          readStartup(Buffer.from(bytes));
+          readStartupPacket(Buffer.from(bytes));
         } catch (error) {
           expect(error).toBeInstanceOf(ProtocolError);
         }

@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { type BoundAddress, bindHandle } from '../../../packages/server/src/proxy/workers/bound-handle.ts';
+import { type BoundAddress, bindSocketHandle } from '../../../packages/server/src/proxy/workers/bound-handle.ts';
 import { UNDERSTUDY_BIN } from '../../support/cluster.ts';
 import { freePort } from '../../support/free-port.ts';
 import { waitForReplicaCatchUp } from '../../support/manual-failover.ts';
@@ -116,7 +116,7 @@ describe('understudy proxy in front of servers that Understudy did not start', (
     await primary.server.fence();
     const before = writes;
     const writing = authors(() => writes >= before + 300);
-    await replica.server.isolate(5_000);
+    await replica.server.stopReceivingWal(5_000);
     await replica.server.setSynchronousNames({ kind: 'none' }, 60_000);
     await replica.server.promote(null, 60_000);
     await writing;
@@ -132,7 +132,7 @@ describe('understudy proxy in front of servers that Understudy did not start', (
   });
 
   it('with socket activation, serves clients that connected while it was restarting', async () => {
-    const boundPort = bindHandle('127.0.0.1', 0, 4);
+    const boundPort = bindSocketHandle('127.0.0.1', 0, 4);
     const at: Partial<BoundAddress> = {};
     boundPort.getsockname(at);
     const start = (): ChildProcess =>

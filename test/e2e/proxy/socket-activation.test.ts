@@ -8,8 +8,8 @@ import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vites
 import { createSecrets } from '../../../packages/server/src/cluster-dir/secrets.ts';
 import {
   type BoundAddress,
-  type BoundHandle,
-  bindHandle,
+  type BoundSocketHandle,
+  bindSocketHandle,
 } from '../../../packages/server/src/proxy/workers/bound-handle.ts';
 import { EtcdStore } from '../../../packages/server/src/store/etcd/store.ts';
 import { threeMembers } from '../../../packages/server/test/store/fixture.ts';
@@ -39,7 +39,13 @@ describe.runIf(has('etcd'))('a socket-activated proxy', () => {
 
   beforeAll(async () => {
     etcd = await EtcdCluster.start(1);
-    const options = { endpoints: etcd.endpoints, prefix: '/understudy/main/', tls: null, login: null, attemptMs: 1000 };
+    const options = {
+      endpoints: etcd.endpoints,
+      prefix: '/understudy/main/',
+      tls: null,
+      login: null,
+      attemptTimeoutMs: 1000,
+    };
     await (await EtcdStore.open(options, threeMembers))?.close();
     createSecrets(join(directory, 'secrets.json'));
     const written = { name: 'p1', data: 'data', host: '127.0.0.1', port: await freePort(), secrets: 'secrets.json' };
@@ -91,7 +97,7 @@ describe.runIf(has('etcd'))('a socket-activated proxy', () => {
     await waitForStderr(running.child, 'listens on port');
     const connected = sendSslRequest(port);
     await once(connected, 'connect');
-    const connection = start((connected as unknown as { _handle: BoundHandle })._handle.fd, 1);
+    const connection = start((connected as unknown as { _handle: BoundSocketHandle })._handle.fd, 1);
     expect((await connection.ended).stderr).toContain('descriptor 3 is a connection, not a port');
     running.child.kill('SIGTERM');
     await running.ended;
@@ -99,8 +105,8 @@ describe.runIf(has('etcd'))('a socket-activated proxy', () => {
 });
 
 /** Binds a port in this process, which never accepts connections on it. */
-function bindPort(): { handle: BoundHandle; port: number } {
-  const handle = bindHandle('127.0.0.1', 0, 4);
+function bindPort(): { handle: BoundSocketHandle; port: number } {
+  const handle = bindSocketHandle('127.0.0.1', 0, 4);
   onTestFinished(() => handle.close());
   const at: Partial<BoundAddress> = {};
   handle.getsockname(at);

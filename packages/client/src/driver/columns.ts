@@ -1,12 +1,12 @@
 // Parses RowDescription messages into pg's field definitions, with a cache keyed by query text.
 
-import { HEADER_BYTES, MessageReader } from '@understudy/wire';
+import { FRAME_HEADER_BYTES, MessageReader } from '@understudy/wire';
 import type pg from 'pg';
 
 /** The columns of a result in pg's format, and an all-null row object that pg copies for each row. */
 export interface ResultColumns {
   readonly fields: readonly pg.FieldDef[];
-  readonly template: object;
+  readonly emptyRow: object;
 }
 
 /** Maximum number of query texts whose last RowDescription is cached. */
@@ -18,10 +18,10 @@ const cache = new Map<string, { readonly frame: Buffer; readonly columns: Result
  * the same columns every time.
  */
 export function getResultColumns(text: string, chunk: Buffer, start: number, end: number): ResultColumns {
-  const last = cache.get(text);
-  if (last !== undefined && last.frame.length === end - start && last.frame.compare(chunk, start, end) === 0)
-    return last.columns;
-  const columns = readColumns(new MessageReader(chunk, start + HEADER_BYTES, end));
+  const cached = cache.get(text);
+  if (cached !== undefined && cached.frame.length === end - start && cached.frame.compare(chunk, start, end) === 0)
+    return cached.columns;
+  const columns = readColumns(new MessageReader(chunk, start + FRAME_HEADER_BYTES, end));
   if (cache.size >= MAX_CACHED_TEXTS) cache.clear();
   cache.set(text, { frame: Buffer.from(chunk.subarray(start, end)), columns });
   return columns;
@@ -37,5 +37,5 @@ function readColumns(reader: MessageReader): ResultColumns {
     dataTypeModifier: reader.int32(),
     format: reader.int16() === 0 ? 'text' : 'binary',
   }));
-  return { fields, template: Object.fromEntries(fields.map(({ name }) => [name, null])) };
+  return { fields, emptyRow: Object.fromEntries(fields.map(({ name }) => [name, null])) };
 }

@@ -1,25 +1,29 @@
 // Encodes an unnamed extended-protocol query (Parse, Bind, Describe, Execute, Sync) into a single buffer for
 // `FastQuery`.
 
-import { Frontend, frontend } from '@understudy/wire';
+import { FrontendMessageType, frontend } from '@understudy/wire';
 
 /** A parameter value in wire form: text, bytes or null. */
-export type WireValue = string | Buffer | null;
+export type EncodedParameter = string | Buffer | null;
 
 /** Maximum number of UTF-8 bytes for one UTF-16 code unit. */
 const MAX_BYTES_PER_CODE_UNIT = 3;
 /** Fixed size of a Bind: type, length, two empty names and three counts. */
-const BIND_BYTES = 1 + 4 + 2 + 6;
+const BIND_FIXED_BYTES = 1 + 4 + 2 + 6;
 /** Limits of the Parse message cache: the number of texts, and the length of one text. */
 const MAX_CACHED_TEXTS = 2_000;
 const MAX_CACHED_TEXT_LENGTH = 16 * 1024;
 
 const parseCache = new Map<string, Buffer>();
 /** Describe and Execute (all rows) of the unnamed portal, followed by Sync. */
-const TRAILER = Buffer.concat([frontend.describe({ kind: 'portal', name: '' }), frontend.execute(), frontend.SYNC]);
+const DESCRIBE_EXECUTE_SYNC = Buffer.concat([
+  frontend.describe({ kind: 'portal', name: '' }),
+  frontend.execute(),
+  frontend.SYNC,
+]);
 
 /** True if the Parse message for this text is cached. */
-export function hasCachedParse(text: string): boolean {
+export function isParseMessageCached(text: string): boolean {
   return parseCache.has(text);
 }
 
@@ -37,30 +41,30 @@ function getParseMessage(text: string): Buffer {
  * Encodes all messages of one unnamed query into one buffer. Buffers are sent as binary parameters and all other values
  * as text. Results are requested as text.
  */
-export function encodeQuery(text: string, values: readonly WireValue[]): Buffer {
+export function encodeQuery(text: string, values: readonly EncodedParameter[]): Buffer {
   const parse = getParseMessage(text);
-  let capacity = parse.length + BIND_BYTES + values.length * 6 + TRAILER.length;
+  let capacity = parse.length + BIND_FIXED_BYTES + values.length * 6 + DESCRIBE_EXECUTE_SYNC.length;
   for (const value of values)
     if (value !== null) capacity += typeof value === 'string' ? value.length * MAX_BYTES_PER_CODE_UNIT : value.length;
   const bytes = Buffer.allocUnsafe(capacity);
-  let at = parse.copy(bytes);
-  const bind = at;
-  bytes[at] = Frontend.bind;
-  bytes.writeUInt16BE(0, at + 5);
-  at = bytes.writeUInt16BE(values.length, at + 7);
-  for (const value of values) at = bytes.writeUInt16BE(value instanceof Buffer ? 1 : 0, at);
-  at = bytes.writeUInt16BE(values.length, at);
-  for (const value of values) at = writeValue(bytes, at, value);
-  at = bytes.writeUInt16BE(0, at);
-  bytes.writeInt32BE(at - bind - 1, bind + 1);
-  at += TRAILER.copy(bytes, at);
-  return bytes.subarray(0, at);
+  let offset = parse.copy(bytes);
+  const bindStart = offset;
+  bytes[offset] = FrontendMessageType.bind;
+  bytes.writeUInt16BE(0, offset + 5);
+  offset = bytes.writeUInt16BE(values.length, offset + 7);
+  for (const value of values) offset = bytes.writeUInt16BE(value instanceof Buffer ? 1 : 0, offset);
+  offset = bytes.writeUInt16BE(values.length, offset);
+  for (const value of values) offset = writeValue(bytes, offset, value);
+  offset = bytes.writeUInt16BE(0, offset);
+  bytes.writeInt32BE(offset - bindStart - 1, bindStart + 1);
+  offset += DESCRIBE_EXECUTE_SYNC.copy(bytes, offset);
+  return bytes.subarray(0, offset);
 }
 
 /** Writes one length-prefixed parameter and returns the offset after it. */
-function writeValue(bytes: Buffer, at: number, value: WireValue): number {
-  if (value === null) return bytes.writeInt32BE(-1, at);
-  const length = typeof value === 'string' ? bytes.write(value, at + 4, 'utf8') : value.copy(bytes, at + 4);
-  bytes.writeInt32BE(length, at);
-  return at + 4 + length;
+function writeValue(bytes: Buffer, offset: number, value: EncodedParameter): number {
+  if (value === null) return bytes.writeInt32BE(-1, offset);
+  const length = typeof value === 'string' ? bytes.write(value, offset + 4, 'utf8') : value.copy(bytes, offset + 4);
+  bytes.writeInt32BE(length, offset);
+  return offset + 4 + length;
 }

@@ -1,11 +1,11 @@
 // A faster replacement for pg's `Query`, used for single unnamed statements. It relies on pg internals; the results are
 // ordinary pg results.
 
-import { Backend, backend, type FrameHandler, FrameScanner } from '@understudy/wire';
+import { BackendMessageType, backend, type FrameHandler, FrameScanner } from '@understudy/wire';
 import pg from 'pg';
 import utils from 'pg/lib/utils.js';
 import { getResultColumns, type ResultColumns } from './columns.ts';
-import { encodeQuery, hasCachedParse, type WireValue } from './encode.ts';
+import { type EncodedParameter, encodeQuery, isParseMessageCached } from './encode.ts';
 import type { ResponseInterceptor, VirtualSocket } from './virtual-socket.ts';
 
 export type QueryCallback = (error: Error | null | undefined, result?: unknown) => void;
@@ -48,14 +48,14 @@ interface PgResultInternals extends pg.QueryResult {
  */
 const SINGLE_DML_PATTERN = /^\s*(?:select|insert|update|delete|with|values)\b[^;]*;?\s*$/i;
 /** A Bind message stores the number of parameters in two bytes. */
-const MAX_VALUES = 0xffff;
+const MAX_PARAMETERS = 0xffff;
 
 /** Converts parameters with pg's own rules. Returns null if they are invalid, so that pg reports the error. */
-function toWireValues(values: unknown): readonly WireValue[] | null {
+function encodeParameters(values: unknown): readonly EncodedParameter[] | null {
   if (values === undefined || values === null) return [];
-  if (!Array.isArray(values) || values.length > MAX_VALUES) return null;
+  if (!Array.isArray(values) || values.length > MAX_PARAMETERS) return null;
   try {
-    return values.map(value => (typeof value === 'string' ? value : (utils.prepareValue(value) as WireValue)));
+    return values.map(value => (typeof value === 'string' ? value : (utils.prepareValue(value) as EncodedParameter)));
   } catch {
     return null;
   }
@@ -70,21 +70,21 @@ export class FastQuery implements ResponseInterceptor, FrameHandler {
   callback: QueryCallback | undefined;
   query_timeout: number | undefined;
   readonly _result: PgResultInternals;
-  readonly #values: readonly WireValue[];
-  readonly #scanner: FrameScanner = new FrameScanner(this, UNSTREAMED_LIMITS);
+  readonly #values: readonly EncodedParameter[];
+  readonly #scanner: FrameScanner = new FrameScanner(this, WHOLE_MESSAGE_LIMITS);
   #connection: PgConnection | null = null;
-  #parseError: Error | null = null;
+  #typeParserError: Error | null = null;
 
   /** Returns null if the query needs pg's own `Query`. */
   static tryCreate(query: PgQueryConfig): FastQuery | null {
     const { text, name, queryMode, binary, rows, portal } = query;
     if (typeof text !== 'string' || name || queryMode || binary || rows || portal || pg.defaults.binary) return null;
-    if (!hasCachedParse(text) && !SINGLE_DML_PATTERN.test(text)) return null;
-    const values = toWireValues(query.values);
+    if (!isParseMessageCached(text) && !SINGLE_DML_PATTERN.test(text)) return null;
+    const values = encodeParameters(query.values);
     return values === null ? null : new FastQuery(text, values, query);
   }
 
-  private constructor(text: string, values: readonly WireValue[], { rowMode, types }: PgQueryConfig) {
+  private constructor(text: string, values: readonly EncodedParameter[], { rowMode, types }: PgQueryConfig) {
     this.text = text;
     this.#values = values;
     this._result = new pg.Result(rowMode as string, types as never) as unknown as PgResultInternals;
@@ -100,11 +100,11 @@ export class FastQuery implements ResponseInterceptor, FrameHandler {
   }
 
   handleError(error: Error): void {
-    this.callback?.(this.#parseError ?? error);
+    this.callback?.(this.#typeParserError ?? error);
   }
 
   handleReadyForQuery(): void {
-    if (this.#parseError !== null) return this.callback?.(this.#parseError);
+    if (this.#typeParserError !== null) return this.callback?.(this.#typeParserError);
     try {
       this.callback?.(null, this._result);
     } catch (error) {
@@ -123,18 +123,18 @@ export class FastQuery implements ResponseInterceptor, FrameHandler {
 
   onFrame(type: number, chunk: Buffer, start: number, end: number): void {
     switch (type) {
-      case Backend.parseComplete:
-      case Backend.bindComplete:
-      case Backend.noData:
-      case Backend.emptyQueryResponse:
+      case BackendMessageType.parseComplete:
+      case BackendMessageType.bindComplete:
+      case BackendMessageType.noData:
+      case BackendMessageType.emptyQueryResponse:
         return;
-      case Backend.rowDescription:
+      case BackendMessageType.rowDescription:
         return this.#onRowDescription(getResultColumns(this.text, chunk, start, end));
-      case Backend.dataRow:
+      case BackendMessageType.dataRow:
         return this.#onDataRow(chunk, start);
-      case Backend.commandComplete:
+      case BackendMessageType.commandComplete:
         return this._result.addCommandComplete({ text: backend.readCommandTag(chunk, start, end) });
-      case Backend.readyForQuery:
+      case BackendMessageType.readyForQuery:
         return this.#onReadyForQuery(backend.readReadyForQuery(chunk, start));
       default:
         // pg handles errors, notices and all other messages.
@@ -142,25 +142,25 @@ export class FastQuery implements ResponseInterceptor, FrameHandler {
     }
   }
 
-  onPart(): void {}
+  onFramePart(): void {}
 
-  #onRowDescription({ fields, template }: ResultColumns): void {
+  #onRowDescription({ fields, emptyRow }: ResultColumns): void {
     const result = this._result;
     result.fields = fields.slice();
     // Looked up for every result, because an application may change its type parsers at any time.
     result._parsers = fields.map(
       ({ dataTypeID }) => result._types.getTypeParser(dataTypeID, 'text') as (text: string) => unknown,
     );
-    result._prebuiltEmptyResultObject = template;
+    result._prebuiltEmptyResultObject = emptyRow;
   }
 
   #onDataRow(chunk: Buffer, start: number): void {
-    if (this.#parseError !== null) return;
+    if (this.#typeParserError !== null) return;
     try {
       this._result.rows.push(this._result.parseRow(readRow(chunk, start)) as never);
     } catch (error) {
       // An application-supplied type parser threw.
-      this.#parseError = error as Error;
+      this.#typeParserError = error as Error;
     }
   }
 
@@ -179,23 +179,23 @@ export class FastQuery implements ResponseInterceptor, FrameHandler {
   }
 }
 
-const UNSTREAMED_LIMITS = {
-  streamed: new Set<number>(),
-  streamedFromBytes: Number.POSITIVE_INFINITY,
+const WHOLE_MESSAGE_LIMITS = {
+  streamedTypes: new Set<number>(),
+  minStreamedBytes: Number.POSITIVE_INFINITY,
   maxAssembledBytes: 0x3fffffff,
 };
 const DATA_ROW_HEADER_BYTES = 7;
 
 function readRow(chunk: Buffer, start: number): (string | null)[] {
   const values = new Array<string | null>(chunk.readUInt16BE(start + DATA_ROW_HEADER_BYTES - 2));
-  let at = start + DATA_ROW_HEADER_BYTES;
+  let offset = start + DATA_ROW_HEADER_BYTES;
   for (let i = 0; i < values.length; i++) {
-    const length = chunk.readInt32BE(at);
-    at += 4;
+    const length = chunk.readInt32BE(offset);
+    offset += 4;
     if (length < 0) values[i] = null;
     else {
-      values[i] = chunk.toString('utf8', at, at + length);
-      at += length;
+      values[i] = chunk.toString('utf8', offset, offset + length);
+      offset += length;
     }
   }
   return values;

@@ -18,38 +18,42 @@ interface PgClientInternals {
 /** Parameters that pg sends in the startup message. All others are set after the login. */
 const PARAMETERS_SET_BY_PG: ReadonlySet<string> = new Set(['user', 'database', 'application_name', 'client_encoding']);
 
-/** Router settings (`understudy.*`) that were configured with ALTER ROLE … SET or ALTER DATABASE … SET. A value is undefined until the first login, and null if the setting is not configured. */
-export interface LoginRouterSettings {
+/**
+ * Router settings (`understudy.*`) that were configured with ALTER ROLE … SET or ALTER DATABASE … SET. A value is
+ * undefined until the first login, and null if the setting is not configured.
+ */
+export interface RoleRouterSettings {
   continuity: string | null | undefined;
 }
 
 const CONTINUITY_SETTING_SQL = "SELECT pg_catalog.current_setting('understudy.continuity', true) AS continuity";
 
 /**
- * Returns a connector that logs in through pg, and so supports all that pg does: every password method, password callbacks, TLS, Unix sockets and environment variables.
+ * Returns a connector that logs in through pg, and so supports all that pg does: every password method, password
+ * callbacks, TLS, Unix sockets and environment variables.
  *
  * @param sockets The connector adds each socket that it opens to this set, and removes it when it closes.
  * @param roleSettings The connector fills this in at the first login.
  */
 export function createPgConnector(
-  base: pg.ClientConfig,
+  pgOptions: pg.ClientConfig,
   sockets: Set<Socket>,
-  loginSettings: LoginRouterSettings,
+  roleSettings: RoleRouterSettings,
 ): BackendConnector {
   return async ({ address: { host, port }, parameters, timeoutMs, signal }) => {
-    const name = parameters.get('application_name');
+    const applicationName = parameters.get('application_name');
     const client = new pg.Client({
-      ...base,
-      ...(name ? { application_name: name } : {}),
+      ...pgOptions,
+      ...(applicationName ? { application_name: applicationName } : {}),
       host,
       port,
       connectionTimeoutMillis: timeoutMs,
     });
     const { connection } = client as unknown as PgClientInternals;
     // Values are stored as latin1 (one character per byte), as on connections that the router opens itself.
-    const reported = new Map<string, string>();
+    const reportedParameters = new Map<string, string>();
     connection.on('parameterStatus', ({ parameterName, parameterValue }: Record<string, string>) =>
-      reported.set(parameterName as string, Buffer.from(parameterValue as string).toString('latin1')),
+      reportedParameters.set(parameterName as string, Buffer.from(parameterValue as string).toString('latin1')),
     );
     // The router handles connection errors itself. This listener only prevents an unhandled `error` event.
     client.on('error', () => undefined);
@@ -57,9 +61,9 @@ export function createPgConnector(
     signal?.addEventListener('abort', abort);
     try {
       await client.connect();
-      if (loginSettings.continuity === undefined)
-        loginSettings.continuity =
-          (await client.query<LoginRouterSettings>(CONTINUITY_SETTING_SQL)).rows[0]?.continuity ?? null;
+      if (roleSettings.continuity === undefined)
+        roleSettings.continuity =
+          (await client.query<RoleRouterSettings>(CONTINUITY_SETTING_SQL)).rows[0]?.continuity ?? null;
       const settings = [...parameters].filter(([parameter]) => !PARAMETERS_SET_BY_PG.has(parameter));
       for (const setting of settings) await client.query('SELECT pg_catalog.set_config($1, $2, false)', setting);
     } catch (error) {
@@ -77,7 +81,7 @@ export function createPgConnector(
     const { processID, secretKey } = client as unknown as PgClientInternals;
     const secret = Buffer.alloc(4);
     secret.writeInt32BE(secretKey);
-    return { socket: stream, parameters: reported, key: { processId: processID, secret } };
+    return { socket: stream, parameters: reportedParameters, key: { processId: processID, secret } };
   };
 }
 

@@ -13,29 +13,32 @@ import type { SharedRouter } from './shared-router.ts';
  */
 const routeChannel: ReturnType<typeof channel> = channel('understudy:route');
 
-/** Counts the route, publishes it on the diagnostics channel and returns it. If the server has left the topology in the meantime, only counts the route and returns null. */
+/**
+ * Counts the route, publishes it on the diagnostics channel and returns it. If the server has left the topology in the
+ * meantime, only counts the route and returns null.
+ */
 export function recordRoute(
   request: ClientRequest,
-  { member, reason: because }: LastRoute,
+  { member, reason: reasonText }: LastRoute,
   router: SharedRouter,
   text: string,
 ): RouteInfo | null {
-  const topology = router.current?.context.watch.topology;
+  const topology = router.startedRouter?.context.topologyTracker.topology;
   const primary = topology === undefined || topology.primary.kind === 'absent' ? null : topology.primary.server;
   const role = primary?.id === member ? 'primary' : 'replica';
   const server = role === 'primary' ? primary : topology?.replicas.find(({ id }) => id === member);
-  const reason = parseRouteReason(because);
-  router.reasons.set(reason, (router.reasons.get(reason) ?? 0) + 1);
+  const reason = parseRouteReason(reasonText);
+  router.countsByReason.set(reason, (router.countsByReason.get(reason) ?? 0) + 1);
   if (!server) return null;
   const { host, port } = server;
-  const waitedMs = request.beganAtMs === 0 ? 0 : performance.now() - request.beganAtMs;
+  const waitedMs = request.replicaWaitStartMs === 0 ? 0 : performance.now() - request.replicaWaitStartMs;
   const info: RouteInfo = {
     role,
     server: member,
     host,
     port,
     reason,
-    because,
+    because: reasonText,
     waitedMs,
     attempt: request.attempts,
     text,
@@ -44,12 +47,12 @@ export function recordRoute(
   return info;
 }
 
-export function getRouteCounts({ stats, reasons }: SharedRouter): RouteCounts {
+export function getRouteCounts({ stats, countsByReason }: SharedRouter): RouteCounts {
   return {
     reads: Object.fromEntries(stats.reads),
     shared: stats.laneReads,
     writes: stats.writes,
-    reasons: Object.fromEntries(reasons),
+    reasons: Object.fromEntries(countsByReason),
     retries: Object.fromEntries(stats.retries),
   };
 }

@@ -1,17 +1,17 @@
 // The `pg.Client` subclass that is exported as `Client` and used by `Pool`. It connects pg to a router session through
 // a `VirtualSocket`.
 
-import { newSessionCausality, type SessionCausality } from '@understudy/core/routing';
+import { newSessionConsistencyState, type SessionConsistencyState } from '@understudy/core/routing';
 import type { RouteListener, Session as RouterSession } from '@understudy/router';
 import { encodeStartupError, SettingsSet } from '@understudy/router';
-import { backend, readStartup } from '@understudy/wire';
+import { backend, readStartupPacket } from '@understudy/wire';
 import pg from 'pg';
 import { firstConfiguredAddress, pgConfigForServer } from '../config.ts';
 import type { ClientConfig } from '../options.ts';
 import { currentSession, type Session } from '../session.ts';
 import { FastQuery, type PgQueryConfig, type QueryCallback } from './fast-query.ts';
 import { recordRoute } from './route-events.ts';
-import { getRouter, releaseRouter, retainRouter } from './router-registry.ts';
+import { getSharedRouter, releaseSharedRouter, retainSharedRouter } from './router-registry.ts';
 import type { SharedRouter } from './shared-router.ts';
 import {
   allocateVirtualPid,
@@ -43,53 +43,59 @@ interface PgClientInternals {
 export class RoutedClient extends pg.Client implements CancellableClient {
   readonly #options: ClientConfig;
   #router: SharedRouter;
-  #session: RouterSession | null = null;
-  /** Records what the client has read and written, so that its later reads see at least that much. Used for statements that run outside any application `Session`. */
-  #causality: SessionCausality = newSessionCausality();
+  #routerSession: RouterSession | null = null;
+  /**
+   * Records what the client has read and written, so that its later reads see at least that much. Used for statements
+   * that run outside any application `Session`.
+   */
+  #causality: SessionConsistencyState = newSessionConsistencyState();
   /** Text of the statement most recently submitted to the router. */
-  #text = '';
-  /** Set while an application session is waiting to learn the WAL position of a commit, which its token must include. Callbacks of later queries wait for this promise too, so that callbacks run in order. */
-  #pendingToken: Promise<void> | null = null;
+  #lastStatementText = '';
+  /**
+   * Set while an application session is waiting to learn the WAL position of a commit, which its token must include.
+   * Callbacks of later queries wait for this promise too, so that callbacks run in order.
+   */
+  #tokenUpdate: Promise<void> | null = null;
 
   constructor(config?: string | ClientConfig) {
     const options: ClientConfig = typeof config === 'string' ? { connectionString: config } : (config ?? {});
-    const router = getRouter(options);
+    const router = getSharedRouter(options);
     const socket = new VirtualSocket();
-    const { base, source } = router.config;
+    const { base: pgOptions, source } = router.config;
     const connectionTimeoutMillis = options.connectionTimeoutMillis ?? 0;
     // TLS applies only to the backend connections, not to the virtual socket.
     super({
-      ...pgConfigForServer(base, firstConfiguredAddress(source)),
+      ...pgConfigForServer(pgOptions, firstConfiguredAddress(source)),
       connectionTimeoutMillis,
       ssl: false,
       stream: socket as never,
     });
     this.#options = options;
     this.#router = router;
-    socket.routerSide.on('data', startup => void this.#serve(startup, socket.routerSide));
+    socket.routerSide.on('data', startup => void this.#startRouterSession(startup, socket.routerSide));
   }
 
   // ---- Router side of the connection
 
-  async #serve(startup: Buffer, routerSide: RouterSideSocket): Promise<void> {
+  async #startRouterSession(startup: Buffer, routerSide: RouterSideSocket): Promise<void> {
     // Hold back messages that follow the startup packet until the session has started.
     routerSide.pause();
-    const parsed = readStartup(startup);
+    const parsed = readStartupPacket(startup);
     if (parsed.kind === 'packet' && parsed.packet.kind === 'cancel') {
       await findClientByVirtualPid(parsed.packet.key.processId)?.cancel();
       return routerSide.end();
     }
-    const shared = retainRouter(this.#options);
-    this.#router = shared;
-    routerSide.on('close', () => releaseRouter(shared));
+    const sharedRouter = retainSharedRouter(this.#options);
+    this.#router = sharedRouter;
+    routerSide.on('close', () => releaseSharedRouter(sharedRouter));
     try {
-      const router = await shared.start();
-      await shared.checkReachable();
-      const { config, continuity } = shared;
+      const router = await sharedRouter.start();
+      await sharedRouter.checkReachable();
+      const { config, continuity } = sharedRouter;
       const { consistency, maxLagMs } = config;
-      this.#session = router.createSession({
+      this.#routerSession = router.createSession({
         socket: routerSide,
-        user: shared.user,
+        user: sharedRouter.user,
         // Empty, because the settings from pg's options are already applied when each backend connection is opened.
         settings: SettingsSet.EMPTY,
         routerSettings: { route: 'auto', consistency, continuity, maxLagMs },
@@ -98,7 +104,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
         onEnd: () => undefined,
       });
       routerSide.write(backend.AUTHENTICATION_OK);
-      await this.#session.begin(
+      await this.#routerSession.begin(
         backend.backendKeyData({ processId: allocateVirtualPid(this), secret: Buffer.alloc(4) }),
         Buffer.alloc(0),
       );
@@ -108,17 +114,17 @@ export class RoutedClient extends pg.Client implements CancellableClient {
   }
 
   readonly #onRoute: RouteListener = (request, route) => {
-    const info = recordRoute(request, route, this.#router, this.#text);
+    const info = recordRoute(request, route, this.#router, this.#lastStatementText);
     if (info !== null) this.emit('route', info);
   };
 
   get backend(): BackendLocation | null {
-    const working = this.#session?.activeConnection;
-    return working?.key ? { address: working.address, processId: working.key.processId } : null;
+    const connection = this.#routerSession?.activeConnection;
+    return connection?.cancelKey ? { address: connection.address, processId: connection.cancelKey.processId } : null;
   }
 
   async cancel(): Promise<void> {
-    await this.#session?.cancel();
+    await this.#routerSession?.cancel();
   }
 
   /**
@@ -126,10 +132,11 @@ export class RoutedClient extends pg.Client implements CancellableClient {
    * discards it and the next user cannot see that state.
    */
   onRelease(): void {
-    const session = this.#session;
-    // The caller released the client while a statement is still running, which is a mistake. As with pg, the client's next user waits for that statement to finish.
+    const session = this.#routerSession;
+    // The caller released the client while a statement is still running, which is a mistake. As with pg, the client's
+    // next user waits for that statement to finish.
     if (session === null || session.activity === 'active') return;
-    this.#causality = newSessionCausality();
+    this.#causality = newSessionConsistencyState();
     if (session.hasSessionState) (this as unknown as PgClientInternals)._queryable = false;
   }
 
@@ -137,10 +144,10 @@ export class RoutedClient extends pg.Client implements CancellableClient {
 
   override query(config: unknown, values?: unknown, callback?: unknown): never {
     if (config === null || config === undefined) return super.query(config as never);
-    const scope = currentSession();
+    const appSession = currentSession();
     if (typeof (config as Submittable).submit === 'function') {
       const query = config as Submittable;
-      this.#beforeSubmit(query, query.text ?? query.cursor?.text ?? '', scope);
+      this.#beforeSubmit(query, query.text ?? query.cursor?.text ?? '', appSession);
       return super.query(query as never, values as never, callback as never) as never;
     }
     const queryConfig = copyQueryConfig(
@@ -151,9 +158,9 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     if (userCallback !== undefined && userCallback !== null && typeof userCallback !== 'function')
       throw new TypeError('callback is not a function');
     if (typeof userCallback === 'function')
-      return this.#run(queryConfig, scope, userCallback as QueryCallback) as never;
+      return this.#runQuery(queryConfig, appSession, userCallback as QueryCallback) as never;
     return new Promise((resolve, reject) => {
-      this.#run(queryConfig, scope, (error, result) => (error ? reject(error) : resolve(result)));
+      this.#runQuery(queryConfig, appSession, (error, result) => (error ? reject(error) : resolve(result)));
     }).catch((error: Error) => {
       // Replace the stack trace of the socket event with one that leads to the caller.
       Error.captureStackTrace(error);
@@ -161,47 +168,53 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     }) as never;
   }
 
-  #run(queryConfig: PgQueryConfig, scope: Session | null, finish: QueryCallback): void {
+  #runQuery(queryConfig: PgQueryConfig, appSession: Session | null, onResult: QueryCallback): void {
     const { text = '' } = queryConfig;
     const translated = translateVirtualPids(text, queryConfig.values);
     if (translated !== null) {
-      const { base, source } = this.#router.config;
-      const target = pgConfigForServer(base, translated.address ?? firstConfiguredAddress(source));
+      const { base: pgOptions, source } = this.#router.config;
+      const target = pgConfigForServer(pgOptions, translated.address ?? firstConfiguredAddress(source));
       queryOnNewConnection(target, { ...queryConfig, text: translated.text, values: translated.values }).then(
-        result => finish(null, result),
-        (error: Error) => finish(error),
+        result => onResult(null, result),
+        (error: Error) => onResult(error),
       );
       return;
     }
     const query = FastQuery.tryCreate(queryConfig) ?? (new pg.Query(queryConfig as never) as unknown as Submittable);
-    query.callback = scope === null ? finish : this.#deferUntilTokenKnown(text, scope, finish);
+    query.callback = appSession === null ? onResult : this.#deferUntilTokenKnown(text, appSession, onResult);
     query.query_timeout = queryConfig.query_timeout;
-    this.#beforeSubmit(query, text, scope);
+    this.#beforeSubmit(query, text, appSession);
     super.query(query as never);
   }
 
-  /** Hooks the query's `submit`, so that its reads and writes are attributed to `appSession`. This cannot be done right away, because pg queues queries and earlier ones may belong to another session. */
-  #beforeSubmit(query: Submittable, text: string, scope: Session | null): void {
+  /**
+   * Hooks the query's `submit`, so that its reads and writes are attributed to `appSession`. This cannot be done right
+   * away, because pg queues queries and earlier ones may belong to another session.
+   */
+  #beforeSubmit(query: Submittable, text: string, appSession: Session | null): void {
     const submit = query.submit;
     query.submit = connection => {
-      this.#text = text;
-      this.#session?.setCausality(scope?.begin() ?? this.#causality);
+      this.#lastStatementText = text;
+      this.#routerSession?.setCausality(appSession?.getCausality() ?? this.#causality);
       return submit.call(query, connection);
     };
   }
 
-  /** Wraps a callback so that a commit inside an application session is reported only after the session's token includes the commit's WAL position. */
-  #deferUntilTokenKnown(text: string, scope: Session, finish: QueryCallback): QueryCallback {
+  /**
+   * Wraps a callback so that a commit inside an application session is reported only after the session's token includes
+   * the commit's WAL position.
+   */
+  #deferUntilTokenKnown(text: string, appSession: Session, onResult: QueryCallback): QueryCallback {
     return (error, result) => {
-      if (!error && this.getTransactionStatus() === 'I' && this.#router.mayCommit(text)) {
-        const pendingToken = (this.#pendingToken ?? Promise.resolve()).then(() => scope.settle());
-        this.#pendingToken = pendingToken;
-        void pendingToken.then(() => {
-          if (this.#pendingToken === pendingToken) this.#pendingToken = null;
+      if (!error && this.getTransactionStatus() === 'I' && this.#router.mayHaveCommitted(text)) {
+        const tokenUpdate = (this.#tokenUpdate ?? Promise.resolve()).then(() => appSession.waitForPositions());
+        this.#tokenUpdate = tokenUpdate;
+        void tokenUpdate.then(() => {
+          if (this.#tokenUpdate === tokenUpdate) this.#tokenUpdate = null;
         });
       }
-      if (this.#pendingToken === null) finish(error, result);
-      else void this.#pendingToken.then(() => finish(error, result));
+      if (this.#tokenUpdate === null) onResult(error, result);
+      else void this.#tokenUpdate.then(() => onResult(error, result));
     };
   }
 }

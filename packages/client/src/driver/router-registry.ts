@@ -7,22 +7,25 @@ import { SharedRouter } from './shared-router.ts';
 /** How long an unused router is kept. Applications often create and close standalone clients in quick succession. */
 const LINGER_MS = 1_000;
 
-interface Entry {
+interface RegistryEntry {
   readonly key: string;
   readonly router: SharedRouter;
   refCount: number;
   lingerTimer: NodeJS.Timeout | null;
 }
 
-const byKey = new Map<string, Entry>();
-const byRouter = new WeakMap<SharedRouter, Entry>();
+const entriesByConfigKey = new Map<string, RegistryEntry>();
+const entriesByRouter = new WeakMap<SharedRouter, RegistryEntry>();
 /** Cache of resolved options. All clients of a pool share one options object. */
-const configs = new WeakMap<object, { readonly config: ResolvedClientConfig; readonly key: string }>();
+const resolvedConfigs = new WeakMap<object, { readonly config: ResolvedClientConfig; readonly key: string }>();
 const functionIds = new WeakMap<object, number>();
 let lastFunctionId = 0;
 
-/** Returns the shared router for these options and increments its reference count. Each call must be matched by {@link releaseSharedRouter} or {@link releaseAndCloseSharedRouter}. */
-export function retainRouter(options: PoolConfig): SharedRouter {
+/**
+ * Returns the shared router for these options and increments its reference count. Each call must be matched by {@link
+ * releaseSharedRouter} or {@link releaseAndCloseSharedRouter}.
+ */
+export function retainSharedRouter(options: PoolConfig): SharedRouter {
   const entry = getOrCreateEntry(options);
   entry.refCount += 1;
   if (entry.lingerTimer !== null) clearTimeout(entry.lingerTimer);
@@ -31,46 +34,46 @@ export function retainRouter(options: PoolConfig): SharedRouter {
 }
 
 /** Returns the shared router for these options without taking a reference. */
-export function getRouter(options: PoolConfig): SharedRouter {
+export function getSharedRouter(options: PoolConfig): SharedRouter {
   return getOrCreateEntry(options).router;
 }
 
 /** Drops a reference. The router is closed once it has been unused for `LINGER_MS`. */
-export function releaseRouter(router: SharedRouter): void {
-  const entry = byRouter.get(router);
+export function releaseSharedRouter(router: SharedRouter): void {
+  const entry = entriesByRouter.get(router);
   if (entry === undefined) return;
   entry.refCount -= 1;
-  if (entry.refCount === 0) entry.lingerTimer = setTimeout(() => void close(entry), LINGER_MS).unref();
+  if (entry.refCount === 0) entry.lingerTimer = setTimeout(() => void closeEntry(entry), LINGER_MS).unref();
 }
 
 /**
  * Drops a reference. If it was the last one, closes the router immediately and resolves when its connections are
  * closed.
  */
-export async function closeRouter(router: SharedRouter): Promise<void> {
-  const entry = byRouter.get(router);
+export async function releaseAndCloseSharedRouter(router: SharedRouter): Promise<void> {
+  const entry = entriesByRouter.get(router);
   if (entry === undefined) return;
   entry.refCount -= 1;
-  if (entry.refCount === 0) await close(entry);
+  if (entry.refCount === 0) await closeEntry(entry);
 }
 
-async function close(entry: Entry): Promise<void> {
-  if (byKey.get(entry.key) === entry) byKey.delete(entry.key);
+async function closeEntry(entry: RegistryEntry): Promise<void> {
+  if (entriesByConfigKey.get(entry.key) === entry) entriesByConfigKey.delete(entry.key);
   await entry.router.stop();
 }
 
-function getOrCreateEntry(options: PoolConfig): Entry {
-  let resolved = configs.get(options);
+function getOrCreateEntry(options: PoolConfig): RegistryEntry {
+  let resolved = resolvedConfigs.get(options);
   if (resolved === undefined) {
     const config = resolveClientConfig(options);
     resolved = { config, key: JSON.stringify(config, replaceFunctionWithId) };
-    configs.set(options, resolved);
+    resolvedConfigs.set(options, resolved);
   }
-  let entry = byKey.get(resolved.key);
+  let entry = entriesByConfigKey.get(resolved.key);
   if (entry === undefined) {
     entry = { key: resolved.key, router: new SharedRouter(resolved.config), refCount: 0, lingerTimer: null };
-    byKey.set(resolved.key, entry);
-    byRouter.set(entry.router, entry);
+    entriesByConfigKey.set(resolved.key, entry);
+    entriesByRouter.set(entry.router, entry);
   }
   return entry;
 }

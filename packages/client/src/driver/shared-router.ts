@@ -3,7 +3,7 @@
 
 import type { Socket } from 'node:net';
 import type { Address } from '@understudy/core/routing';
-import { parseContinuityMode } from '@understudy/core/sql';
+import { parseTransactionRecoveryMode } from '@understudy/core/sql';
 import type { TopologySource } from '@understudy/router';
 import {
   createPolledTopology,
@@ -22,7 +22,7 @@ import {
 import pg from 'pg';
 import { firstConfiguredAddress, type ResolvedClientConfig } from '../config.ts';
 import { ApiTopologySource } from '../topology/feed.ts';
-import { createPgConnector, type LoginRouterSettings } from './pg-connector.ts';
+import { createPgConnector, type RoleRouterSettings } from './pg-connector.ts';
 
 /**
  * The proxy's connection limits do not apply in process: the application's own pools bound the number of connections.
@@ -32,7 +32,7 @@ const CONNECT_TIMEOUT_MS = 5_000;
 /** Maximum time that the first statement waits for the catalog to load. */
 const CATALOG_LOAD_TIMEOUT_MS = 500;
 
-type StartableSource = TopologySource & { start(): Promise<void>; stop(): void };
+type StartableTopologySource = TopologySource & { start(): Promise<void>; stop(): void };
 
 /**
  * The router shared by all clients in this process that use the same cluster, database and role. It starts when the
@@ -42,13 +42,13 @@ export class SharedRouter {
   readonly config: ResolvedClientConfig;
   readonly stats: RouterCounters = new RouterCounters();
   /** Statement counts by routing reason. */
-  readonly reasons: Map<string, number> = new Map();
+  readonly countsByReason: Map<string, number> = new Map();
   readonly user: PoolUser;
   readonly #options: RouterOptions;
   readonly #sockets: Set<Socket> = new Set();
-  readonly #loginSettings: LoginRouterSettings = { continuity: undefined };
-  #starting: Promise<Router> | null = null;
-  #source: StartableSource | null = null;
+  readonly #roleSettings: RoleRouterSettings = { continuity: undefined };
+  #startPromise: Promise<Router> | null = null;
+  #topologySource: StartableTopologySource | null = null;
   #router: Router | null = null;
   #stopped = false;
 
@@ -56,7 +56,7 @@ export class SharedRouter {
     this.config = config;
     const { user = '', database = '' } = new pg.Client(config.base);
     this.user = new PoolUserRegistry(() => null).resolve(
-      { user, keys: NO_KEYS },
+      { user, keys: NO_SCRAM_KEYS },
       database,
       new Map(),
       UNKNOWN_LOGIN_PROFILE,
@@ -64,7 +64,7 @@ export class SharedRouter {
     this.#options = {
       ...DEFAULT_ROUTER_OPTIONS,
       router: { user, password: '', database },
-      connect: createPgConnector(config.base, this.#sockets, this.#loginSettings),
+      connect: createPgConnector(config.base, this.#sockets, this.#roleSettings),
       connectTimeoutMs: config.base.connectionTimeoutMillis || CONNECT_TIMEOUT_MS,
       consistency: config.consistency,
       strongSees: config.strongSees,
@@ -82,13 +82,16 @@ export class SharedRouter {
     };
   }
 
-  /** Whether transactions may be replayed after their server is lost: the `understudy.continuity` setting of the role or database. Returns the default until a server has reported the setting. */
+  /**
+   * Whether transactions may be replayed after their server is lost: the `understudy.continuity` setting of the role or
+   * database. Returns the default until a server has reported the setting.
+   */
   get continuity(): RouterOptions['continuity'] {
-    return parseContinuityMode(this.#loginSettings.continuity ?? '') ?? 'on';
+    return parseTransactionRecoveryMode(this.#roleSettings.continuity ?? '') ?? 'on';
   }
 
   /** The router, or null if it has not started yet. */
-  get current(): Router | null {
+  get startedRouter(): Router | null {
     return this.#router;
   }
 
@@ -97,23 +100,23 @@ export class SharedRouter {
    * wait for one individually.
    */
   start(): Promise<Router> {
-    this.#starting ??= this.#start();
-    return this.#starting;
+    this.#startPromise ??= this.#start();
+    return this.#startPromise;
   }
 
   async #start(): Promise<Router> {
-    const source = this.#createSource();
-    this.#source = source;
-    const [parser] = await Promise.all([loadSqlParser(), source.start()]);
+    const topologySource = this.#createTopologySource();
+    this.#topologySource = topologySource;
+    const [parser] = await Promise.all([loadSqlParser(), topologySource.start()]);
     const router = new Router({
       options: this.#options,
-      source,
+      topologySource,
       parser,
       onEvent: () => undefined,
       onTopology: () => undefined,
       stats: this.stats,
       statements: new StatementSampler(),
-      commits: new SharedCommitCounter(),
+      commitCounter: new SharedCommitCounter(),
       peers: { broadcast: () => undefined },
       tables: { show: table => Promise.reject(proxyOnlyTableError(table)) },
     });
@@ -124,7 +127,7 @@ export class SharedRouter {
     return router;
   }
 
-  #createSource(): StartableSource {
+  #createTopologySource(): StartableTopologySource {
     const { source } = this.config;
     switch (source.kind) {
       case 'understudy':
@@ -142,7 +145,7 @@ export class SharedRouter {
    * client fails fast instead of waiting for a failover.
    */
   async checkReachable(): Promise<void> {
-    if (this.#router?.context.watch.topology.term !== 0) return;
+    if (this.#router?.context.topologyTracker.topology.term !== 0) return;
     const address: Address = firstConfiguredAddress(this.config.source);
     if (this.config.source.kind !== 'addresses')
       throw new Error(`no server of the cluster is known yet at ${address.host}:${address.port}`);
@@ -152,10 +155,11 @@ export class SharedRouter {
   }
 
   /** True if the statement `text`, which has just completed, may have committed a change. */
-  mayCommit(text: string): boolean {
+  mayHaveCommitted(text: string): boolean {
     const { database, identity } = this.user;
     return (
-      this.#router?.context.databases.get(database, identity).classifier.classifyText(text).parsed.demand !== 'replica'
+      this.#router?.context.databases.get(database, identity).classifier.classifyText(text).parsed.destination !==
+      'replica'
     );
   }
 
@@ -163,7 +167,7 @@ export class SharedRouter {
   async stop(): Promise<void> {
     if (this.#stopped) return;
     this.#stopped = true;
-    this.#source?.stop();
+    this.#topologySource?.stop();
     this.#router?.stop();
     const closed = [...this.#sockets].map(socket => {
       // Keep the process alive until the socket has closed, so that the caller's promise resolves.
@@ -175,7 +179,7 @@ export class SharedRouter {
 }
 
 /** No SCRAM keys are needed, because pg performs the login. */
-const NO_KEYS = { clientKey: Buffer.alloc(0), serverKey: null };
+const NO_SCRAM_KEYS = { clientKey: Buffer.alloc(0), serverKey: null };
 
 const proxyOnlyTableError = (table: string): StatementRefused =>
   new StatementRefused({

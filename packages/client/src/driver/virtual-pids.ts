@@ -21,32 +21,32 @@ export interface CancellableClient {
   cancel(): Promise<void>;
 }
 
-const owners = new Map<number, WeakRef<CancellableClient>>();
-const finalizer = new FinalizationRegistry<number>(id => owners.delete(id));
+const clientsByPid = new Map<number, WeakRef<CancellableClient>>();
+const finalizer = new FinalizationRegistry<number>(id => clientsByPid.delete(id));
 let nextPid = FIRST_VIRTUAL_PID;
 
 /**
  * Allocates a virtual process ID for the client. It replaces the backend PID, which can change with every statement.
  */
-export function allocateVirtualPid(owner: CancellableClient): number {
+export function allocateVirtualPid(client: CancellableClient): number {
   const id = nextPid;
   nextPid = nextPid === LAST_VIRTUAL_PID ? FIRST_VIRTUAL_PID : nextPid + 1;
-  owners.set(id, new WeakRef(owner));
-  finalizer.register(owner, id);
+  clientsByPid.set(id, new WeakRef(client));
+  finalizer.register(client, id);
   return id;
 }
 
 /** Returns the client whose virtual process ID is `value` (a number or a string of digits), or undefined. */
 export function findClientByVirtualPid(value: unknown): CancellableClient | undefined {
   const id = typeof value === 'string' && /^\d{10}$/.test(value) ? Number(value) : value;
-  return typeof id === 'number' ? owners.get(id)?.deref() : undefined;
+  return typeof id === 'number' ? clientsByPid.get(id)?.deref() : undefined;
 }
 
 /**
  * A query whose virtual process IDs were replaced by real ones. `address` is the server to run it on. It is null if the
  * target client is not running anything, in which case any server will do.
  */
-export interface TranslatedQuery {
+export interface PidTranslatedQuery {
   readonly text: string;
   readonly values: unknown;
   readonly address: Address | null;
@@ -56,17 +56,19 @@ export interface TranslatedQuery {
  * Replaces virtual process IDs in the text and parameters of a query. Returns null if the query calls neither
  * pg_cancel_backend nor pg_terminate_backend, or contains no virtual ID.
  */
-export function translateVirtualPids(text: string, values: unknown): TranslatedQuery | null {
+export function translateVirtualPids(text: string, values: unknown): PidTranslatedQuery | null {
   if (!SIGNAL_FUNCTION_PATTERN.test(text)) return null;
-  let found: CancellableClient | undefined;
+  let targetClient: CancellableClient | undefined;
   const toRealPid = (value: unknown): unknown => {
-    const owner = findClientByVirtualPid(value);
-    if (owner === undefined) return value;
-    found = owner;
+    const client = findClientByVirtualPid(value);
+    if (client === undefined) return value;
+    targetClient = client;
     // No backend has PID 0, so PostgreSQL reports that there is no such process.
-    return owner.backend?.processId ?? 0;
+    return client.backend?.processId ?? 0;
   };
   const newValues = Array.isArray(values) ? values.map(toRealPid) : values;
   const newText = text.replace(/\b1\d{9}\b/g, digits => String(toRealPid(digits)));
-  return found === undefined ? null : { text: newText, values: newValues, address: found.backend?.address ?? null };
+  return targetClient === undefined
+    ? null
+    : { text: newText, values: newValues, address: targetClient.backend?.address ?? null };
 }

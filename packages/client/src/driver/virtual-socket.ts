@@ -1,4 +1,5 @@
-// An in-memory socket pair that connects a pg client to a router session in the same process. Like a real socket, it supports backpressure, and a side never receives the reply to a write before that write call has returned.
+// An in-memory socket pair that connects a pg client to a router session in the same process. Like a real socket, it
+// supports backpressure, and a side never receives the reply to a write before that write call has returned.
 
 import { EventEmitter } from 'node:events';
 import { Duplex } from 'node:stream';
@@ -89,7 +90,7 @@ export class RouterSideSocket implements ClientSocket {
   writableNeedDrain = false;
   #isClosed = false;
   #paused = false;
-  #inbox: { readonly chunk: Buffer; readonly onDelivered: () => void }[] = [];
+  #queuedInput: { readonly chunk: Buffer; readonly onDelivered: () => void }[] = [];
   /**
    * True while the session is processing bytes from the client. Writes made during that time are deferred, so that a
    * response never arrives before the client's write call returns.
@@ -115,18 +116,18 @@ export class RouterSideSocket implements ClientSocket {
 
   /** Delivers bytes from the client, and calls `onDelivered` once the session has received them. */
   deliver(chunk: Buffer, onDelivered: () => void = noop): void {
-    if (this.#paused || this.#isSending || this.#inbox.length > 0) {
-      if (this.#isSending && this.#inbox.length === 0) process.nextTick(() => this.#flushInbox());
-      this.#inbox.push({ chunk, onDelivered });
+    if (this.#paused || this.#isSending || this.#queuedInput.length > 0) {
+      if (this.#isSending && this.#queuedInput.length === 0) process.nextTick(() => this.#flushQueuedInput());
+      this.#queuedInput.push({ chunk, onDelivered });
       return;
     }
     this.#dispatch(chunk, onDelivered);
   }
 
   /** Delivers queued chunks in order. The session may pause the socket after any of them. */
-  #flushInbox(): void {
+  #flushQueuedInput(): void {
     while (!this.#paused) {
-      const next = this.#inbox.shift();
+      const next = this.#queuedInput.shift();
       if (next === undefined) return;
       this.#dispatch(next.chunk, next.onDelivered);
     }
@@ -195,7 +196,7 @@ export class RouterSideSocket implements ClientSocket {
   resume(): void {
     if (!this.#paused) return;
     this.#paused = false;
-    this.#flushInbox();
+    this.#flushQueuedInput();
   }
 
   /** Signals end of stream to the client. */

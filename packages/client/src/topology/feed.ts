@@ -1,7 +1,7 @@
 // Follows the topology of an Understudy cluster through its HTTP API.
 
 import { parseLsn } from '@understudy/core/cluster';
-import { type Address, type Topology, UNDISCOVERED_TOPOLOGY } from '@understudy/core/routing';
+import { type Address, TOPOLOGY_BEFORE_DISCOVERY, type Topology } from '@understudy/core/routing';
 import type { TopologySource } from '@understudy/router';
 import { type ApiTransport, getJson } from './http.ts';
 
@@ -9,7 +9,10 @@ import { type ApiTransport, getJson } from './http.ts';
 const LONG_POLL_MS = 10_000;
 const RESPONSE_TIMEOUT_MS = 15_000;
 const RETRY_MS = 200;
-/** How long `start` waits for the first response. After that, `start` resolves anyway and each statement waits for the topology by itself. */
+/**
+ * How long `start` waits for the first response. After that, `start` resolves anyway and each statement waits for the
+ * topology by itself.
+ */
 const FIRST_RESPONSE_TIMEOUT_MS = 2_000;
 
 /** A topology source that long-polls `GET /topology`, and moves on to the next API address after a failure. */
@@ -18,7 +21,7 @@ export class ApiTopologySource implements TopologySource {
   readonly #transport: ApiTransport;
   readonly #listeners: Set<(topology: Topology) => void> = new Set();
   readonly #abort: AbortController = new AbortController();
-  #topology: Topology = UNDISCOVERED_TOPOLOGY;
+  #topology: Topology = TOPOLOGY_BEFORE_DISCOVERY;
   #version = '';
   #apiIndex = 0;
 
@@ -39,7 +42,7 @@ export class ApiTopologySource implements TopologySource {
   start(): Promise<void> {
     return new Promise(resolve => {
       const timer = setTimeout(resolve, FIRST_RESPONSE_TIMEOUT_MS);
-      void this.#run(() => {
+      void this.#pollLoop(() => {
         clearTimeout(timer);
         resolve();
       });
@@ -51,12 +54,12 @@ export class ApiTopologySource implements TopologySource {
     this.#listeners.clear();
   }
 
-  async #run(onFirst: () => void): Promise<void> {
+  async #pollLoop(onResponse: () => void): Promise<void> {
     const { signal } = this.#abort;
     while (!signal.aborted) {
       try {
         await this.#poll();
-        onFirst();
+        onResponse();
       } catch {
         this.#apiIndex = (this.#apiIndex + 1) % this.#apis.length;
         await new Promise(resolve => setTimeout(resolve, RETRY_MS).unref());
@@ -87,8 +90,8 @@ interface TopologyResponse {
 }
 
 /** Converts the JSON form, in which LSNs are in PostgreSQL's text format. */
-function parseTopology(wire: unknown): Topology {
-  const topology = wire as Omit<Topology, 'history'> & {
+function parseTopology(json: unknown): Topology {
+  const topology = json as Omit<Topology, 'history'> & {
     readonly history: readonly { timeline: number; endLsn: string }[];
   };
   return {

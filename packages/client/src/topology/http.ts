@@ -19,26 +19,29 @@ export function getJson(
 ): Promise<unknown> {
   return new Promise((resolve, reject) => {
     const get = transport.kind === 'https' ? getEncrypted : getPlain;
-    const trust = transport.kind === 'https' && transport.ca !== null ? { ca: transport.ca } : {};
-    const request = get({ host, port, path, timeout: timeoutMs, ...trust, ...(signal ? { signal } : {}) }, response => {
-      const chunks: Buffer[] = [];
-      let bytes = 0;
-      response.on('data', (chunk: Buffer) => {
-        bytes += chunk.length;
-        chunks.push(chunk);
-        if (bytes > MAX_RESPONSE_BYTES) request.destroy(new Error('the answer is too long'));
-      });
-      response.on('error', reject);
-      response.on('end', () => {
-        if (response.statusCode !== 200)
-          return reject(new Error(`${formatAddress({ host, port })}${path}: status ${response.statusCode}`));
-        try {
-          resolve(JSON.parse(Buffer.concat(chunks).toString('utf8')));
-        } catch (error) {
-          reject(error);
-        }
-      });
-    });
+    const caOption = transport.kind === 'https' && transport.ca !== null ? { ca: transport.ca } : {};
+    const request = get(
+      { host, port, path, timeout: timeoutMs, ...caOption, ...(signal ? { signal } : {}) },
+      response => {
+        const chunks: Buffer[] = [];
+        let bytes = 0;
+        response.on('data', (chunk: Buffer) => {
+          bytes += chunk.length;
+          chunks.push(chunk);
+          if (bytes > MAX_RESPONSE_BYTES) request.destroy(new Error('the answer is too long'));
+        });
+        response.on('error', reject);
+        response.on('end', () => {
+          if (response.statusCode !== 200)
+            return reject(new Error(`${formatAddress({ host, port })}${path}: status ${response.statusCode}`));
+          try {
+            resolve(JSON.parse(Buffer.concat(chunks).toString('utf8')));
+          } catch (error) {
+            reject(error);
+          }
+        });
+      },
+    );
     request.on('socket', socket => socket.unref());
     request.on('timeout', () => request.destroy(new Error('no answer in time')));
     request.on('error', reject);

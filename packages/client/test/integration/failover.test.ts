@@ -31,7 +31,7 @@ describe('a failover that the pool is not notified of', () => {
   }
 
   async function promote(): Promise<void> {
-    await n2.server.isolate(5_000);
+    await n2.server.stopReceivingWal(5_000);
     await n2.server.setSynchronousNames({ kind: 'none' }, 60_000);
     await n2.server.promote(null, 60_000);
   }

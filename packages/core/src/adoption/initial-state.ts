@@ -1,28 +1,33 @@
 // Builds the first cluster state when a running primary is adopted.
 
-import type { ClusterState, Durability, MemberSpec, ReplicationRule } from '../cluster/index.ts';
+import type { ClusterState, DurabilitySettings, MemberSpec, QuorumRule } from '../cluster/index.ts';
 
 export interface AdoptedPrimary {
   readonly name: string;
   readonly spec: MemberSpec;
-  readonly durability: Durability;
+  readonly durability: DurabilitySettings;
   readonly systemId: string;
   readonly timeline: number;
-  /** The highest term (election epoch) that this member promised, that is, agreed to take part in, when it was last managed by Understudy. The new term must be higher. */
+  /**
+   * The highest term (election epoch) that this member promised, that is, agreed to take part in, when it was last
+   * managed by Understudy. The new term must be higher.
+   */
   readonly promisedTerm: number;
   /** Wall-clock time of the adoption. */
   readonly atMs: number;
 }
 
 /**
- * Returns the state of a cluster that starts from a running primary. The primary keeps its current timeline. The cohort (the synchronous standbys) is empty, so commits need no acknowledgement until replicas have joined.
+ * Returns the state of a cluster that starts from a running primary. The primary keeps its current timeline. The cohort
+ * (the synchronous standbys) is empty, so commits need no acknowledgement until replicas have joined.
  *
- * @param previousState The state in the store, if any. Terms never decrease, so the new term is higher than every term in that state.
+ * @param previousState The state in the store, if any. Terms never decrease, so the new term is higher than every term
+ *   in that state.
  */
-export function createAdoptedState(before: ClusterState | null, primary: AdoptedPrimary): ClusterState {
+export function createAdoptedState(previousState: ClusterState | null, primary: AdoptedPrimary): ClusterState {
   const { name, spec, durability, systemId, timeline, promisedTerm, atMs } = primary;
-  const term = Math.max(before?.proposal?.term ?? 0, before?.rule?.term ?? 0, promisedTerm) + 1;
-  const rule: ReplicationRule = {
+  const term = Math.max(previousState?.proposal?.term ?? 0, previousState?.rule?.term ?? 0, promisedTerm) + 1;
+  const rule: QuorumRule = {
     term,
     primary: spec.id,
     cohort: [],
@@ -31,7 +36,7 @@ export function createAdoptedState(before: ClusterState | null, primary: Adopted
     established: true,
     before: [],
   };
-  const record = {
+  const termRecord = {
     term,
     primary: spec.id,
     timeline,
@@ -54,6 +59,6 @@ export function createAdoptedState(before: ClusterState | null, primary: Adopted
     intent: null,
     paused: null,
     durability,
-    history: [record],
+    history: [termRecord],
   };
 }

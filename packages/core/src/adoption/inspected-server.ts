@@ -24,15 +24,18 @@ export interface InspectedServer {
     readonly failover: boolean;
   }[];
   /** Number of sessions that Patroni has open on the server. */
-  readonly patroniSessions: number;
-  /** Whether the superuser role that Understudy provides for operators already exists on the server, and in what condition. `ours` means that the role has the password that Understudy generated. */
-  readonly superuser: 'absent' | 'ours' | 'without-password' | 'another-password' | 'not-superuser';
+  readonly patroniSessionCount: number;
+  /**
+   * Whether the superuser role that Understudy provides for operators already exists on the server, and in what
+   * condition. `ours` means that the role has the password that Understudy generated.
+   */
+  readonly superuserState: 'absent' | 'ours' | 'without-password' | 'another-password' | 'not-superuser';
   /** Roles with MD5 passwords, which cannot log in through a router. */
   readonly md5Roles: readonly string[];
   /** Errors in the server's configuration files as they are on disk now. */
   readonly configErrors: readonly string[];
   /** Why the server cannot be reached at the member's host and port, or null if it can. */
-  readonly unreachable: string | null;
+  readonly unreachableReason: string | null;
   /** Path of Debian's start.conf if that file starts the server at boot, otherwise null. */
   readonly autoStartFile: string | null;
 }
@@ -52,13 +55,13 @@ interface InspectedReplica {
 }
 
 /** The result of opening a replication connection from this machine to the primary that a replica is to follow. */
-export type PrimaryIdentification =
+export type IdentifyPrimaryResult =
   | {
       readonly kind: 'reachable';
       readonly systemId: string;
-      readonly end: WalPosition & { readonly history: TimelineHistory };
+      readonly walEnd: WalPosition & { readonly history: TimelineHistory };
     }
-  | { readonly kind: 'unreachable'; readonly why: string };
+  | { readonly kind: 'unreachable'; readonly reason: string };
 
 /**
  * How Understudy would run the server, according to the member's configuration file and the PostgreSQL binaries on this
@@ -69,19 +72,25 @@ export interface AdoptionOptions {
   readonly host: string;
   readonly port: number;
   readonly superuserRole: string;
-  readonly account: { readonly uid: number; readonly name: string };
-  readonly programs: {
+  readonly osAccount: { readonly uid: number; readonly name: string };
+  readonly binaries: {
     readonly major: number;
     readonly version: string;
     readonly directory: string;
     /** Why these binaries cannot read the server's data although their version matches, or null if they can. */
-    readonly refusal: string | null;
+    readonly incompatibilityReason: string | null;
   };
-  /** The member's directory, which holds the replication password that the server reads. The operating system account must therefore be able to enter it. */
+  /**
+   * The member's directory, which holds the replication password that the server reads. The operating system account
+   * must therefore be able to enter it.
+   */
   readonly directory: string;
   readonly canEnterDirectory: boolean;
   readonly hasTls: boolean;
-  readonly isDelayed: boolean;
-  /** The highest term (election epoch) that this member has promised, that is, agreed to take part in, while Understudy managed it earlier. */
+  readonly isDelayedReplica: boolean;
+  /**
+   * The highest term (election epoch) that this member has promised, that is, agreed to take part in, while Understudy
+   * managed it earlier.
+   */
   readonly promisedTerm: number;
 }

@@ -2,7 +2,7 @@
 // those replicas inherit.
 
 import { isManagedSetting, type PostgresSettings } from '../cluster/postgres-settings.ts';
-import { type AdoptionCheck, blockingCheck, noteCheck, sortBySeverity, warningCheck } from './check-result.ts';
+import { type AdoptionCheckResult, blockingResult, noteResult, sortBySeverity, warningResult } from './check-result.ts';
 import { checkAdoption } from './checks.ts';
 import type { AdoptionOptions, InspectedServer } from './inspected-server.ts';
 
@@ -11,7 +11,7 @@ export interface LocalConfigLayout {
   /**
    * Settings from the server's configuration files. Excludes ALTER SYSTEM settings, which every copy includes anyway.
    */
-  readonly configured: PostgresSettings;
+  readonly fileSettings: PostgresSettings;
   /** Whether a copy of the data directory includes postgresql.conf. Debian keeps it elsewhere. */
   readonly isConfigCopied: boolean;
   /** Whether a copy of the data directory includes pg_hba.conf. */
@@ -22,35 +22,35 @@ export interface LocalConfigLayout {
 const PER_SERVER_SETTINGS = ['data_directory', 'hba_file', 'external_pid_file'];
 
 /** Runs all checks for building a single-machine cluster around this server. Returns the results, most severe first. */
-export function checkLocalAdoption(
-  found: InspectedServer,
+export function checkSingleMachineAdoption(
+  server: InspectedServer,
   options: AdoptionOptions,
   layout: LocalConfigLayout,
-): readonly AdoptionCheck[] {
-  if (found.replication.kind === 'replica')
-    return [blockingCheck('This server is a replica.', 'Adopt its primary instead.')];
-  const checks = [...checkAdoption({ found, options, state: null, leader: null })];
-  for (const name of layout.isConfigCopied ? PER_SERVER_SETTINGS.filter(each => each in layout.configured) : [])
+): readonly AdoptionCheckResult[] {
+  if (server.replication.kind === 'replica')
+    return [blockingResult('This server is a replica.', 'Adopt its primary instead.')];
+  const checks = [...checkAdoption({ server, options, state: null, clusterPrimary: null })];
+  for (const name of layout.isConfigCopied ? PER_SERVER_SETTINGS.filter(each => each in layout.fileSettings) : [])
     checks.push(
-      blockingCheck(
+      blockingResult(
         `postgresql.conf sets ${name}, so the replicas would use this server's files.`,
         'Remove that line.',
       ),
     );
   if (!layout.isHbaCopied)
     checks.push(
-      warningCheck(
+      warningResult(
         'pg_hba.conf is outside the data directory, so it is not copied. The replicas accept any role with the right password.',
         'If you rely on stricter rules, add them to the pg_hba.conf of each replica.',
       ),
     );
   return sortBySeverity([
     ...checks,
-    warningCheck(
-      `After a failover, this server is a read-only replica, and ${found.dataDirectory} may be rewound or replaced by a copy of the new primary.`,
+    warningResult(
+      `After a failover, this server is a read-only replica, and ${server.dataDirectory} may be rewound or replaced by a copy of the new primary.`,
       'Connect your application to the router (`understudy url`), with a role that has a password.',
     ),
-    noteCheck(
+    noteResult(
       'Understudy will start and stop this server: `understudy down` stops it too.',
       'Make sure that no service manager (systemd, brew services) restarts it.',
     ),
@@ -61,8 +61,8 @@ export function checkLocalAdoption(
  * Returns the settings that replicas inherit from the adopted server, so that a query gives the same result on all of
  * them.
  */
-export function selectInheritedSettings(configured: PostgresSettings): PostgresSettings {
-  const isShared = (name: string): boolean =>
+export function selectInheritedSettings(fileSettings: PostgresSettings): PostgresSettings {
+  const isInherited = (name: string): boolean =>
     !isManagedSetting(name) && !/^(cluster_name|stats_temp_directory|recovery_target)/.test(name);
-  return Object.fromEntries(Object.entries(configured).filter(([name]) => isShared(name)));
+  return Object.fromEntries(Object.entries(fileSettings).filter(([name]) => isInherited(name)));
 }

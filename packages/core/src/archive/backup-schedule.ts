@@ -3,41 +3,54 @@
 import type { ArchivedPosition } from './position.ts';
 import type { ArchivedBackup } from './recovery-plan.ts';
 
-/** Returns true if WAL can be replayed from the backup up to the archive's current position. The backup must end after the last gap in the archived WAL, and must belong to the current timeline or its history. */
+/**
+ * Returns true if WAL can be replayed from the backup up to the archive's current position. The backup must end after
+ * the last gap in the archived WAL, and must belong to the current timeline or its history.
+ */
 export function isBackupUsable({ timeline, endLsn }: ArchivedBackup, position: ArchivedPosition): boolean {
-  const isOnPath =
+  const isOnTimelineHistory =
     timeline === position.timeline || position.history.some(end => end.timeline === timeline && end.endLsn >= endLsn);
-  return isOnPath && endLsn >= position.sinceLsn;
+  return isOnTimelineHistory && endLsn >= position.sinceLsn;
 }
 
 /** Returns true if no usable base backup has ended within the last `intervalMs`. */
 export function isBackupDue(
   backups: readonly ArchivedBackup[],
   position: ArchivedPosition,
-  everyMs: number,
+  intervalMs: number,
   nowMs: number,
 ): boolean {
-  return !backups.some(backup => isBackupUsable(backup, position) && backup.endedAtMs > nowMs - everyMs);
+  return !backups.some(backup => isBackupUsable(backup, position) && backup.endedAtMs > nowMs - intervalMs);
 }
 
 /** Shorter than the ten days for which PostgreSQL keeps WAL summaries by default (wal_summary_keep_time). */
 const FULL_BACKUP_INTERVAL_MS = 7 * 86_400_000;
 
 /**
- * Returns the ID of the full backup that the next incremental backup should be based on, or null if the next backup should be full.
+ * Returns the ID of the full backup that the next incremental backup should be based on, or null if the next backup
+ * should be full.
  *
- * The base is always the latest full backup, so that a restore reads at most two backups. A new full backup is due if the latest one is unusable, or if an incremental backup based on it has exceeded half its size. It is also due after a week, or after `retentionMs` if that is shorter: while a full backup is in use as a base, neither it nor any later backup or WAL can be deleted.
+ * The base is always the latest full backup, so that a restore reads at most two backups. A new full backup is due if
+ * the latest one is unusable, or if an incremental backup based on it has exceeded half its size. It is also due after
+ * a week, or after `retentionMs` if that is shorter: while a full backup is in use as a base, neither it nor any later
+ * backup or WAL can be deleted.
  *
  * @param backups All backups, oldest first.
  */
 export function chooseIncrementalBase(
   backups: readonly (ArchivedBackup & { readonly bytes: number })[],
   position: ArchivedPosition,
-  keepMs: number,
+  retentionMs: number,
   nowMs: number,
 ): string | null {
-  const full = backups.findLast(({ basedOn }) => basedOn === undefined);
-  if (!full || !isBackupUsable(full, position) || nowMs - full.endedAtMs >= Math.min(keepMs, FULL_BACKUP_INTERVAL_MS))
+  const fullBackup = backups.findLast(({ basedOn }) => basedOn === undefined);
+  if (
+    !fullBackup ||
+    !isBackupUsable(fullBackup, position) ||
+    nowMs - fullBackup.endedAtMs >= Math.min(retentionMs, FULL_BACKUP_INTERVAL_MS)
+  )
     return null;
-  return backups.some(({ basedOn, bytes }) => basedOn === full.id && bytes > full.bytes / 2) ? null : full.id;
+  return backups.some(({ basedOn, bytes }) => basedOn === fullBackup.id && bytes > fullBackup.bytes / 2)
+    ? null
+    : fullBackup.id;
 }

@@ -5,7 +5,7 @@ import type { Lsn } from '../cluster/index.ts';
 
 /** A committed transaction that removed relation files: it dropped, truncated or rewrote tables. */
 export interface RelationDrop {
-  readonly transaction: number;
+  readonly xid: number;
   /** Commit time, by the primary's clock. */
   readonly atMs: number;
   /** LSN of the commit record. */
@@ -33,24 +33,28 @@ export class RelationDropScanner {
   #partialRecord: { readonly lsn: Lsn; readonly bytes: Uint8Array; bytesRead: number } | null = null;
 
   /** Scans the next segment. The scan may start at any segment; a record that began before the first one is skipped. */
-  read(segment: Uint8Array, startLsn: Lsn): readonly RelationDrop[] {
+  scanSegment(segment: Uint8Array, startLsn: Lsn): readonly RelationDrop[] {
     const drops: RelationDrop[] = [];
     const view = toDataView(segment);
     // The first page of a segment has the long header, which contains the page size.
     if (segment.length < LONG_PAGE_HEADER_BYTES || (view.getUint16(2, true) & PAGE_FLAGS.isLong) === 0) return drops;
     const pageBytes = view.getUint32(36, true);
-    for (let page = 0; page + pageBytes <= segment.length; page += pageBytes) {
-      const info = view.getUint16(page + 2, true);
+    for (let pageOffset = 0; pageOffset + pageBytes <= segment.length; pageOffset += pageBytes) {
+      const info = view.getUint16(pageOffset + 2, true);
       // End of valid WAL: the page is unwritten, or left over from a recycled segment.
-      if (view.getUint16(page, true) === 0 || view.getBigUint64(page + 8, true) !== startLsn + BigInt(page)) break;
-      const end = page + pageBytes;
-      let at = page + ((info & PAGE_FLAGS.isLong) === 0 ? SHORT_PAGE_HEADER_BYTES : LONG_PAGE_HEADER_BYTES);
+      if (
+        view.getUint16(pageOffset, true) === 0 ||
+        view.getBigUint64(pageOffset + 8, true) !== startLsn + BigInt(pageOffset)
+      )
+        break;
+      const pageEnd = pageOffset + pageBytes;
+      let offset = pageOffset + ((info & PAGE_FLAGS.isLong) === 0 ? SHORT_PAGE_HEADER_BYTES : LONG_PAGE_HEADER_BYTES);
       if ((info & PAGE_FLAGS.isContinued) === 0 || (info & PAGE_FLAGS.isOverwritten) !== 0) this.#partialRecord = null;
       else {
-        const rest = view.getUint32(page + 16, true);
-        at = this.#readContinuation(segment, at, Math.min(at + rest, end), drops);
+        const remainingBytes = view.getUint32(pageOffset + 16, true);
+        offset = this.#readContinuation(segment, offset, Math.min(offset + remainingBytes, pageEnd), drops);
       }
-      this.#readRecords(segment, view, { at, end, startLsn }, drops);
+      this.#readRecords(segment, view, { offset, pageEnd, startLsn }, drops);
     }
     return drops;
   }
@@ -58,9 +62,9 @@ export class RelationDropScanner {
   #readContinuation(segment: Uint8Array, from: number, to: number, drops: RelationDrop[]): number {
     const record = this.#partialRecord;
     if (record) {
-      const part = segment.subarray(from, from + Math.min(to - from, record.bytes.length - record.bytesRead));
-      record.bytes.set(part, record.bytesRead);
-      record.bytesRead += part.length;
+      const chunk = segment.subarray(from, from + Math.min(to - from, record.bytes.length - record.bytesRead));
+      record.bytes.set(chunk, record.bytesRead);
+      record.bytesRead += chunk.length;
       if (record.bytesRead === record.bytes.length) {
         this.#partialRecord = null;
         drops.push(...parseRelationDrop(record.bytes, record.lsn));
@@ -72,29 +76,29 @@ export class RelationDropScanner {
   #readRecords(
     segment: Uint8Array,
     view: DataView,
-    { at, end, startLsn }: { at: number; end: number; startLsn: Lsn },
+    { offset, pageEnd, startLsn }: { offset: number; pageEnd: number; startLsn: Lsn },
     drops: RelationDrop[],
   ): void {
-    for (let next = at; next < end; ) {
-      const length = view.getUint32(next, true);
+    for (let recordOffset = offset; recordOffset < pageEnd; ) {
+      const length = view.getUint32(recordOffset, true);
       if (length < RECORD_HEADER_BYTES) return;
-      const lsn = startLsn + BigInt(next);
-      const fitsOnPage = next + length <= end;
+      const lsn = startLsn + BigInt(recordOffset);
+      const fitsOnPage = recordOffset + length <= pageEnd;
       // Most records are not commits, so inspect them in place without copying.
-      if (fitsOnPage && segment[next + 17] === RM_XACT_ID)
-        drops.push(...parseRelationDrop(segment.subarray(next, next + length), lsn));
+      if (fitsOnPage && segment[recordOffset + 17] === RM_XACT_ID)
+        drops.push(...parseRelationDrop(segment.subarray(recordOffset, recordOffset + length), lsn));
       if (!fitsOnPage) {
         const bytes = new Uint8Array(length);
-        bytes.set(segment.subarray(next, end));
-        this.#partialRecord = { lsn, bytes, bytesRead: end - next };
+        bytes.set(segment.subarray(recordOffset, pageEnd));
+        this.#partialRecord = { lsn, bytes, bytesRead: pageEnd - recordOffset };
         return;
       }
-      next = align(next + length);
+      recordOffset = align(recordOffset + length);
     }
   }
 }
 
-const align = (at: number): number => (at + 7) & ~7;
+const align = (offset: number): number => (offset + 7) & ~7;
 const toDataView = (bytes: Uint8Array): DataView => new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
 
 /** Returns one element if the record is a commit that removed files, otherwise none. */
@@ -103,30 +107,30 @@ function parseRelationDrop(record: Uint8Array, lsn: Lsn): readonly RelationDrop[
   const info = record[16]!;
   if (record[17] !== RM_XACT_ID || (info & XLOG_XACT_OPMASK) !== XLOG_XACT_COMMIT || (info & XLOG_XACT_HAS_INFO) === 0)
     return [];
-  let at = findMainDataOffset(record);
-  if (at === null) return [];
-  const atMs = Number(view.getBigInt64(at, true) / 1000n) + POSTGRES_EPOCH_MS;
-  const xinfo = view.getUint32(at + 8, true);
-  at += 12;
+  let offset = findMainDataOffset(record);
+  if (offset === null) return [];
+  const atMs = Number(view.getBigInt64(offset, true) / 1000n) + POSTGRES_EPOCH_MS;
+  const xinfo = view.getUint32(offset + 8, true);
+  offset += 12;
   if ((xinfo & HAS_FILES) === 0) return [];
-  if ((xinfo & HAS_DATABASE) !== 0) at += 8;
-  if ((xinfo & HAS_SUBTRANSACTIONS) !== 0) at += 4 + 4 * view.getUint32(at, true);
-  const count = view.getUint32(at, true);
+  if ((xinfo & HAS_DATABASE) !== 0) offset += 8;
+  if ((xinfo & HAS_SUBTRANSACTIONS) !== 0) offset += 4 + 4 * view.getUint32(offset, true);
+  const count = view.getUint32(offset, true);
   const files = Array.from({ length: count }, (_, i) => ({
-    database: view.getUint32(at! + 4 + i * 12 + 4, true),
-    relfilenode: view.getUint32(at! + 4 + i * 12 + 8, true),
+    database: view.getUint32(offset! + 4 + i * 12 + 4, true),
+    relfilenode: view.getUint32(offset! + 4 + i * 12 + 8, true),
   }));
-  return [{ transaction: view.getUint32(4, true), atMs, lsn, files }];
+  return [{ xid: view.getUint32(4, true), atMs, lsn, files }];
 }
 
 /** Returns the offset of the record's main data, or null if it has none. */
 function findMainDataOffset(record: Uint8Array): number | null {
-  for (let at = RECORD_HEADER_BYTES; at < record.length; ) {
-    const id = record[at];
-    if (id === BLOCK_ID_DATA_SHORT) return at + 2;
-    if (id === BLOCK_ID_DATA_LONG) return at + 5;
-    if (id === BLOCK_ID_ORIGIN) at += 3;
-    else if (id === BLOCK_ID_TOPLEVEL_XID) at += 5;
+  for (let offset = RECORD_HEADER_BYTES; offset < record.length; ) {
+    const id = record[offset];
+    if (id === BLOCK_ID_DATA_SHORT) return offset + 2;
+    if (id === BLOCK_ID_DATA_LONG) return offset + 5;
+    if (id === BLOCK_ID_ORIGIN) offset += 3;
+    else if (id === BLOCK_ID_TOPLEVEL_XID) offset += 5;
     else return null;
   }
   return null;

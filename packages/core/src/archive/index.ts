@@ -3,7 +3,7 @@
 
 export { chooseIncrementalBase, isBackupDue, isBackupUsable } from './backup-schedule.ts';
 export { type RelationDrop, RelationDropScanner } from './dropped-tables.ts';
-export { findContiguousParts, planPartialSegment } from './partial-segments.ts';
+export { findContiguousWalRanges, planPartialSegmentUpload } from './partial-segments.ts';
 export { type ArchivedPosition, computeGaplessStartLsn, findArchiveResumePoint } from './position.ts';
 export type * from './recovery-plan.ts';
 export { planRecovery } from './recovery-plan.ts';
@@ -21,7 +21,7 @@ export {
   parseWalObjectName,
   timelineHistoryFileName,
   type WalObject,
-  walFolder,
+  walArchivePrefix,
   walObjectName,
   walSegmentName,
   walSegmentStart,

@@ -1,4 +1,5 @@
-// A WAL segment that is not full yet is archived as several objects, called parts, each of which holds one LSN range. This file decides which part to upload next, and which parts to concatenate on restore.
+// A WAL segment that is not full yet is archived as several objects, called parts, each of which holds one LSN range.
+// This file decides which part to upload next, and which parts to concatenate on restore.
 
 import type { Lsn } from '../cluster/index.ts';
 
@@ -10,33 +11,42 @@ interface LsnRange {
 /**
  * Plans the next part of an incomplete segment, so that the archive covers the segment up to `endLsn`.
  *
- * The new part starts out as just the new bytes. As long as the preceding part is no larger than the new one, the two are merged. A slowly filling segment therefore consists of only a few parts, and each byte is uploaded only a few times.
+ * The new part starts out as just the new bytes. As long as the preceding part is no larger than the new one, the two
+ * are merged. A slowly filling segment therefore consists of only a few parts, and each byte is uploaded only a few
+ * times.
  *
  * @param parts The segment's existing parts, contiguous and in order.
  * @returns The start of the new part, and the existing parts that it replaces.
  */
-export function planPartialSegment<T extends LsnRange>(
+export function planPartialSegmentUpload<T extends LsnRange>(
   parts: readonly T[],
-  begin: Lsn,
+  segmentStartLsn: Lsn,
   endLsn: Lsn,
 ): { startLsn: Lsn; replaces: readonly T[] } {
-  let kept = parts.length;
-  let startLsn = parts.at(-1)?.endLsn ?? begin;
-  for (let last = parts[kept - 1]; last && last.endLsn - last.startLsn <= endLsn - startLsn; last = parts[kept - 1]) {
+  let retainedCount = parts.length;
+  let startLsn = parts.at(-1)?.endLsn ?? segmentStartLsn;
+  for (
+    let last = parts[retainedCount - 1];
+    last && last.endLsn - last.startLsn <= endLsn - startLsn;
+    last = parts[retainedCount - 1]
+  ) {
     startLsn = last.startLsn;
-    kept -= 1;
+    retainedCount -= 1;
   }
-  return { startLsn, replaces: parts.slice(kept) };
+  return { startLsn, replaces: parts.slice(retainedCount) };
 }
 
-/** Returns, in order, the ranges that cover as much WAL as possible from `segmentStartLsn` without a gap. Where ranges overlap, the one that reaches furthest is chosen. */
-export function findContiguousParts<T extends LsnRange>(ranges: readonly T[], begin: Lsn): readonly T[] {
-  const found: T[] = [];
-  for (let at = begin; ; ) {
-    const next = findFurthestRange(ranges.filter(range => range.startLsn <= at && range.endLsn > at));
-    if (!next) return found;
-    found.push(next);
-    at = next.endLsn;
+/**
+ * Returns, in order, the ranges that cover as much WAL as possible from `segmentStartLsn` without a gap. Where ranges
+ * overlap, the one that reaches furthest is chosen.
+ */
+export function findContiguousWalRanges<T extends LsnRange>(ranges: readonly T[], segmentStartLsn: Lsn): readonly T[] {
+  const contiguous: T[] = [];
+  for (let lsn = segmentStartLsn; ; ) {
+    const next = findFurthestRange(ranges.filter(range => range.startLsn <= lsn && range.endLsn > lsn));
+    if (!next) return contiguous;
+    contiguous.push(next);
+    lsn = next.endLsn;
   }
 }
 

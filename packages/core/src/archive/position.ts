@@ -17,21 +17,27 @@ export interface ArchivedPosition extends WalPosition {
 }
 
 /**
- * Returns the LSN from which the archive has no gaps, given that archiving continues at `resumeLsn`. This is normally the recorded `sinceLsn`. If that lies beyond `resumeLsn`, it refers to WAL that the cluster abandoned in a restore to an earlier point, and `resumeLsn` is returned instead.
+ * Returns the LSN from which the archive has no gaps, given that archiving continues at `resumeLsn`. This is normally
+ * the recorded `sinceLsn`. If that lies beyond `resumeLsn`, it refers to WAL that the cluster abandoned in a restore to
+ * an earlier point, and `resumeLsn` is returned instead.
  *
  * @param recorded The archive's recorded position, or null if the archive is new.
  */
-export function computeGaplessStartLsn(known: Pick<ArchivedPosition, 'sinceLsn'> | null, from: Lsn): Lsn {
-  return known === null || known.sinceLsn > from ? from : known.sinceLsn;
+export function computeGaplessStartLsn(recorded: Pick<ArchivedPosition, 'sinceLsn'> | null, resumeLsn: Lsn): Lsn {
+  return recorded === null || recorded.sinceLsn > resumeLsn ? resumeLsn : recorded.sinceLsn;
 }
 
-/** Returns where to resume streaming from a primary: the start of the segment that holds the last LSN common to the archive and the primary. The timeline is the one that contains this LSN in the primary's history. WAL that was archived beyond the fork point stays in the archive, but its timeline is not continued. */
+/**
+ * Returns where to resume streaming from a primary: the start of the segment that holds the last LSN common to the
+ * archive and the primary. The timeline is the one that contains this LSN in the primary's history. WAL that was
+ * archived beyond the fork point stays in the archive, but its timeline is not continued.
+ */
 export function findArchiveResumePoint(
   archived: WalPosition,
   primary: WalPosition,
   segmentBytes: number,
 ): { timeline: number; lsn: Lsn } {
-  const common = findLastCommonLsn(archived, primary);
-  const timeline = primary.history.find(({ endLsn }) => endLsn > common)?.timeline ?? primary.timeline;
-  return { timeline, lsn: walSegmentStart(common, segmentBytes) };
+  const commonLsn = findLastCommonLsn(archived, primary);
+  const timeline = primary.history.find(({ endLsn }) => endLsn > commonLsn)?.timeline ?? primary.timeline;
+  return { timeline, lsn: walSegmentStart(commonLsn, segmentBytes) };
 }

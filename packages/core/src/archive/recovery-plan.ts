@@ -12,7 +12,7 @@
 // `endsAtGap` lets the caller distinguish the true end of the archive from missing WAL.
 
 import type { Lsn, TimelineHistory } from '../cluster/index.ts';
-import { findContiguousParts } from './partial-segments.ts';
+import { findContiguousWalRanges } from './partial-segments.ts';
 import type { ArchivedPosition } from './position.ts';
 import type { RecoveryTarget } from './recovery-target.ts';
 import { timelineHistoryFileName, type WalObject, walSegmentName, walSegmentStart } from './wal-names.ts';
@@ -52,7 +52,7 @@ export interface ArchiveListing {
 }
 
 /** One WAL segment to hand to PostgreSQL, and the archive objects that it is assembled from. */
-export interface SegmentSource {
+export interface RecoverySegment {
   readonly name: string;
   readonly startLsn: Lsn;
   readonly parts: readonly WalObject[];
@@ -63,12 +63,15 @@ export interface RecoveryPlan {
   readonly backup: ArchivedBackup;
   /** The timeline that replay follows. */
   readonly timeline: number;
-  /** The highest timeline in the archive. A restored cluster that writes to this same archive must start a higher timeline. */
+  /**
+   * The highest timeline in the archive. A restored cluster that writes to this same archive must start a higher
+   * timeline.
+   */
   readonly newestTimeline: number;
   /** The segments in replay order, without gaps. */
-  readonly segments: readonly SegmentSource[];
+  readonly segments: readonly RecoverySegment[];
   /** Names of the history files to place in pg_wal. */
-  readonly histories: readonly string[];
+  readonly historyFiles: readonly string[];
   /**
    * True if WAL is missing after the last segment: either later WAL exists beyond a gap, or the archive's recorded
    * position is further ahead.
@@ -84,7 +87,7 @@ export type RecoveryPlanError =
 
 export type RecoveryPlanResult =
   | { readonly ok: true; readonly plan: RecoveryPlan }
-  | { readonly ok: false; readonly fault: RecoveryPlanError };
+  | { readonly ok: false; readonly error: RecoveryPlanError };
 
 /**
  * Plans the recovery to `target`: the newest base backup that was complete by then, and all later WAL along the target
@@ -92,26 +95,27 @@ export type RecoveryPlanResult =
  */
 export function planRecovery(listing: ArchiveListing, target: RecoveryTarget): RecoveryPlanResult {
   const { backups, position, segmentBytes } = listing;
-  if (backups.length === 0 || position === null) return { ok: false, fault: { kind: 'empty' } };
+  if (backups.length === 0 || position === null) return { ok: false, error: { kind: 'empty' } };
   if (target.kind === 'time' && target.atMs > position.atMs)
-    return { ok: false, fault: { kind: 'after-last', lastMs: position.atMs, lastLsn: position.lsn } };
+    return { ok: false, error: { kind: 'after-last', lastMs: position.atMs, lastLsn: position.lsn } };
   const timeline = chooseTargetTimeline(listing, target);
   const candidates = backups
     .filter(backup => isBackupOnTimelineHistory(listing, backup, timeline))
     .map(backup => ({ backup, ...collectSegments(listing, backup, timeline) }))
-    // The WAL inside a base backup stops in the middle of a segment. Replay needs the rest of that segment from the archive, so a backup for which the archive has no segment is unusable.
+    // The WAL inside a base backup stops in the middle of a segment. Replay needs the rest of that segment from the
+    // archive, so a backup for which the archive has no segment is unusable.
     .filter(({ segments }) => segments.length > 0)
     .toSorted((a, b) => (a.backup.endLsn < b.backup.endLsn ? -1 : 1));
   const chosen = candidates.findLast(({ backup }) => endsBeforeTarget(backup, target));
   const oldest = candidates[0]?.backup;
-  if (!oldest) return { ok: false, fault: { kind: 'empty' } };
+  if (!oldest) return { ok: false, error: { kind: 'empty' } };
   if (!chosen)
-    return { ok: false, fault: { kind: 'before-first', firstMs: oldest.endedAtMs, firstLsn: oldest.endLsn } };
-  const end = chosen.segments.at(-1)?.parts.at(-1)?.endLsn ?? walSegmentStart(chosen.backup.endLsn, segmentBytes);
-  if (target.kind === 'lsn' && target.lsn > end)
-    return { ok: false, fault: { kind: 'after-last', lastMs: position.atMs, lastLsn: end } };
-  const histories = [...listing.histories.keys()].filter(each => each <= timeline).map(timelineHistoryFileName);
-  return { ok: true, plan: { ...chosen, timeline, newestTimeline: Math.max(...listTimelines(listing)), histories } };
+    return { ok: false, error: { kind: 'before-first', firstMs: oldest.endedAtMs, firstLsn: oldest.endLsn } };
+  const walEndLsn = chosen.segments.at(-1)?.parts.at(-1)?.endLsn ?? walSegmentStart(chosen.backup.endLsn, segmentBytes);
+  if (target.kind === 'lsn' && target.lsn > walEndLsn)
+    return { ok: false, error: { kind: 'after-last', lastMs: position.atMs, lastLsn: walEndLsn } };
+  const historyFiles = [...listing.histories.keys()].filter(each => each <= timeline).map(timelineHistoryFileName);
+  return { ok: true, plan: { ...chosen, timeline, newestTimeline: Math.max(...listTimelines(listing)), historyFiles } };
 }
 
 function endsBeforeTarget(backup: ArchivedBackup, target: RecoveryTarget): boolean {
@@ -127,15 +131,19 @@ function endsBeforeTarget(backup: ArchivedBackup, target: RecoveryTarget): boole
   }
 }
 
-/** Returns the timeline that leads to the target. After a failover this is the newer timeline: it has every acknowledged commit, and any commit that exists only on the old timeline was never acknowledged. An in-place restore does abandon acknowledged commits, so a target time before such a restore uses the newest timeline that preceded the restore. */
+/**
+ * Returns the timeline that leads to the target. After a failover this is the newer timeline: it has every acknowledged
+ * commit, and any commit that exists only on the old timeline was never acknowledged. An in-place restore does abandon
+ * acknowledged commits, so a target time before such a restore uses the newest timeline that preceded the restore.
+ */
 function chooseTargetTimeline(listing: ArchiveListing, target: RecoveryTarget): number {
   const { inPlaceRestores } = listing;
   const laterRestoreTimelines =
     target.kind === 'time'
       ? inPlaceRestores.filter(({ atMs }) => atMs > target.atMs).map(({ timeline }) => timeline)
       : [];
-  const limit = Math.min(...laterRestoreTimelines, Number.POSITIVE_INFINITY);
-  return Math.max(...listTimelines(listing).filter(timeline => timeline < limit));
+  const firstExcludedTimeline = Math.min(...laterRestoreTimelines, Number.POSITIVE_INFINITY);
+  return Math.max(...listTimelines(listing).filter(timeline => timeline < firstExcludedTimeline));
 }
 
 function listTimelines({ wal, histories }: ArchiveListing): readonly number[] {
@@ -157,32 +165,32 @@ function collectSegments(
   listing: ArchiveListing,
   backup: ArchivedBackup,
   timeline: number,
-): { segments: readonly SegmentSource[]; endsAtGap: boolean } {
+): { segments: readonly RecoverySegment[]; endsAtGap: boolean } {
   const { segmentBytes, wal } = listing;
-  const path = [...(listing.histories.get(timeline) ?? []), { timeline, endLsn: null }];
+  const timelinePath = [...(listing.histories.get(timeline) ?? []), { timeline, endLsn: null }];
   const bySegment = new Map<string, WalObject[]>();
   for (const object of wal) {
     const name = walSegmentName(object.timeline, object.startLsn, segmentBytes);
     bySegment.set(name, [...(bySegment.get(name) ?? []), object]);
   }
-  const segments: SegmentSource[] = [];
+  const segments: RecoverySegment[] = [];
   for (let startLsn = walSegmentStart(backup.endLsn, segmentBytes); ; startLsn += BigInt(segmentBytes)) {
-    const onPath = path
-      .filter((_, i) => i === 0 || path[i - 1]!.endLsn! < startLsn + BigInt(segmentBytes))
+    const candidateTimelines = timelinePath
+      .filter((_, i) => i === 0 || timelinePath[i - 1]!.endLsn! < startLsn + BigInt(segmentBytes))
       .toReversed();
-    const found = onPath
+    const segment = candidateTimelines
       .map(each => walSegmentName(each.timeline, startLsn, segmentBytes))
-      .map(name => ({ name, startLsn, parts: findContiguousParts(bySegment.get(name) ?? [], startLsn) }))
+      .map(name => ({ name, startLsn, parts: findContiguousWalRanges(bySegment.get(name) ?? [], startLsn) }))
       .find(({ parts }) => parts.length > 0);
-    if (found) segments.push(found);
-    if (!found || found.parts.at(-1)!.endLsn < startLsn + BigInt(segmentBytes)) {
-      const end = found?.parts.at(-1)?.endLsn ?? startLsn;
+    if (segment) segments.push(segment);
+    if (!segment || segment.parts.at(-1)!.endLsn < startLsn + BigInt(segmentBytes)) {
+      const walEndLsn = segment?.parts.at(-1)?.endLsn ?? startLsn;
       const { position } = listing;
-      const endsBeforeArchivedPosition = position?.timeline === timeline && end < position.lsn;
+      const endsBeforeArchivedPosition = position?.timeline === timeline && walEndLsn < position.lsn;
       return {
         segments,
         endsAtGap:
-          endsBeforeArchivedPosition || wal.some(object => object.timeline === timeline && object.startLsn > end),
+          endsBeforeArchivedPosition || wal.some(object => object.timeline === timeline && object.startLsn > walEndLsn),
       };
     }
   }

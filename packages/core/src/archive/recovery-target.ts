@@ -17,7 +17,7 @@ export type RecoveryTarget =
 
 export type RecoveryTargetResult =
   | { readonly ok: true; readonly target: RecoveryTarget }
-  | { readonly ok: false; readonly why: string };
+  | { readonly ok: false; readonly reason: string };
 
 /** Returns the offset of the machine's local time zone at the given time, in milliseconds east of UTC. */
 export type UtcOffsetLookup = (atMs: number) => number;
@@ -35,11 +35,15 @@ const HOUR_MS = 3_600_000;
  * A local time that is ambiguous or does not exist because of a daylight saving change is rejected, since a guess could
  * be off by an hour.
  */
-export function parseRecoveryTarget(text: string, nowMs: number, offsetAt: UtcOffsetLookup): RecoveryTargetResult {
+export function parseRecoveryTarget(text: string, nowMs: number, getUtcOffset: UtcOffsetLookup): RecoveryTargetResult {
   const trimmed = text.trim();
   if (/^(latest|newest|now)$/i.test(trimmed)) return { ok: true, target: { kind: 'newest' } };
-  const ago = RELATIVE_TIME_PATTERN.exec(trimmed);
-  if (ago) return timeTarget(nowMs - Number(ago[1]) * (UNITS_MS[ago[2]!.charAt(0).toLowerCase()] as number), 0);
+  const relativeMatch = RELATIVE_TIME_PATTERN.exec(trimmed);
+  if (relativeMatch)
+    return timeTarget(
+      nowMs - Number(relativeMatch[1]) * (UNITS_MS[relativeMatch[2]!.charAt(0).toLowerCase()] as number),
+      0,
+    );
   if (/^[0-9a-f]{1,8}\/[0-9a-f]{1,8}$/i.test(trimmed))
     return { ok: true, target: { kind: 'lsn', lsn: parseLsn(trimmed) } };
   const match = TIMESTAMP_PATTERN.exec(trimmed);
@@ -47,10 +51,10 @@ export function parseRecoveryTarget(text: string, nowMs: number, offsetAt: UtcOf
     return parseFailure(
       "is not a time; write '2026-12-17 15:04:05', '2026-12-17T15:04:05Z', '10m-ago', an LSN such as 0/3000060, or 'latest'",
     );
-  return parseTimestamp(match, offsetAt);
+  return parseTimestamp(match, getUtcOffset);
 }
 
-function parseTimestamp(match: RegExpExecArray, offsetAt: UtcOffsetLookup): RecoveryTargetResult {
+function parseTimestamp(match: RegExpExecArray, getUtcOffset: UtcOffsetLookup): RecoveryTargetResult {
   const [year, month, day, hour, minute, second] = match.slice(1, 7).map(part => Number(part ?? 0)) as [
     number,
     number,
@@ -72,8 +76,8 @@ function parseTimestamp(match: RegExpExecArray, offsetAt: UtcOffsetLookup): Reco
     return parseFailure('is a date or a time that does not exist');
   const zone = match[8];
   if (zone !== undefined) return timeTarget(wallMs - parseZoneOffsetMs(zone), micros % 1000);
-  const offsets = new Set([-24, -3, 0, 3, 24].map(hours => offsetAt(wallMs + hours * HOUR_MS)));
-  const candidates = [...offsets].map(offset => wallMs - offset).filter(atMs => atMs + offsetAt(atMs) === wallMs);
+  const offsets = new Set([-24, -3, 0, 3, 24].map(hours => getUtcOffset(wallMs + hours * HOUR_MS)));
+  const candidates = [...offsets].map(offset => wallMs - offset).filter(atMs => atMs + getUtcOffset(atMs) === wallMs);
   if (candidates.length === 1) return timeTarget(candidates[0]!, micros % 1000);
   const times = candidates.toSorted((a, b) => a - b).map(atMs => new Date(atMs).toISOString());
   return candidates.length === 0
@@ -93,8 +97,8 @@ function timeTarget(atMs: number, microseconds: number): RecoveryTargetResult {
   return { ok: true, target: { kind: 'time', atMs, microseconds } };
 }
 
-function parseFailure(why: string): RecoveryTargetResult {
-  return { ok: false, why };
+function parseFailure(reason: string): RecoveryTargetResult {
+  return { ok: false, reason };
 }
 
 /** Formats a target so that `parseRecoveryTarget` reads back the same value at any later time and in any time zone. */

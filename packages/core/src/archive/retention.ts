@@ -11,7 +11,9 @@ export interface ExpiredArchiveObjects {
 /**
  * Returns the objects that are not needed to restore any point in the last `retentionMs`.
  *
- * Recovery to the start of that window begins at the newest backup from before the window, so that backup is retained however old it is. If a retained backup is incremental, its full backup is retained too, as is every backup after the oldest retained one. Objects that hold only part of a segment expire once the complete segment is archived.
+ * Recovery to the start of that window begins at the newest backup from before the window, so that backup is retained
+ * however old it is. If a retained backup is incremental, its full backup is retained too, as is every backup after the
+ * oldest retained one. Objects that hold only part of a segment expire once the complete segment is archived.
  */
 export function findExpiredObjects(
   listing: {
@@ -19,30 +21,30 @@ export function findExpiredObjects(
     readonly wal: readonly WalObject[];
     readonly segmentBytes: number;
   },
-  keepMs: number,
+  retentionMs: number,
   nowMs: number,
 ): ExpiredArchiveObjects {
   const sorted = listing.backups.toSorted((a, b) => a.endedAtMs - b.endedAtMs);
   const oldestNeededIndex = Math.max(
     0,
-    sorted.findLastIndex(({ endedAtMs }) => endedAtMs <= nowMs - keepMs),
+    sorted.findLastIndex(({ endedAtMs }) => endedAtMs <= nowMs - retentionMs),
   );
-  const bases = new Set(sorted.slice(oldestNeededIndex).map(({ id, basedOn }) => basedOn ?? id));
-  const firstKeptIndex = sorted.findIndex(({ id }, i) => i === oldestNeededIndex || bases.has(id));
-  const kept = sorted.slice(firstKeptIndex);
-  if (kept.length === 0) return { backups: [], wal: [] };
+  const neededFullBackupIds = new Set(sorted.slice(oldestNeededIndex).map(({ id, basedOn }) => basedOn ?? id));
+  const firstRetainedIndex = sorted.findIndex(({ id }, i) => i === oldestNeededIndex || neededFullBackupIds.has(id));
+  const retainedBackups = sorted.slice(firstRetainedIndex);
+  if (retainedBackups.length === 0) return { backups: [], wal: [] };
   const { segmentBytes } = listing;
   const isComplete = ({ startLsn, endLsn }: WalObject): boolean => endLsn - startLsn === BigInt(segmentBytes);
   const toSegmentName = ({ timeline, startLsn }: WalObject): string => walSegmentName(timeline, startLsn, segmentBytes);
   const completeSegments = new Set(listing.wal.filter(isComplete).map(toSegmentName));
   const isNeeded = (object: WalObject): boolean =>
     (isComplete(object) || !completeSegments.has(toSegmentName(object))) &&
-    kept.some(
+    retainedBackups.some(
       backup => object.timeline >= backup.timeline && object.endLsn > walSegmentStart(backup.startLsn, segmentBytes),
     );
   // Newest first, so that an interrupted deletion never leaves an incremental backup without its full backup.
   return {
-    backups: sorted.slice(0, firstKeptIndex).toReversed(),
+    backups: sorted.slice(0, firstRetainedIndex).toReversed(),
     wal: listing.wal.filter(object => !isNeeded(object)),
   };
 }

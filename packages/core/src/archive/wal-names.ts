@@ -34,15 +34,17 @@ function hex(value: bigint): string {
 }
 
 /** Returns the archive prefix under which a timeline's WAL is stored. */
-export function walFolder(timeline: number): string {
+export function walArchivePrefix(timeline: number): string {
   return `wal/${hex(BigInt(timeline))}/`;
 }
 
 /** Returns the object name for a range within one segment, without the compression suffix. */
 export function walObjectName({ timeline, startLsn, endLsn }: Omit<WalObject, 'name'>, segmentBytes: number): string {
-  const begin = walSegmentStart(startLsn, segmentBytes);
-  const name = `${walFolder(timeline)}${walSegmentName(timeline, startLsn, segmentBytes)}`;
-  return endLsn - startLsn === BigInt(segmentBytes) ? name : `${name}.${hex(startLsn - begin)}-${hex(endLsn - begin)}`;
+  const segmentStartLsn = walSegmentStart(startLsn, segmentBytes);
+  const name = `${walArchivePrefix(timeline)}${walSegmentName(timeline, startLsn, segmentBytes)}`;
+  return endLsn - startLsn === BigInt(segmentBytes)
+    ? name
+    : `${name}.${hex(startLsn - segmentStartLsn)}-${hex(endLsn - segmentStartLsn)}`;
 }
 
 const WAL_OBJECT_PATTERN =
@@ -52,14 +54,15 @@ const WAL_OBJECT_PATTERN =
 export function parseWalObjectName(name: string, segmentBytes: number): WalObject | null {
   const match = WAL_OBJECT_PATTERN.exec(name);
   if (!match) return null;
-  const [, timeline = '', log, segment, from, to] = match;
-  const begin =
-    (BigInt(`0x${log}`) * (BYTES_PER_XLOG_ID / BigInt(segmentBytes)) + BigInt(`0x${segment}`)) * BigInt(segmentBytes);
+  const [, timeline = '', xlogId, segment, startOffset, endOffset] = match;
+  const segmentStartLsn =
+    (BigInt(`0x${xlogId}`) * (BYTES_PER_XLOG_ID / BigInt(segmentBytes)) + BigInt(`0x${segment}`)) *
+    BigInt(segmentBytes);
   return {
     name,
     timeline: Number.parseInt(timeline, 16),
-    startLsn: begin + (from === undefined ? 0n : BigInt(`0x${from}`)),
-    endLsn: begin + (to === undefined ? BigInt(segmentBytes) : BigInt(`0x${to}`)),
+    startLsn: segmentStartLsn + (startOffset === undefined ? 0n : BigInt(`0x${startOffset}`)),
+    endLsn: segmentStartLsn + (endOffset === undefined ? BigInt(segmentBytes) : BigInt(`0x${endOffset}`)),
   };
 }
 

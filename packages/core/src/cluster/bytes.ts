@@ -17,12 +17,12 @@ export function parseBytes(text: string): number | null {
 
 /** Formats a size for display, with a number of at most four characters and a unit: `0 B`, `1.5 kB`, `24 MB`. */
 export function formatBytes(bytes: number): string {
-  const names = ['B', 'kB', 'MB', 'GB', 'TB'];
+  const unitNames = ['B', 'kB', 'MB', 'GB', 'TB'];
   let value = bytes;
-  let unit = 0;
-  while (value >= 1000 && unit < names.length - 1) {
+  let unitIndex = 0;
+  while (value >= 1000 && unitIndex < unitNames.length - 1) {
     value /= 1024;
-    unit += 1;
+    unitIndex += 1;
   }
-  return `${unit === 0 || value >= 10 ? Math.round(value) : value.toFixed(1)} ${names[unit]}`;
+  return `${unitIndex === 0 || value >= 10 ? Math.round(value) : value.toFixed(1)} ${unitNames[unitIndex]}`;
 }

@@ -37,19 +37,19 @@ function normalizeName(text: string): string {
  * cost one each.
  */
 function editDistance(a: string, b: string): number {
-  let beforeLast: number[] = [];
-  let last = Array.from({ length: b.length + 1 }, (_, j) => j);
+  let twoRowsBack: number[] = [];
+  let previousRow = Array.from({ length: b.length + 1 }, (_, j) => j);
   for (let i = 1; i <= a.length; i++) {
     const row = [i];
     for (let j = 1; j <= b.length; j++) {
       const cost = a[i - 1] === b[j - 1] ? 0 : 1;
-      let distance = Math.min(last[j]! + 1, row[j - 1]! + 1, last[j - 1]! + cost);
+      let distance = Math.min(previousRow[j]! + 1, row[j - 1]! + 1, previousRow[j - 1]! + cost);
       if (i > 1 && j > 1 && a[i - 1] === b[j - 2] && a[i - 2] === b[j - 1])
-        distance = Math.min(distance, beforeLast[j - 2]! + 1);
+        distance = Math.min(distance, twoRowsBack[j - 2]! + 1);
       row.push(distance);
     }
-    beforeLast = last;
-    last = row;
+    twoRowsBack = previousRow;
+    previousRow = row;
   }
-  return last[b.length]!;
+  return previousRow[b.length]!;
 }

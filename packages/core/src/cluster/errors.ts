@@ -486,7 +486,7 @@ export class UnderstudyError extends Error {
     return fillTemplate(ERROR_CATALOG[this.code].action, this.details);
   }
 
-  get exit(): ExitCode {
+  get exitCode(): ExitCode {
     return EXIT_CODES[ERROR_CATALOG[this.code].exit];
   }
 }

@@ -94,4 +94,4 @@ export interface ClusterEvent {
 }
 
 /** An event to which the log has not assigned an ID yet. */
-export type EventDraft = Omit<ClusterEvent, 'id'>;
+export type UnsavedEvent = Omit<ClusterEvent, 'id'>;

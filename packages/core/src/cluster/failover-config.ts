@@ -4,7 +4,10 @@
 export interface FailoverConfig {
   /** Interval between a member's reports. */
   readonly heartbeatMs: number;
-  /** A member that has not reported for this long is suspected to be dead. If that member is the primary, any replica that is still streaming from it vetoes the failover. */
+  /**
+   * A member that has not reported for this long is suspected to be dead. If that member is the primary, any replica
+   * that is still streaming from it vetoes the failover.
+   */
   readonly leaseMs: number;
   /**
    * A server that has not responded to a new connection for this long counts as hung. For a server stopped by a signal,
@@ -15,7 +18,10 @@ export interface FailoverConfig {
   readonly streamVetoMs: number;
   /** A replica that is absent for longer than this is removed from the cohort (the synchronous standbys). */
   readonly replicaTimeoutMs: number;
-  /** If an election has not finished within this time, any member may start it again with a higher term (election number). */
+  /**
+   * If an election has not finished within this time, any member may start it again with a higher term (election
+   * number).
+   */
   readonly electionTimeoutMs: number;
   /** How long a switchover waits for open transactions to finish. */
   readonly drainTimeoutMs: number;

@@ -16,10 +16,10 @@ export const GLOSSARY = {
 
 export type GlossaryKey = keyof typeof GLOSSARY;
 
-export interface GlossaryTextPart {
+export interface GlossaryTextSpan {
   readonly text: string;
   /** The glossary term that this span of text consists of, or null for plain text. */
-  readonly word: GlossaryKey | null;
+  readonly glossaryKey: GlossaryKey | null;
 }
 
 const TERM_PATTERN = new RegExp(`\\b(${Object.keys(GLOSSARY).join('|')})s?\\b`);
@@ -28,22 +28,22 @@ const TERM_PATTERN = new RegExp(`\\b(${Object.keys(GLOSSARY).join('|')})s?\\b`);
 export function splitAtGlossaryTerms(
   text: string,
   alreadyExplained: ReadonlySet<GlossaryKey> = new Set(),
-): readonly GlossaryTextPart[] {
-  const parts: GlossaryTextPart[] = [];
+): readonly GlossaryTextSpan[] {
+  const spans: GlossaryTextSpan[] = [];
   const seen = new Set(alreadyExplained);
-  let plain = '';
+  let plainText = '';
   let rest = text;
   for (let match = TERM_PATTERN.exec(rest); match !== null; match = TERM_PATTERN.exec(rest)) {
-    const word = match[1] as GlossaryKey;
-    const [found] = match;
-    plain += rest.slice(0, match.index);
-    rest = rest.slice(match.index + found.length);
-    if (seen.has(word)) plain += found;
+    const glossaryKey = match[1] as GlossaryKey;
+    const [matchedText] = match;
+    plainText += rest.slice(0, match.index);
+    rest = rest.slice(match.index + matchedText.length);
+    if (seen.has(glossaryKey)) plainText += matchedText;
     else {
-      parts.push({ text: plain, word: null }, { text: found, word });
-      plain = '';
-      seen.add(word);
+      spans.push({ text: plainText, glossaryKey: null }, { text: matchedText, glossaryKey });
+      plainText = '';
+      seen.add(glossaryKey);
     }
   }
-  return [...parts, { text: plain + rest, word: null }].filter(part => part.text !== '');
+  return [...spans, { text: plainText + rest, glossaryKey: null }].filter(span => span.text !== '');
 }

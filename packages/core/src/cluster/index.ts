@@ -18,6 +18,6 @@ export * from './settings.ts';
 export * from './standby.ts';
 export * from './state.ts';
 export { deriveStateChangeEvents, type StateChangeCause } from './state-change-events.ts';
-export { decodeState, encodeState } from './state-json.ts';
+export { parseJsonWithLsns, stringifyWithLsns } from './state-json.ts';
 export type * from './store.ts';
 export * from './timeline.ts';

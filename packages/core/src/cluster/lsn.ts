@@ -32,9 +32,12 @@ export function minLsn(a: Lsn, b: Lsn): Lsn {
   return a < b ? a : b;
 }
 
-/** Returns the number of bytes from `earlierLsn` to `laterLsn`. Returns 0 if they are in the wrong order, which can happen with positions that were sampled at different times. */
-export function lagBytes(ahead: Lsn, behind: Lsn): number {
-  return ahead > behind ? Number(ahead - behind) : 0;
+/**
+ * Returns the number of bytes from `earlierLsn` to `laterLsn`. Returns 0 if they are in the wrong order, which can
+ * happen with positions that were sampled at different times.
+ */
+export function lagBytes(laterLsn: Lsn, earlierLsn: Lsn): number {
+  return laterLsn > earlierLsn ? Number(laterLsn - earlierLsn) : 0;
 }
 
 const PAGE_BYTES = 8192n;
@@ -44,7 +47,11 @@ const PAGE_BYTES = 8192n;
  */
 const PAGE_HEADER_SIZES: ReadonlySet<Lsn> = new Set([24n, 40n]);
 
-/** Converts a primary's insert LSN to the highest LSN that a replica can reach. After a record fills its page, or after a segment switch, the insert LSN points just past the header of the next, empty page. That header is not flushed or replayed until a record follows it, so the start of the page is returned in that case. */
+/**
+ * Converts a primary's insert LSN to the highest LSN that a replica can reach. After a record fills its page, or after
+ * a segment switch, the insert LSN points just past the header of the next, empty page. That header is not flushed or
+ * replayed until a record follows it, so the start of the page is returned in that case.
+ */
 export function endOfLastRecord(insertLsn: Lsn): Lsn {
   const pageOffset = insertLsn % PAGE_BYTES;
   return PAGE_HEADER_SIZES.has(pageOffset) ? insertLsn - pageOffset : insertLsn;

@@ -41,9 +41,12 @@ export interface MemberSpec {
 }
 
 /** The maximum apply delay, one week. A delayed replica keeps all WAL that it has not replayed yet on its disk. */
-export const APPLY_DELAY_MS_MAX: number = 7 * 86_400_000;
+export const MAX_APPLY_DELAY_MS: number = 7 * 86_400_000;
 
-/** Returns true if the member's configuration allows promotion. A delayed replica is excluded, because promotion would make it replay all the WAL whose replay it is meant to delay. */
+/**
+ * Returns true if the member's configuration allows promotion. A delayed replica is excluded, because promotion would
+ * make it replay all the WAL whose replay it is meant to delay.
+ */
 export function isElectable({ nofailover, applyDelayMs }: MemberSpec): boolean {
   return !nofailover && applyDelayMs === 0;
 }
@@ -53,40 +56,52 @@ export function isSyncEligible({ nosync, applyDelayMs, follows }: MemberSpec): b
   return !nosync && applyDelayMs === 0 && follows === null;
 }
 
-const STREAM_NAME_PATTERN = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})$/;
+const REPLICA_NAME_PATTERN = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})$/;
 
 /**
  * Returns the application_name under which a replica streams from the primary, such as `n2_t7`.
  *
- * The name includes the term (the election epoch). PostgreSQL matches synchronous standbys by name only, so a replica that has moved on to a newer term no longer matches the old primary's synchronous_standby_names, and cannot acknowledge its commits.
+ * The name includes the term (the election epoch). PostgreSQL matches synchronous standbys by name only, so a replica
+ * that has moved on to a newer term no longer matches the old primary's synchronous_standby_names, and cannot
+ * acknowledge its commits.
  */
-export function formatStreamName(id: MemberId, term: number): string {
+export function formatReplicaApplicationName(id: MemberId, term: number): string {
   return `${id}_t${term}`;
 }
 
 /** Parses a name made by `formatReplicaApplicationName`. Returns null for any other name. */
-export function parseStreamName(name: string): { readonly id: MemberId; readonly term: number } | null {
-  const match = STREAM_NAME_PATTERN.exec(name);
+export function parseReplicaApplicationName(name: string): { readonly id: MemberId; readonly term: number } | null {
+  const match = REPLICA_NAME_PATTERN.exec(name);
   return match ? { id: match[1]!, term: Number(match[2]) } : null;
 }
 
 const CASCADE_NAME_PATTERN = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})_from_([a-z][a-z0-9]{0,15})$/;
 
-/** Returns the application_name under which a cascading replica streams from another replica. `parseReplicaApplicationName` deliberately rejects this form. Even if the upstream is promoted, the connection therefore never counts as an acknowledgement or as evidence that the primary is alive. */
-export function formatCascadeStreamName(id: MemberId, term: number, upstream: MemberId): string {
-  return `${formatStreamName(id, term)}_from_${upstream}`;
+/**
+ * Returns the application_name under which a cascading replica streams from another replica.
+ * `parseReplicaApplicationName` deliberately rejects this form. Even if the upstream is promoted, the connection
+ * therefore never counts as an acknowledgement or as evidence that the primary is alive.
+ */
+export function formatCascadingApplicationName(id: MemberId, term: number, upstream: MemberId): string {
+  return `${formatReplicaApplicationName(id, term)}_from_${upstream}`;
 }
 
-const STANDBY_NAME_PATTERN = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})_standby$/;
+const STANDBY_LEADER_NAME_PATTERN = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})_standby$/;
 
-/** Returns the application_name under which a standby leader (the member of a standby cluster that replicates from the source cluster) streams. `parseReplicaApplicationName` deliberately rejects this form: the source may use the same member names and term numbers, and must never mistake this connection for one of its synchronous standbys. */
-export function formatStandbyStreamName(id: MemberId, term: number): string {
+/**
+ * Returns the application_name under which a standby leader (the member of a standby cluster that replicates from the
+ * source cluster) streams. `parseReplicaApplicationName` deliberately rejects this form: the source may use the same
+ * member names and term numbers, and must never mistake this connection for one of its synchronous standbys.
+ */
+export function formatStandbyLeaderApplicationName(id: MemberId, term: number): string {
   return `${id}_t${term}_standby`;
 }
 
 /** Parses a name made by `formatStandbyLeaderApplicationName`. Returns null for any other name. */
-export function parseStandbyStreamName(name: string): { readonly id: MemberId; readonly term: number } | null {
-  const match = STANDBY_NAME_PATTERN.exec(name);
+export function parseStandbyLeaderApplicationName(
+  name: string,
+): { readonly id: MemberId; readonly term: number } | null {
+  const match = STANDBY_LEADER_NAME_PATTERN.exec(name);
   return match ? { id: match[1]!, term: Number(match[2]) } : null;
 }
 
@@ -94,16 +109,16 @@ export function parseStandbyStreamName(name: string): { readonly id: MemberId; r
  * Parses any of the three forms of replication application_name into member, term and upstream. Returns null for a name
  * that Understudy did not generate.
  */
-export function parseReplicationName(name: string): ReplicationName | null {
-  const direct = parseStreamName(name);
+export function parseAnyApplicationName(name: string): ParsedApplicationName | null {
+  const direct = parseReplicaApplicationName(name);
   if (direct) return { ...direct, upstream: null };
-  const standby = parseStandbyStreamName(name);
+  const standby = parseStandbyLeaderApplicationName(name);
   if (standby) return { ...standby, upstream: 'source' };
   const match = CASCADE_NAME_PATTERN.exec(name);
   return match ? { id: match[1]!, term: Number(match[2]), upstream: { member: match[3]! } } : null;
 }
 
-export interface ReplicationName {
+export interface ParsedApplicationName {
   readonly id: MemberId;
   readonly term: number;
   /**

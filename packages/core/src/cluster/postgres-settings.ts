@@ -83,7 +83,10 @@ const SETTING_NAME_PATTERN = /^[a-z_][a-z0-9_$]{0,62}(\.[a-z_][a-z0-9_$]{0,62})?
 export const MAX_POSTGRES_SETTINGS = 200;
 const MAX_VALUE_LENGTH = 1000;
 
-/** Checks one setting as far as is possible without a server. Returns null if it is valid. Otherwise returns a phrase to append to the setting's name, such as "must be one line". */
+/**
+ * Checks one setting as far as is possible without a server. Returns null if it is valid. Otherwise returns a phrase to
+ * append to the setting's name, such as "must be one line".
+ */
 export function validatePostgresSetting(name: string, value: string): string | null {
   if (!SETTING_NAME_PATTERN.test(name)) return 'is not the name of a PostgreSQL setting';
   const managedReason = MANAGED_SETTINGS[name] ?? (name.startsWith('recovery_target') ? 'recovery' : null);
@@ -96,8 +99,10 @@ export function validatePostgresSetting(name: string, value: string): string | n
  * Converts names to lower case, and booleans and numbers to strings. Values of other types are left for the schema to
  * reject.
  */
-export function normalizePostgresSettings(map: Readonly<Record<string, unknown>>): Record<string, unknown> {
-  return Object.fromEntries(Object.entries(map).map(([name, value]) => [name.toLowerCase(), toSettingText(value)]));
+export function normalizePostgresSettings(settings: Readonly<Record<string, unknown>>): Record<string, unknown> {
+  return Object.fromEntries(
+    Object.entries(settings).map(([name, value]) => [name.toLowerCase(), toSettingText(value)]),
+  );
 }
 
 function toSettingText(value: unknown): unknown {

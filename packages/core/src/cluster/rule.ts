@@ -1,6 +1,9 @@
-// The quorum rule: the record in the cluster state that names the primary of a term (an election epoch), and its cohort (the synchronous standbys that acknowledge its commits). This file also defines which members must vote to replace that primary.
+// The quorum rule: the record in the cluster state that names the primary of a term (an election epoch), and its cohort
+// (the synchronous standbys that acknowledge its commits). This file also defines which members must vote to replace
+// that primary.
 //
-// Failover is safe because every set of replicas that can acknowledge a commit intersects every set that can elect a new primary.
+// Failover is safe because every set of replicas that can acknowledge a commit intersects every set that can elect a
+// new primary.
 
 import type { MemberId } from './member.ts';
 
@@ -8,7 +11,7 @@ import type { MemberId } from './member.ts';
  * A term's primary and its commit quorum, as in PostgreSQL's `ANY acks (cohort)`. With `acks` 0, commits wait for no
  * replica, and only the primary is certain to have every acknowledged commit.
  */
-export interface AckRule {
+export interface CommitQuorum {
   readonly term: number;
   readonly primary: MemberId;
   /** The synchronous standbys, sorted by name. Never includes the primary. */
@@ -18,32 +21,49 @@ export interface AckRule {
 }
 
 /** The authoritative record of which member is the primary. It changes only by compare-and-swap. */
-export interface ReplicationRule extends AckRule {
-  /** The timeline that this term's primary writes. Timeline numbers are allocated through the store, so they are unique and increase with the term. If PostgreSQL chose them, two promoted servers that never communicated could pick the same number, and their histories would be indistinguishable. */
+export interface QuorumRule extends CommitQuorum {
+  /**
+   * The timeline that this term's primary writes. Timeline numbers are allocated through the store, so they are unique
+   * and increase with the term. If PostgreSQL chose them, two promoted servers that never communicated could pick the
+   * same number, and their histories would be indistinguishable.
+   */
   readonly timeline: number;
-  /** True once `acks` members of the cohort have flushed the WAL up to the primary's promotion. Until then, commits of earlier terms may be missing on the new cohort, so an election also needs the votes that the rules in `before` require. */
+  /**
+   * True once `acks` members of the cohort have flushed the WAL up to the primary's promotion. Until then, commits of
+   * earlier terms may be missing on the new cohort, so an election also needs the votes that the rules in `before`
+   * require.
+   */
   readonly established: boolean;
-  /** The rules of earlier terms that still apply to elections, oldest first, starting with the last established one. Empty once this rule is established. */
-  readonly before: readonly AckRule[];
+  /**
+   * The rules of earlier terms that still apply to elections, oldest first, starting with the last established one.
+   * Empty once this rule is established.
+   */
+  readonly before: readonly CommitQuorum[];
 }
 
 /**
- * Returns true if the voters include the rule's primary, or so many cohort members that the remaining ones cannot supply `acks` acknowledgements.
+ * Returns true if the voters include the rule's primary, or so many cohort members that the remaining ones cannot
+ * supply `acks` acknowledgements.
  *
- * A voter accepts no more WAL from that primary. Such a set of voters therefore stops the primary from acknowledging further commits, and at least one of them has every commit that was acknowledged.
+ * A voter accepts no more WAL from that primary. Such a set of voters therefore stops the primary from acknowledging
+ * further commits, and at least one of them has every commit that was acknowledged.
  */
-export function isRevocationQuorum(rule: AckRule, voters: ReadonlySet<MemberId>): boolean {
+export function intersectsCommitQuorum(rule: CommitQuorum, voters: ReadonlySet<MemberId>): boolean {
   if (voters.has(rule.primary)) return true;
   if (rule.acks === 0) return false;
-  const cohortVotes = rule.cohort.filter(id => voters.has(id)).length;
-  return cohortVotes >= rule.cohort.length - rule.acks + 1;
+  const cohortVoterCount = rule.cohort.filter(id => voters.has(id)).length;
+  return cohortVoterCount >= rule.cohort.length - rule.acks + 1;
 }
 
-/** Returns true if these voters may elect a new primary. They must intersect the commit quorum of the current rule and, if that rule is not established, those of the earlier rules too, newest first. The check stops at the first rule whose primary is a voter, because that primary had all earlier acknowledged commits when it was elected. */
-export function hasElectionQuorum(rule: ReplicationRule, voters: ReadonlySet<MemberId>): boolean {
-  const rules: readonly AckRule[] = rule.established ? [rule] : [rule, ...rule.before.toReversed()];
+/**
+ * Returns true if these voters may elect a new primary. They must intersect the commit quorum of the current rule and,
+ * if that rule is not established, those of the earlier rules too, newest first. The check stops at the first rule
+ * whose primary is a voter, because that primary had all earlier acknowledged commits when it was elected.
+ */
+export function hasElectionQuorum(rule: QuorumRule, voters: ReadonlySet<MemberId>): boolean {
+  const rules: readonly CommitQuorum[] = rule.established ? [rule] : [rule, ...rule.before.toReversed()];
   for (const current of rules) {
-    if (!isRevocationQuorum(current, voters)) return false;
+    if (!intersectsCommitQuorum(current, voters)) return false;
     if (voters.has(current.primary)) return true;
   }
   return true;

@@ -4,7 +4,7 @@ import type { Lsn } from './lsn.ts';
 import type { TimelineHistory, WalPosition } from './timeline.ts';
 
 /** One row of pg_stat_replication on a primary. */
-export interface ReplicationSender {
+export interface WalSender {
   readonly applicationName: string;
   /** pg_stat_replication.state: startup, catchup, streaming, backup, stopping. */
   readonly state: string;
@@ -12,7 +12,10 @@ export interface ReplicationSender {
   readonly writeLsn: Lsn | null;
   readonly flushLsn: Lsn | null;
   readonly replayLsn: Lsn | null;
-  /** pg_stat_replication.sync_priority. It is 0 if the replica is not a synchronous standby according to the configuration that this walsender has loaded. */
+  /**
+   * pg_stat_replication.sync_priority. It is 0 if the replica is not a synchronous standby according to the
+   * configuration that this walsender has loaded.
+   */
   readonly syncPriority: number;
 }
 
@@ -24,22 +27,25 @@ export interface WalReceiver {
   readonly lastMessageAgeMs: number;
 }
 
-export interface PrimaryServer {
+export interface PrimaryServerReport {
   readonly kind: 'primary';
   readonly timeline: number;
   readonly history: TimelineHistory;
   readonly insertLsn: Lsn;
   readonly flushLsn: Lsn;
-  readonly senders: readonly ReplicationSender[];
+  readonly senders: readonly WalSender[];
   /** synchronous_standby_names as a new connection sees it. */
   readonly synchronousNames: string;
   /** True if every walsender has loaded `synchronousNames` (its sync_priority matches). */
   readonly synchronousNamesInForce: boolean;
-  /** Logical failover slots, which the replicas keep copies of (PostgreSQL 17+). Absent in reports from older Understudy versions. */
+  /**
+   * Logical failover slots, which the replicas keep copies of (PostgreSQL 17+). Absent in reports from older Understudy
+   * versions.
+   */
   readonly failoverSlots?: readonly string[];
 }
 
-export interface ReplicaServer {
+export interface ReplicaServerReport {
   readonly kind: 'replica';
   /** Timeline of the replica's newest WAL. */
   readonly timeline: number;
@@ -53,7 +59,10 @@ export interface ReplicaServer {
   readonly walEnd: WalPosition | null;
   readonly receiver: WalReceiver | null;
   readonly replayPaused: boolean;
-  /** Set if PostgreSQL has paused replay because settings such as max_connections are lower here than on the primary. Each entry describes one such setting. */
+  /**
+   * Set if PostgreSQL has paused replay because settings such as max_connections are lower here than on the primary.
+   * Each entry describes one such setting.
+   */
   readonly lacks?: readonly string[];
   /** The application_name in primary_conninfo, or null if the replica has no upstream configured. */
   readonly followsAs: string | null;
@@ -87,7 +96,9 @@ export type ServerReport =
   /**
    * The postmaster is running but has not accepted a query yet.
    *
-   * `closed` is set if a replica has reached consistency but still refuses connections, because it must wait for a transaction with many subtransactions to end on the primary. `closed.followsAs` is the application_name in its primary_conninfo. `replaying` is the WAL file that recovery has reached, if the operating system exposes it.
+   * `closed` is set if a replica has reached consistency but still refuses connections, because it must wait for a
+   * transaction with many subtransactions to end on the primary. `closed.followsAs` is the application_name in its
+   * primary_conninfo. `replaying` is the WAL file that recovery has reached, if the operating system exposes it.
    */
   | {
       readonly kind: 'starting';
@@ -95,14 +106,17 @@ export type ServerReport =
       readonly closed?: { readonly followsAs: string | null };
       readonly replaying?: string;
     }
-  | PrimaryServer
-  | ReplicaServer
+  | PrimaryServerReport
+  | ReplicaServerReport
   /**
    * The postmaster is running and has responded before, but has not responded to a new connection for `forMs`. `was` is
    * its last known role.
    */
   | { readonly kind: 'unresponsive'; readonly forMs: number; readonly was: 'primary' | 'replica' }
-  /** The server responds, but fsync has been failing on its disk for `forMs`. `was` is its last known role. The fault `disk-full` comes only from older Understudy versions; current ones use `MemberReport.diskFullForMs`. */
+  /**
+   * The server responds, but fsync has been failing on its disk for `forMs`. `was` is its last known role. The fault
+   * `disk-full` comes only from older Understudy versions; current ones use `MemberReport.diskFullForMs`.
+   */
   | {
       readonly kind: 'failing';
       readonly forMs: number;

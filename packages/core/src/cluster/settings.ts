@@ -6,8 +6,8 @@ import type { FailoverConfig } from './failover-config.ts';
 import type { PostgresSettings } from './postgres-settings.ts';
 
 /** The range for the number of replicas that `up` creates. Failover needs at least one. */
-export const REPLICAS_MIN = 1;
-export const REPLICAS_MAX = 15;
+export const MIN_REPLICAS = 1;
+export const MAX_REPLICAS = 15;
 
 /** The consistency levels, which define how fresh a read must be. See docs/glossary.md. */
 export const CONSISTENCY_LEVELS = ['strong', 'session', 'bounded', 'eventual'] as const;
@@ -17,7 +17,10 @@ export interface RoutingSettings {
   /** How long a read waits for a replica to catch up. */
   readonly freshWaitMs: number;
   readonly onStale: 'wait' | 'primary' | 'error';
-  /** Whether open transactions continue on the new primary after a failover. With `commits`, the router only finds out whether the last commits succeeded. */
+  /**
+   * Whether open transactions continue on the new primary after a failover. With `commits`, the router only finds out
+   * whether the last commits succeeded.
+   */
   readonly continuity: 'on' | 'commits' | 'off';
   /** Whether a `strong` read sees all commits, or only those made through the same router. */
   readonly strongSees: 'everybody' | 'this-router';
@@ -43,7 +46,7 @@ export interface TlsSettings {
 }
 
 /** Settings for creating a cluster as the standby of another cluster. */
-export interface StandbySettings {
+export interface StandbyClusterSettings {
   /** Connection string of the source cluster, or null for an ordinary cluster. */
   readonly of: string | null;
   /** Path of the source's secrets file. The standby is a copy, so it has the same roles and passwords. */
@@ -67,7 +70,7 @@ export interface BackupSettings {
  * Shell commands that read the repository of another backup tool. If both are set, new replicas are created from that
  * repository.
  */
-export interface RepositorySettings {
+export interface BackupRepositorySettings {
   readonly fetchBackup: string | null;
   readonly fetchWal: string | null;
 }
@@ -119,9 +122,9 @@ export interface Settings {
   readonly consistency: ConsistencyLevel;
   readonly routing: RoutingSettings;
   readonly tls: TlsSettings;
-  readonly standby: StandbySettings;
+  readonly standby: StandbyClusterSettings;
   readonly backups: BackupSettings;
-  readonly repository: RepositorySettings;
+  readonly repository: BackupRepositorySettings;
   readonly proxy: ProxySettings;
   readonly failover: FailoverConfig;
   readonly logLevel: LogLevel;

@@ -4,7 +4,7 @@
 import type { Lsn } from './lsn.ts';
 
 /** The address of one server of the source cluster. */
-export interface SourceAddress {
+export interface SourceServerAddress {
   readonly host: string;
   readonly port: number;
 }
@@ -13,7 +13,7 @@ export interface SourceAddress {
  * TLS settings for connections to the source. The modes are those of libpq's sslmode, and paths are resolved on each
  * member's machine.
  */
-export interface SourceTls {
+export interface SourceTlsSettings {
   readonly mode: 'disable' | 'require' | 'verify-ca' | 'verify-full';
   readonly rootCert: string | null;
   readonly cert: string | null;
@@ -21,35 +21,35 @@ export interface SourceTls {
 }
 
 /** How to connect to the source cluster. The password is deliberately not included. */
-export interface SourceSpec {
+export interface SourceConnectionSpec {
   /** Every server that may be the source's primary. The order only breaks ties. */
-  readonly hosts: readonly SourceAddress[];
+  readonly hosts: readonly SourceServerAddress[];
   /** The role to connect as, or null for the replication role that the source's members use. */
   readonly user: string | null;
   /** Null to use the same TLS settings as between this cluster's members. */
-  readonly tls: SourceTls | null;
+  readonly tls: SourceTlsSettings | null;
 }
 
 /** Marks a cluster as the standby of another cluster. It accepts no writes until it is promoted. */
 export interface StandbyClusterSpec {
-  readonly source: SourceSpec;
+  readonly source: SourceConnectionSpec;
   /** When the cluster became a standby. Wall-clock time, for display only. */
   readonly sinceMs: number;
 }
 
 /** The maximum number of hosts in a source's connection string. */
-export const SOURCE_HOSTS_MAX = 16;
+export const MAX_SOURCE_HOSTS = 16;
 
-export type ParseSourceResult =
-  | { readonly ok: true; readonly source: SourceSpec }
-  | { readonly ok: false; readonly why: string };
+export type SourceConninfoResult =
+  | { readonly ok: true; readonly source: SourceConnectionSpec }
+  | { readonly ok: false; readonly reason: string };
 
 const TLS_MODES: readonly string[] = [
   'disable',
   'require',
   'verify-ca',
   'verify-full',
-] satisfies readonly SourceTls['mode'][];
+] satisfies readonly SourceTlsSettings['mode'][];
 const ALLOWED_KEYS: readonly string[] = ['host', 'port', 'user', 'sslmode', 'sslrootcert', 'sslcert', 'sslkey'];
 
 /**
@@ -57,13 +57,13 @@ const ALLOWED_KEYS: readonly string[] = ['host', 'port', 'user', 'sslmode', 'ssl
  * sslrootcert=/etc/ca.crt`. Only the address, user and TLS options are supported. Any other option is rejected rather
  * than silently ignored.
  */
-export function parseSourceConninfo(text: string): ParseSourceResult {
-  const failure = (why: string): ParseSourceResult => ({ ok: false, why });
+export function parseSourceConninfo(text: string): SourceConninfoResult {
+  const failure = (reason: string): SourceConninfoResult => ({ ok: false, reason });
   const options = parseConninfoOptions(text);
   if (options === null) return failure('must be a connection string such as "host=10.1.0.1,10.1.0.2 port=5433"');
   if (options.has('password')) return failure('must not hold a password: name a file with standby.passwordFile');
-  const unknown = [...options.keys()].find(key => !ALLOWED_KEYS.includes(key));
-  if (unknown !== undefined) return failure(`must not set ${unknown}; it may set ${ALLOWED_KEYS.join(', ')}`);
+  const unknownKey = [...options.keys()].find(key => !ALLOWED_KEYS.includes(key));
+  if (unknownKey !== undefined) return failure(`must not set ${unknownKey}; it may set ${ALLOWED_KEYS.join(', ')}`);
   const hosts = parseHosts(options.get('host') ?? '', options.get('port') ?? '5432');
   if (typeof hosts === 'string') return failure(hosts);
   const mode = options.get('sslmode') ?? null;
@@ -78,29 +78,29 @@ export function parseSourceConninfo(text: string): ParseSourceResult {
   if ((mode === 'verify-ca' || mode === 'verify-full') && files.rootCert === null)
     return failure(`must name sslrootcert for ${mode}`);
   if ((files.cert === null) !== (files.key === null)) return failure('must name both sslcert and sslkey, or neither');
-  const tls = mode === null ? null : { mode: mode as SourceTls['mode'], ...files };
+  const tls = mode === null ? null : { mode: mode as SourceTlsSettings['mode'], ...files };
   return { ok: true, source: { hosts, user: options.get('user') || null, tls } };
 }
 
 /** Parses `key=value` pairs with libpq's quoting rules. Returns null if the text has another form. */
 function parseConninfoOptions(text: string): Map<string, string> | null {
   const options = new Map<string, string>();
-  const rest = text.replace(
+  const unparsedText = text.replace(
     /\s*(\w+)\s*=\s*(?:'((?:\\.|[^'\\])*)'|((?:\\.|[^\s\\'])*))(?=\s|$)/gsy,
-    (_all, key: string, quoted, plain) => {
-      options.set(key, ((quoted ?? plain ?? '') as string).replace(/\\(.)/gs, '$1'));
+    (_all, key: string, quoted, unquoted) => {
+      options.set(key, ((quoted ?? unquoted ?? '') as string).replace(/\\(.)/gs, '$1'));
       return '';
     },
   );
-  return rest.trim() === '' && options.size > 0 ? options : null;
+  return unparsedText.trim() === '' && options.size > 0 ? options : null;
 }
 
-function parseHosts(hostList: string, portList: string): readonly SourceAddress[] | string {
+function parseHosts(hostList: string, portList: string): readonly SourceServerAddress[] | string {
   const names = hostList.split(',').map(name => name.trim());
   const ports = portList.split(',').map(port => port.trim());
   if (names.some(name => name === '' || name.length > 253 || name.startsWith('/')))
     return 'must name one host or more, parted by commas';
-  if (names.length > SOURCE_HOSTS_MAX) return `must not name more than ${SOURCE_HOSTS_MAX} hosts`;
+  if (names.length > MAX_SOURCE_HOSTS) return `must not name more than ${MAX_SOURCE_HOSTS} hosts`;
   if (ports.length !== 1 && ports.length !== names.length) return 'must name one port, or as many as hosts';
   if (ports.some(port => !/^\d{1,5}$/.test(port) || Number(port) < 1 || Number(port) > 65_535))
     return 'must name ports from 1 to 65535';
@@ -109,17 +109,21 @@ function parseHosts(hostList: string, portList: string): readonly SourceAddress[
 }
 
 /** Formats an address as `host:port`, with brackets around an IPv6 address. */
-export function formatSourceAddress({ host, port }: SourceAddress): string {
+export function formatSourceAddress({ host, port }: SourceServerAddress): string {
   return host.includes(':') ? `[${host}]:${port}` : `${host}:${port}`;
 }
 
 /** Formats the source's hosts for display: `10.1.0.1:5433, 10.1.0.2:5433`. */
-export function formatSourceHosts({ hosts }: Pick<SourceSpec, 'hosts'>): string {
+export function formatSourceHosts({ hosts }: Pick<SourceConnectionSpec, 'hosts'>): string {
   return hosts.map(formatSourceAddress).join(', ');
 }
 
-/** Returns the name of the physical slot that a standby cluster has on each server of its source. The prefix differs from that of the slots for the source's members, because the source drops any slot with that other prefix whose member it does not know. */
-export function standbySlotName(cluster: string): string {
+/**
+ * Returns the name of the physical slot that a standby cluster has on each server of its source. The prefix differs
+ * from that of the slots for the source's members, because the source drops any slot with that other prefix whose
+ * member it does not know.
+ */
+export function standbyClusterSlotName(cluster: string): string {
   return `standby_${cluster.replaceAll('-', '_')}`;
 }
 
@@ -133,13 +137,13 @@ export type SourceFaultCode =
   | 'in-this-cluster';
 
 /** A server of the source that cannot be followed at the moment. `why` is the explanation for the operator. */
-export interface SourceFault extends SourceAddress {
+export interface SourceServerFault extends SourceServerAddress {
   readonly code: SourceFaultCode;
   readonly why: string;
 }
 
 /** The last observed state of a server of the source. */
-export interface SourceServer extends SourceAddress {
+export interface SourceServerStatus extends SourceServerAddress {
   readonly role: 'primary' | 'replica';
   readonly timeline: number;
   /** The end of the server's durable WAL. */
@@ -147,9 +151,9 @@ export interface SourceServer extends SourceAddress {
 }
 
 /** What a member of a standby cluster reports about the source. */
-export interface SourceReport {
-  readonly servers: readonly SourceServer[];
-  readonly faults: readonly SourceFault[];
+export interface SourceClusterReport {
+  readonly servers: readonly SourceServerStatus[];
+  readonly faults: readonly SourceServerFault[];
   /** Age of the observation when the report was sent, in milliseconds. Null if the source has not been observed yet. */
   readonly ageMs: number | null;
   /**
@@ -159,6 +163,10 @@ export interface SourceReport {
   readonly newest: { readonly timeline: number; readonly lsn: Lsn; readonly ageMs: number } | null;
   /** Milliseconds since this agent last saw a primary on the source, or null if it never has. */
   readonly primarySeenMs: number | null;
-  /** True if this member's WAL ends with a shutdown checkpoint, which shows that the source's primary wrote no further WAL. Null if that has not been checked for the current end of WAL, because the source's primary still responds or has only just stopped. */
+  /**
+   * True if this member's WAL ends with a shutdown checkpoint, which shows that the source's primary wrote no further
+   * WAL. Null if that has not been checked for the current end of WAL, because the source's primary still responds or
+   * has only just stopped.
+   */
   readonly endsWithShutdown: boolean | null;
 }

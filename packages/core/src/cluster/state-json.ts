@@ -7,7 +7,7 @@ const LSN_PREFIX = 'lsn:';
 const ESCAPE_PREFIX = 'text:';
 
 /** Serializes plain data as JSON. Every bigint is treated as an LSN. */
-export function encodeState(value: unknown): string {
+export function stringifyWithLsns(value: unknown): string {
   return JSON.stringify(value, (_key, v: unknown) => encodeValue(v), 2);
 }
 
@@ -16,7 +16,7 @@ export function encodeState(value: unknown): string {
  *
  * @throws SyntaxError or RangeError if the text is malformed.
  */
-export function decodeState(text: string): unknown {
+export function parseJsonWithLsns(text: string): unknown {
   return JSON.parse(text, (_key, v: unknown) => decodeValue(v));
 }
 

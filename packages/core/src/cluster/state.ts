@@ -1,12 +1,15 @@
-// The two kinds of data in the store: the cluster state, which changes only by compare-and-swap, and the report that each member publishes about itself. Different Understudy versions read each other's data, so field names must stay stable.
+// The two kinds of data in the store: the cluster state, which changes only by compare-and-swap, and the report that
+// each member publishes about itself. Different Understudy versions read each other's data, so field names must stay
+// stable.
 //
-// As in Raft, time is divided into numbered terms, each of which has at most one primary. A member votes in an election by promising the new term: it durably commits to accept no more WAL from the primaries of lower terms.
+// As in Raft, time is divided into numbered terms, each of which has at most one primary. A member votes in an election
+// by promising the new term: it durably commits to accept no more WAL from the primaries of lower terms.
 
 import type { Lsn } from './lsn.ts';
 import type { MemberId, MemberSpec } from './member.ts';
-import type { ReplicationRule } from './rule.ts';
+import type { QuorumRule } from './rule.ts';
 import type { ServerReport } from './server-report.ts';
-import type { SourceReport, StandbyClusterSpec } from './standby.ts';
+import type { SourceClusterReport, StandbyClusterSpec } from './standby.ts';
 
 /** The reasons for which a new term can start. */
 export const ELECTION_TRIGGERS = [
@@ -39,8 +42,12 @@ export interface TermProposal {
   readonly noticedMs: number;
 }
 
-/** A pending operator request, called an intent in the state and in events. The state has at most one at a time. `fromTerm` is the term in which the request was made, and `to` is the requested new primary, or null for any suitable member. */
-export type OperatorIntent =
+/**
+ * A pending operator request, called an intent in the state and in events. The state has at most one at a time.
+ * `fromTerm` is the term in which the request was made, and `to` is the requested new primary, or null for any suitable
+ * member.
+ */
+export type PendingOperatorRequest =
   | {
       readonly kind: 'switchover';
       readonly id: string;
@@ -56,7 +63,10 @@ export type OperatorIntent =
       readonly fromTerm: number;
       readonly atMs: number;
     }
-  /** Restarts the postmaster that started at `startedAtMs` (pg_postmaster_start_time). The request is complete when a new postmaster has taken over its role. */
+  /**
+   * Restarts the postmaster that started at `startedAtMs` (pg_postmaster_start_time). The request is complete when a
+   * new postmaster has taken over its role.
+   */
   | {
       readonly kind: 'restart';
       readonly id: string;
@@ -109,21 +119,24 @@ export interface ClusterState {
    */
   readonly standby?: StandbyClusterSpec | null | undefined;
   /** The current primary and its cohort (the synchronous standbys). Null until the cluster has been bootstrapped. */
-  readonly rule: ReplicationRule | null;
+  readonly rule: QuorumRule | null;
   readonly members: Readonly<Record<MemberId, MemberSpec>>;
   /** The pending operator request, if any. */
-  readonly intent: OperatorIntent | null;
+  readonly intent: PendingOperatorRequest | null;
   /** Present during a rolling restart of all members: the start time of each postmaster that is to be replaced. */
   readonly restarting?: Readonly<Record<MemberId, number>> | undefined;
   readonly paused: { readonly atMs: number } | null;
   /** Present once an operator has released the cluster from Understudy's management. */
-  readonly released?: ClusterRelease | undefined;
-  readonly durability: Durability;
+  readonly released?: ClusterReleaseProgress | undefined;
+  readonly durability: DurabilitySettings;
   /** Absent if the cluster has never had an archive. */
   readonly archive?: ArchiveSpec | undefined;
   /** Distinguishes a multi-machine cluster from another one that was created from the same data. */
   readonly id?: string | undefined;
-  /** Present if the store was lost and then recovered from a member's copy of the state. The value is the term of that copy. See `failover/store-recovery.ts`. */
+  /**
+   * Present if the store was lost and then recovered from a member's copy of the state. The value is the term of that
+   * copy. See `failover/store-recovery.ts`.
+   */
   readonly recoveredFromTerm?: number | undefined;
   /** The generation of the machines' secrets.json that is in use. Absent means 0. */
   readonly secretsGeneration?: number | undefined;
@@ -142,19 +155,25 @@ export interface ArchiveSpec {
   readonly begun?: true | undefined;
 }
 
-/** The progress of `understudy release`, in which each member turns its server into an unmanaged PostgreSQL server. `done` lists the members that have finished. */
-export interface ClusterRelease {
+/**
+ * The progress of `understudy release`, in which each member turns its server into an unmanaged PostgreSQL server.
+ * `done` lists the members that have finished.
+ */
+export interface ClusterReleaseProgress {
   readonly atMs: number;
   readonly done: readonly MemberId[];
 }
 
-export interface Durability {
+export interface DurabilitySettings {
   readonly mode: 'quorum' | 'async';
   /** In `quorum` mode, the number of replicas that must have a commit before it is acknowledged. */
   readonly acks: number;
   /** In `quorum` mode with no replica left: continue without synchronous replication, or block writes. */
   readonly whenAlone: 'continue' | 'block';
-  /** Which replicas may acknowledge commits. With `other-zones`, only replicas outside the primary's zone may, unless there are none. */
+  /**
+   * Which replicas may acknowledge commits. With `other-zones`, only replicas outside the primary's zone may, unless
+   * there are none.
+   */
   readonly acksFrom: 'any-zone' | 'other-zones';
   /** In `async` mode, a replica that lags by more than this is not promoted automatically. */
   readonly maxLossBytes: number;
@@ -176,13 +195,16 @@ export interface MemberReport {
   readonly operation: MemberOperation | null;
   readonly postmasterPid: number | null;
   readonly serverVersion: number | null;
-  /** Start time of the postmaster by the server's wall clock, which identifies one run of the server. This and the other optional fields are absent in reports from older Understudy versions. */
+  /**
+   * Start time of the postmaster by the server's wall clock, which identifies one run of the server. This and the other
+   * optional fields are absent in reports from older Understudy versions.
+   */
   readonly startedAtMs?: number | null;
   /** server_version_num of the binaries that the next start will use. */
   readonly installedVersion?: number | null;
   /** Settings whose new values take effect only after a restart. */
   readonly pendingRestart?: readonly string[];
-  readonly limits?: StandbyLimits | null;
+  readonly limits?: HotStandbyLimits | null;
   /** Set on a primary that accepts writes: an LSN that lies after all WAL records that the primary wrote at startup. */
   readonly openLsn?: Lsn | null;
   /**
@@ -193,10 +215,14 @@ export interface MemberReport {
   readonly xidBoundary?: string | null;
   /** Set on a primary that was restarted as the primary. Null or absent if it was not, or if that is unknown. */
   readonly restart?: PrimaryRestart | null;
-  /** The term in which this primary may accept writes, or null if it may not yet. Set once the agent has confirmed, since the postmaster started, that `acks` cohort members have flushed all of the primary's earlier WAL, so that its earlier commits can no longer be lost. */
+  /**
+   * The term in which this primary may accept writes, or null if it may not yet. Set once the agent has confirmed,
+   * since the postmaster started, that `acks` cohort members have flushed all of the primary's earlier WAL, so that its
+   * earlier commits can no longer be lost.
+   */
   readonly openTerm: number | null;
   /** In a standby cluster, the member's observation of the source. */
-  readonly source?: SourceReport | null;
+  readonly source?: SourceClusterReport | null;
   /** Codes of the alarms that this member has raised and that need an operator. */
   readonly alarms: readonly string[];
   /**
@@ -205,14 +231,20 @@ export interface MemberReport {
   readonly findings?: readonly ServerProblem[];
   /** Set if the member's data is known to be corrupt. It receives no reads and is cloned again. */
   readonly isDamaged?: true;
-  /** Set if the cluster is paused in the state that this agent last received. Such an agent does not fence (kill) a primary whose lease expires. */
+  /**
+   * Set if the cluster is paused in the state that this agent last received. Such an agent does not fence (kill) a
+   * primary whose lease expires.
+   */
   readonly isPaused?: true;
   /**
    * How long the member's disk has been full; absent if it has free space. The server keeps running, and only
    * operations that need space fail.
    */
   readonly diskFullForMs?: number;
-  /** Which other members this replica can connect to. Null or absent unless this or another replica has lost contact with the primary, since probes are only made then. */
+  /**
+   * Which other members this replica can connect to. Null or absent unless this or another replica has lost contact
+   * with the primary, since probes are only made then.
+   */
   readonly sight?: PeerReachability | null;
   /** How long the member had received no response from the store when it sent this report. */
   readonly unansweredMs?: number;
@@ -257,13 +289,16 @@ export interface PeerReachability {
 /**
  * A server's values of `HOT_STANDBY_SETTINGS`, by name. They must be at least as high on a replica as on its primary.
  */
-export interface StandbyLimits {
+export interface HotStandbyLimits {
   readonly running: Readonly<Record<string, number>>;
   /** The values in the configuration files, which the next start will use. */
   readonly configured: Readonly<Record<string, number>>;
 }
 
-/** A long-running operation of a member's agent. While one is in progress, the failover logic starts no other work on that member, but can still promise a new term or fence (kill) the server. */
+/**
+ * A long-running operation of a member's agent. While one is in progress, the failover logic starts no other work on
+ * that member, but can still promise a new term or fence (kill) the server.
+ */
 export type MemberOperation =
   | { readonly kind: 'initdb' | 'starting' | 'promoting' | 'rewinding' | 'stopping' | 'reconfiguring' }
   | { readonly kind: 'cloning'; readonly bytesDone: number; readonly bytesTotal: number | null };

@@ -11,29 +11,31 @@ export interface VersionedState {
 }
 
 export type CompareAndSwapResult =
-  | { readonly kind: 'done'; readonly now: VersionedState }
-  | { readonly kind: 'conflict'; readonly now: VersionedState };
+  | { readonly kind: 'done'; readonly current: VersionedState }
+  | { readonly kind: 'conflict'; readonly current: VersionedState };
 
 /** Receives updates from `Store.watch`. */
 export interface StoreListener {
   /** Called with each newer state. Intermediate states may be skipped, but states never arrive out of order. */
-  state(now: VersionedState): void;
+  onState(current: VersionedState): void;
   /** Called with each member's report, including the watcher's own. */
-  report(report: MemberReport): void;
+  onReport(report: MemberReport): void;
 }
 
 /**
- * Holds the cluster state and distributes member reports. There are two implementations: a file for one machine, and etcd for several.
+ * Holds the cluster state and distributes member reports. There are two implementations: a file for one machine, and
+ * etcd for several.
  *
- * The asynchronous methods reject if the store is unreachable. If `compareAndSwap` rejects, the change may or may not have taken effect, and the caller finds out from the next state that it receives.
+ * The asynchronous methods reject if the store is unreachable. If `compareAndSwap` rejects, the change may or may not
+ * have taken effect, and the caller finds out from the next state that it receives.
  */
 export interface Store {
   /** Returns the newest state (a linearizable read). */
   read(): Promise<VersionedState>;
   /** Replaces the state if it still has `expectedRevision`. The change is durable before the promise resolves. */
-  change(expectedRevision: number, next: ClusterState): Promise<CompareAndSwapResult>;
+  compareAndSwap(expectedRevision: number, next: ClusterState): Promise<CompareAndSwapResult>;
   /** Publishes a member's report and renews its lease. Resolves when the store has the report. */
-  report(report: MemberReport): Promise<void>;
+  publishReport(report: MemberReport): Promise<void>;
   /**
    * Calls the listener with the current state and reports, and then with every change. Returns a function that stops
    * watching.

@@ -18,7 +18,10 @@ export interface WalPosition {
   readonly history: TimelineHistory;
 }
 
-/** Orders WAL positions by timeline, then by LSN. Comparing timeline numbers is valid only because the store allocates each number once, and a later primary always gets a higher one (see `QuorumRule.timeline`). */
+/**
+ * Orders WAL positions by timeline, then by LSN. Comparing timeline numbers is valid only because the store allocates
+ * each number once, and a later primary always gets a higher one (see `QuorumRule.timeline`).
+ */
 export function compareWalPositions(a: WalPosition, b: WalPosition): number {
   if (a.timeline !== b.timeline) return a.timeline - b.timeline;
   return a.lsn < b.lsn ? -1 : a.lsn > b.lsn ? 1 : 0;
@@ -26,19 +29,22 @@ export function compareWalPositions(a: WalPosition, b: WalPosition): number {
 
 /** Returns the LSN up to which the two positions have the same history. */
 export function findLastCommonLsn(a: WalPosition, b: WalPosition): Lsn {
-  let common: Lsn = 0n;
+  let commonLsn: Lsn = 0n;
   for (const end of listTimelineEnds(a)) {
     const other = listTimelineEnds(b).find(s => s.timeline === end.timeline);
     if (!other) break;
-    common = minLsn(end.endLsn, other.endLsn);
+    commonLsn = minLsn(end.endLsn, other.endLsn);
     if (end.endLsn !== other.endLsn) break;
   }
-  return common;
+  return commonLsn;
 }
 
-/** Returns true if all WAL up to `ancestor` is part of the history of `descendant`, so that a server at `ancestor` can stream from a server at `descendant` without a rewind. */
-export function isAncestor(behind: WalPosition, ahead: WalPosition): boolean {
-  return findLastCommonLsn(behind, ahead) >= behind.lsn;
+/**
+ * Returns true if all WAL up to `ancestor` is part of the history of `descendant`, so that a server at `ancestor` can
+ * stream from a server at `descendant` without a rewind.
+ */
+export function isWalAncestor(ancestor: WalPosition, descendant: WalPosition): boolean {
+  return findLastCommonLsn(ancestor, descendant) >= ancestor.lsn;
 }
 
 function listTimelineEnds(position: WalPosition): readonly TimelineEnd[] {

@@ -1,7 +1,7 @@
 // Detects that the whole cluster is idle, so that agents can poll and report less often.
 
-import type { Lsn, MemberReport, ReplicationRule } from '../cluster/index.ts';
-import { primaryReportOverdueAtMs } from './election/reachability.ts';
+import type { Lsn, MemberReport, QuorumRule } from '../cluster/index.ts';
+import { getPrimaryReportDeadlineMs } from './election/reachability.ts';
 import type { AgentView } from './model/view.ts';
 import { getActivePrimary, getMemberReport, isElectionInProgress, isMemberLive } from './model/view-queries.ts';
 
@@ -9,16 +9,19 @@ import { getActivePrimary, getMemberReport, isElectionInProgress, isMemberLive }
  * Returns the LSN at which the cluster is idle: every member is healthy and has replayed all WAL, and no operation is
  * pending. Returns null otherwise. An agent that sees the same LSN for a while may enter idle mode.
  */
-export function findIdleLsn(view: AgentView, nowMs: number): Lsn | null {
+export function getLsnIfClusterIdle(view: AgentView, nowMs: number): Lsn | null {
   const { state, self, local } = view;
   const { rule } = state;
   if (!rule?.established || isElectionInProgress(state) || state.intent !== null || state.standby || local.busy)
     return null;
   const members = Object.keys(state.members);
-  // A primary without synchronous standbys is fenced (killed) when its lease expires, and only its reports renew the lease, so it must not report less often. This holds even for a single member, which needs a valid lease as soon as a replica is added.
+  // A primary without synchronous standbys is fenced (killed) when its lease expires, and only its reports renew the
+  // lease, so it must not report less often. This holds even for a single member, which needs a valid lease as soon as
+  // a replica is added.
   if (rule.primary === self && rule.acks === 0) return null;
-  // Do not idle while the primary's report is overdue. If commits need no acknowledgement (`acks` is 0), replicas do not probe the primary, so the expiry of its lease is the only sign of its failure and must be noticed promptly.
-  if (nowMs >= primaryReportOverdueAtMs(view)) return null;
+  // Do not idle while the primary's report is overdue. If commits need no acknowledgement (`acks` is 0), replicas do
+  // not probe the primary, so the expiry of its lease is the only sign of its failure and must be noticed promptly.
+  if (nowMs >= getPrimaryReportDeadlineMs(view)) return null;
   const lsn = getActivePrimary(getMemberReport(view, rule.primary), rule)?.flushLsn;
   if (lsn === undefined) return null;
   return members.every(id => isMemberLive(view, id, nowMs) && isIdleAt(getMemberReport(view, id), rule, lsn))
@@ -26,7 +29,7 @@ export function findIdleLsn(view: AgentView, nowMs: number): Lsn | null {
     : null;
 }
 
-function isIdleAt(report: MemberReport | null, rule: ReplicationRule, lsn: Lsn): boolean {
+function isIdleAt(report: MemberReport | null, rule: QuorumRule, lsn: Lsn): boolean {
   if (
     report === null ||
     report.operation !== null ||

@@ -1,30 +1,32 @@
 // The failover logic, as pure functions of plain data. Start with `decide.ts`, then `election/election.ts`.
 //
-// Each subfolder imports only those listed before it: `model` (the inputs and outputs of a decision), `replication` (synchronous standbys, slots, streaming), `election`, `operations` (operator requests), `primary`, `standby` (standby clusters).
+// Each subfolder imports only those listed before it: `model` (the inputs and outputs of a decision), `replication`
+// (synchronous standbys, slots, streaming), `election`, `operations` (operator requests), `primary`, `standby` (standby
+// clusters).
 
-export { decide } from './decide.ts';
+export { decideNextActions } from './decide.ts';
 export * from './election/reachability.ts';
-export { extractVote } from './election/votes.ts';
-export { findIdleLsn } from './idle.ts';
+export { getVoteFromReport } from './election/votes.ts';
+export { getLsnIfClusterIdle } from './idle.ts';
 export type * from './model/action.ts';
 export { ALARMS, type AlarmCode, type AlarmText, type ServerProblemCode } from './model/alarms.ts';
 export * from './model/record-report.ts';
 export type * from './model/view.ts';
 export { getActivePrimary, isDelayingReplay, isElectionInProgress } from './model/view-queries.ts';
 export * from './operations/move.ts';
-export { findReleaseBlocker } from './operations/release.ts';
+export { findClusterReleaseBlocker } from './operations/release.ts';
 export * from './operations/restart-view.ts';
 export * from './operations/rolling-restart.ts';
 export {
-  type CohortStep,
-  coversAckSet,
-  isSameAckSet,
-  nextCohortStep,
-  widensElectionQuorum,
+  isSameSyncQuorum,
+  isStoredQuorumSafeFor,
+  nextSyncQuorumChangeStep,
+  requiresAtLeastSameVoters,
+  type SyncQuorumChangeStep,
 } from './replication/cohort-plan.ts';
 export { ARCHIVE_SLOT, memberSlotName } from './replication/slots.ts';
-export { type AckSet, formatSynchronousNames, parseSynchronousNames } from './replication/synchronous-names.ts';
-export { isStreamingInTerm, resolveUpstream } from './replication/upstream.ts';
-export { filterByAckZone, shouldBeInCohort } from './replication/zones.ts';
+export { formatSynchronousStandbyNames, parseSyncQuorum, type SyncQuorum } from './replication/synchronous-names.ts';
+export { isStreamingInTerm, resolveCascadeUpstream } from './replication/upstream.ts';
+export { filterSyncStandbysByZone, shouldBeSyncStandby } from './replication/zones.ts';
 export * from './standby/index.ts';
 export * from './store-recovery.ts';

@@ -1,30 +1,39 @@
-// Derives the router's topology from the cluster state and the members' reports: whether the primary accepts work, and which replicas may serve reads.
+// Derives the router's topology from the cluster state and the members' reports: whether the primary accepts work, and
+// which replicas may serve reads.
 //
-// A term is the period between two elections. Its rule names the primary and the cohort (the synchronous standbys). The rule is established once enough of the cohort have flushed the WAL up to the primary's promotion point.
+// A term is the period between two elections. Its rule names the primary and the cohort (the synchronous standbys). The
+// rule is established once enough of the cohort have flushed the WAL up to the primary's promotion point.
 
 import {
   type ClusterState,
   formatSourceHosts,
   type MemberId,
   type MemberReport,
-  type OperatorIntent,
-  parseReplicationName,
-  type ReplicationRule,
+  type PendingOperatorRequest,
+  parseAnyApplicationName,
+  type QuorumRule,
   type StandbyClusterSpec,
 } from '../cluster/index.ts';
 import type { PrimaryState, RoutableServer, Topology } from './topology.ts';
 
-/** When the router must finish draining the primary for an intent (an operation that the operator requested, such as a switchover). `untilMs` is on the router's monotonic clock and is set when the router first sees the intent. */
+/**
+ * When the router must finish draining the primary for an intent (an operation that the operator requested, such as a
+ * switchover). `untilMs` is on the router's monotonic clock and is set when the router first sees the intent.
+ */
 export interface DrainDeadline {
   readonly intentId: string;
   readonly untilMs: number;
 }
 
-/** Builds the topology from the cluster state and the members' reports. The primary accepts work (`open`) only if its rule is established, no election for a newer term is in progress, and the primary has confirmed that its earlier commits cannot be lost. */
+/**
+ * Builds the topology from the cluster state and the members' reports. The primary accepts work (`open`) only if its
+ * rule is established, no election for a newer term is in progress, and the primary has confirmed that its earlier
+ * commits cannot be lost.
+ */
 export function buildTopology(
   state: ClusterState,
   reports: ReadonlyMap<MemberId, MemberReport>,
-  drain: DrainDeadline | null,
+  drainDeadline: DrainDeadline | null,
 ): Topology {
   const { rule } = state;
   if (state.standby) return buildStandbyTopology(state, state.standby, reports);
@@ -44,13 +53,16 @@ export function buildTopology(
     ...(primaryServer?.kind === 'starting' && rule.established && !isElecting(state, rule)
       ? { restartsOn: rule.timeline }
       : {}),
-    primary: computePrimaryState(state, rule, reports, drain),
+    primary: computePrimaryState(state, rule, reports, drainDeadline),
     replicas: Object.keys(state.members).flatMap(id => toReadableReplica(state, rule, id, reports) ?? []),
     history: primaryServer?.kind === 'primary' && primaryServer.timeline === rule.timeline ? primaryServer.history : [],
   };
 }
 
-/** Builds the topology of a standby cluster. No member accepts writes, because all of them replicate from another cluster, the source. */
+/**
+ * Builds the topology of a standby cluster. No member accepts writes, because all of them replicate from another
+ * cluster, the source.
+ */
 function buildStandbyTopology(
   state: ClusterState,
   { source }: StandbyClusterSpec,
@@ -66,7 +78,10 @@ function buildStandbyTopology(
   };
 }
 
-/** Returns a member of a standby cluster as a routable replica, or null if it must not serve reads. A member that is cut off from the source keeps serving reads. Its lag is reported, so reads with a lag limit avoid it. */
+/**
+ * Returns a member of a standby cluster as a routable replica, or null if it must not serve reads. A member that is cut
+ * off from the source keeps serving reads. Its lag is reported, so reads with a lag limit avoid it.
+ */
 function toStandbyReplica(state: ClusterState, id: MemberId, report: MemberReport | undefined): RoutableServer | null {
   const server = report?.server;
   if (server?.kind !== 'replica' || server.replayPaused || report?.isDamaged) return null;
@@ -78,24 +93,28 @@ function toStandbyReplica(state: ClusterState, id: MemberId, report: MemberRepor
  * Returns the operator's intent if it requires draining the primary (a switchover, or a restart of the primary),
  * otherwise null.
  */
-export function findDrainingIntent({ intent, rule }: ClusterState): OperatorIntent | null {
+export function findOperationRequiringDrain({ intent, rule }: ClusterState): PendingOperatorRequest | null {
   if (intent?.kind === 'switchover') return intent;
   return intent?.kind === 'restart' && intent.member === rule?.primary ? intent : null;
 }
 
-/** Returns true if the primary's disk is full and its agent has raised the alarm for that. The agent does not raise the alarm while a member with free disk space is about to take over. Until that takeover, writes continue in the remaining space. */
+/**
+ * Returns true if the primary's disk is full and its agent has raised the alarm for that. The agent does not raise the
+ * alarm while a member with free disk space is about to take over. Until that takeover, writes continue in the
+ * remaining space.
+ */
 function isFull(primaryReport: MemberReport | undefined): boolean {
   return primaryReport?.diskFullForMs !== undefined && primaryReport.alarms.includes('primary-disk-full');
 }
 
-const isElecting = ({ proposal }: ClusterState, rule: ReplicationRule): boolean =>
+const isElecting = ({ proposal }: ClusterState, rule: QuorumRule): boolean =>
   proposal !== null && proposal.term > rule.term;
 
 function computePrimaryState(
   state: ClusterState,
-  rule: ReplicationRule,
+  rule: QuorumRule,
   reports: ReadonlyMap<MemberId, MemberReport>,
-  drain: DrainDeadline | null,
+  drainDeadline: DrainDeadline | null,
 ): PrimaryState {
   if (state.proposal && state.proposal.term > rule.term) {
     return { kind: 'absent', reason: `an election for term ${state.proposal.term} is under way` };
@@ -114,23 +133,26 @@ function computePrimaryState(
       ...(isAboutToBePromoted ? { next: toRoutableServer(state, rule.primary, server.timeline) } : {}),
     };
   }
-  const target = toRoutableServer(state, rule.primary, server.timeline);
-  if (!rule.established || report.openTerm !== rule.term) return { kind: 'unconfirmed', server: target };
-  const intent = findDrainingIntent(state);
-  if (intent !== null && intent.fromTerm === rule.term && drain?.intentId === intent.id) {
-    return { kind: 'draining', server: target, drainUntilMs: drain.untilMs };
+  const routablePrimary = toRoutableServer(state, rule.primary, server.timeline);
+  if (!rule.established || report.openTerm !== rule.term) return { kind: 'unconfirmed', server: routablePrimary };
+  const intent = findOperationRequiringDrain(state);
+  if (intent !== null && intent.fromTerm === rule.term && drainDeadline?.intentId === intent.id) {
+    return { kind: 'draining', server: routablePrimary, drainUntilMs: drainDeadline.untilMs };
   }
-  return { kind: 'open', server: target };
+  return { kind: 'open', server: routablePrimary };
 }
 
 /**
  * Returns the member as a routable replica, or null if it must not serve reads.
  *
- * Under an established rule, a replica must stream from the rule's primary, directly or by cascading. During an election, the synchronous standbys of the old primary keep serving reads although they have stopped streaming. The old primary does not serve reads, because it may hold unacknowledged writes. After the election, no replica serves reads until the new rule is established, because a write visible on a replica could still be lost.
+ * Under an established rule, a replica must stream from the rule's primary, directly or by cascading. During an
+ * election, the synchronous standbys of the old primary keep serving reads although they have stopped streaming. The
+ * old primary does not serve reads, because it may hold unacknowledged writes. After the election, no replica serves
+ * reads until the new rule is established, because a write visible on a replica could still be lost.
  */
 function toReadableReplica(
   state: ClusterState,
-  rule: ReplicationRule,
+  rule: QuorumRule,
   id: MemberId,
   reports: ReadonlyMap<MemberId, MemberReport>,
 ): RoutableServer | null {
@@ -144,20 +166,25 @@ function toReadableReplica(
     report?.isDamaged
   )
     return null;
-  if (getCollationState(report) === 'otherwise' && getCollationState(reports.get(rule.primary)) === 'as-built')
+  if (compareCollation(report) === 'changed' && compareCollation(reports.get(rule.primary)) === 'unchanged')
     return null;
   // The replica is about to be shut down. Reads in flight may finish, but new ones go elsewhere.
   if (state.intent?.kind === 'restart' && state.intent.member === id) return null;
   if (state.members[id]?.lifecycle !== 'member' || report?.systemId !== state.systemId) return null;
-  const electing = isElecting(state, rule);
-  const follows = server.followsAs === null ? null : parseReplicationName(server.followsAs);
-  const isInCurrentTerm = follows ? follows.term === rule.term : electing && rule.cohort.includes(id);
+  const isElectionRunning = isElecting(state, rule);
+  const upstreamStream = server.followsAs === null ? null : parseAnyApplicationName(server.followsAs);
+  const isInCurrentTerm = upstreamStream
+    ? upstreamStream.term === rule.term
+    : isElectionRunning && rule.cohort.includes(id);
   return isInCurrentTerm ? toRoutableServer(state, id, server.timeline) : null;
 }
 
-/** Returns `changed` if the member's machine may sort text differently from the machine that built the indexes. Index scans on that member can then miss rows. */
-function getCollationState(report: MemberReport | undefined): 'as-built' | 'otherwise' {
-  return report?.findings?.some(({ code }) => code === 'collation-changed') ? 'otherwise' : 'as-built';
+/**
+ * Returns `changed` if the member's machine may sort text differently from the machine that built the indexes. Index
+ * scans on that member can then miss rows.
+ */
+function compareCollation(report: MemberReport | undefined): 'unchanged' | 'changed' {
+  return report?.findings?.some(({ code }) => code === 'collation-changed') ? 'changed' : 'unchanged';
 }
 
 function toRoutableServer(state: ClusterState, id: MemberId, timeline: number): RoutableServer {

@@ -1,22 +1,26 @@
-// The routing decision for one statement: send it to the primary, send it to a replica, wait, or fail. The decision is a function of plain data; the router carries it out and calls again after each wait.
+// The routing decision for one statement: send it to the primary, send it to a replica, wait, or fail. The decision is
+// a function of plain data; the router carries it out and calls again after each wait.
 //
-// A read first gets its floor (the minimum LSN that it must see). If the floor depends on a probe (a query for the primary's WAL position) that has not returned yet, the read waits for the probe. Otherwise the load balancer picks among the replicas that have replayed up to the floor. If none has, the read policy decides whether the read waits for replay, falls back to the primary or fails.
+// A read first gets its floor (the minimum LSN that it must see). If the floor depends on a probe (a query for the
+// primary's WAL position) that has not returned yet, the read waits for the probe. Otherwise the load balancer picks
+// among the replicas that have replayed up to the floor. If none has, the read policy decides whether the read waits
+// for replay, falls back to the primary or fails.
 
 import type { MemberId } from '../cluster/member.ts';
-import type { SessionCausality } from './causality.ts';
 import type { ConsistencyLevel } from './consistency-levels.ts';
-import type { Floor } from './floors.ts';
+import type { SessionConsistencyState } from './consistency-state.ts';
+import type { LsnFloor } from './floors.ts';
 import { computeFreshnessRequirement } from './freshness-requirement.ts';
-import { findLastResortReplica, findUsableReplica, pickReplica } from './load-balancer.ts';
+import { findEjectedFallbackReplica, findUsableReplica, pickReplica } from './load-balancer.ts';
 import type { ReplicaState } from './replica-state.ts';
 import type { RouteReason } from './route-reasons.ts';
 import type { RouterView } from './router-view.ts';
-import { getStandbySource, type RoutableServer } from './topology.ts';
+import { getStandbyClusterSource, type RoutableServer } from './topology.ts';
 
 /** A statement that needs a server, either outside a transaction or as the first statement of one. */
 export interface RouteRequest {
   /** `replica` for a read, `primary` for anything else. */
-  readonly demand: 'replica' | 'primary';
+  readonly destination: 'replica' | 'primary';
   /**
    * The route that the session or a hint requests. `primary` sends a read to the primary; `replica` forbids falling
    * back to the primary.
@@ -25,7 +29,10 @@ export interface RouteRequest {
   readonly level: ConsistencyLevel;
   /** How long the statement has already waited for a fresh replica; 0 on the first call. */
   readonly waitedMs: number;
-  /** The replica to which a batch of other reads is about to be sent. If it can serve this read too, it is used without load balancing, so that its backend wakes up only once for the whole batch. */
+  /**
+   * The replica to which a batch of other reads is about to be sent. If it can serve this read too, it is used without
+   * load balancing, so that its backend wakes up only once for the whole batch.
+   */
   readonly batchReplicaId?: MemberId | null;
 }
 
@@ -38,8 +45,11 @@ export type RouteDecision =
    * flight.
    */
   | { readonly kind: 'wait-probe'; readonly probeId: number; readonly timeoutMs: number; readonly reason: RouteReason }
-  /** Wait until a new position report from any replica reaches `floor`, then choose again with `waitedMs` updated. Reports that arrived before the wait began do not end it. */
-  | { readonly kind: 'wait-replay'; readonly floor: Floor; readonly timeoutMs: number; readonly reason: RouteReason }
+  /**
+   * Wait until a new position report from any replica reaches `floor`, then choose again with `waitedMs` updated.
+   * Reports that arrived before the wait began do not end it.
+   */
+  | { readonly kind: 'wait-replay'; readonly floor: LsnFloor; readonly timeoutMs: number; readonly reason: RouteReason }
   /** No server is available. Queue the statement until the topology or a replica's state changes. */
   | { readonly kind: 'hold'; readonly reason: RouteReason }
   | { readonly kind: 'error'; readonly reason: RouteReason };
@@ -48,11 +58,11 @@ export type RouteDecision =
 export function chooseServer(
   view: RouterView,
   request: RouteRequest,
-  session: SessionCausality,
+  session: SessionConsistencyState,
   nowMs: number,
   random: () => number,
 ): RouteDecision {
-  if (request.demand === 'primary') return routeToPrimary(view, 'write');
+  if (request.destination === 'primary') return routeToPrimary(view, 'write');
   if (request.preference === 'primary') return routeToPrimary(view, 'asked-for-primary');
   const freshness = computeFreshnessRequirement(request.level, session, view, nowMs);
   if (freshness.kind === 'impossible') return { kind: 'error', reason: 'standby-level' };
@@ -61,7 +71,7 @@ export function chooseServer(
     view,
     request.level,
     freshness.floor,
-    freshness.onlyReplica,
+    freshness.requiredReplicaId,
     nowMs,
     random,
     request.batchReplicaId,
@@ -106,7 +116,12 @@ function routeWithUnknownFloor(view: RouterView, request: RouteRequest, probeId:
 }
 
 /** Routes a read that no replica can serve right now. */
-function routeWithoutFreshReplica(view: RouterView, request: RouteRequest, floor: Floor, nowMs: number): RouteDecision {
+function routeWithoutFreshReplica(
+  view: RouterView,
+  request: RouteRequest,
+  floor: LsnFloor,
+  nowMs: number,
+): RouteDecision {
   const timeoutMs = remainingWaitMs(view, request);
   if (findUsableReplica(view, nowMs)) {
     // A bounded read limits lag in milliseconds, so there is no WAL position to wait for.
@@ -114,11 +129,11 @@ function routeWithoutFreshReplica(view: RouterView, request: RouteRequest, floor
       return { kind: 'wait-replay', floor, timeoutMs, reason: 'replicas-stale' };
     return routeStaleRead(view, request, 'replicas-stale');
   }
-  if (canFallBackToPrimary(view, request) && getStandbySource(view.topology) === null)
+  if (canFallBackToPrimary(view, request) && getStandbyClusterSource(view.topology) === null)
     return routeToPrimary(view, 'no-replica');
-  const ejected = findLastResortReplica(view, request.level, floor, nowMs);
-  return ejected
-    ? { kind: 'replica', replica: ejected, reason: 'last-resort' }
+  const ejectedReplica = findEjectedFallbackReplica(view, request.level, floor, nowMs);
+  return ejectedReplica
+    ? { kind: 'replica', replica: ejectedReplica, reason: 'last-resort' }
     : { kind: 'hold', reason: 'no-replica' };
 }
 
@@ -128,7 +143,7 @@ function remainingWaitMs(view: RouterView, request: RouteRequest): number {
 }
 
 function routeStaleRead(view: RouterView, request: RouteRequest, reason: RouteReason): RouteDecision {
-  const isStandbyCluster = getStandbySource(view.topology) !== null;
+  const isStandbyCluster = getStandbyClusterSource(view.topology) !== null;
   if (!isStandbyCluster && view.policy.onStale !== 'error' && canFallBackToPrimary(view, request))
     return routeToPrimary(view, reason);
   return { kind: 'error', reason };

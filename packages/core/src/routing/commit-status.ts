@@ -1,16 +1,20 @@
 // Decides how to find the status of an in-doubt commit: one whose server was lost before it responded.
 //
-// The router has the transaction ID, and pg_xact_status() on the current primary reports the status of that ID. But if the transaction's WAL was lost in a failover or a crash, the ID may have been assigned to another transaction since. Each promotion and restart therefore records an XID boundary: the first ID of which the server had no record. If the in-doubt ID is at or above the boundary, its transaction was rolled back. If the ID is below the boundary, pg_xact_status() can be trusted. Without a boundary, the outcome is reported as unknown.
+// The router has the transaction ID, and pg_xact_status() on the current primary reports the status of that ID. But if
+// the transaction's WAL was lost in a failover or a crash, the ID may have been assigned to another transaction since.
+// Each promotion and restart therefore records an XID boundary: the first ID of which the server had no record. If the
+// in-doubt ID is at or above the boundary, its transaction was rolled back. If the ID is below the boundary,
+// pg_xact_status() can be trusted. Without a boundary, the outcome is reported as unknown.
 
 import type { PrimaryRestart } from '../cluster/state.ts';
 import type { Topology } from './topology.ts';
-import type { XidBoundaries } from './xid-boundaries.ts';
+import type { XidBoundaryHistory } from './xid-boundaries.ts';
 
 /**
  * Identifies one run of a server without a restart or crash, during which no transaction ID is reused. Times are on the
  * server's clock.
  */
-export interface ServerIncarnation {
+export interface ServerRunId {
   /** When the postmaster started. */
   readonly startedAtMs: number;
   /**
@@ -24,60 +28,66 @@ export interface ServerIncarnation {
 /** The commit of a writing transaction whose server was lost before it responded. */
 export interface InDoubtCommit {
   /** The transaction ID (xid8, in decimal). */
-  readonly id: string;
+  readonly xid: string;
   /** The election term and the timeline of the primary to which the commit was sent. */
   readonly term: number;
   readonly timeline: number;
   /** The run of the server during which the commit was sent, or null if unknown. */
-  readonly incarnation: ServerIncarnation | null;
+  readonly serverRun: ServerRunId | null;
 }
 
 /** The status of an in-doubt commit, or the next step to find it. `reason` is a human-readable explanation. */
 export type CommitStatusStep =
   | { readonly kind: 'rolled-back' }
-  | { readonly kind: 'unknown'; readonly why: string }
+  | { readonly kind: 'unknown'; readonly reason: string }
   /** Query pg_xact_status() on the current primary. */
-  | { readonly kind: 'ask' }
+  | { readonly kind: 'query-status' }
   /**
    * The current primary is the one that received the commit. Whether its pg_xact_status() can be trusted depends on
    * whether it has restarted; see {@link planCommitStatusCheckOnSamePrimary}.
    */
-  | { readonly kind: 'ask-again' }
+  | { readonly kind: 'check-same-primary' }
   /** The status cannot be determined yet. Try again when the topology changes. */
   | { readonly kind: 'wait' };
 
 const ROLLED_BACK: CommitStatusStep = { kind: 'rolled-back' };
-const QUERY_STATUS: CommitStatusStep = { kind: 'ask' };
-const QUERY_SAME_PRIMARY: CommitStatusStep = { kind: 'ask-again' };
+const QUERY_STATUS: CommitStatusStep = { kind: 'query-status' };
+const CHECK_SAME_PRIMARY: CommitStatusStep = { kind: 'check-same-primary' };
 const WAIT: CommitStatusStep = { kind: 'wait' };
 
-/** Returns the status of an in-doubt commit if the XID boundaries already determine it, and otherwise the next step to find it. */
+/**
+ * Returns the status of an in-doubt commit if the XID boundaries already determine it, and otherwise the next step to
+ * find it.
+ */
 export function planCommitStatusCheck(
   commit: InDoubtCommit,
   topology: Topology,
-  boundaries: XidBoundaries,
+  boundaries: XidBoundaryHistory,
 ): CommitStatusStep {
   if (topology.primary.kind !== 'open') return WAIT;
-  if (isSamePrimary(commit, topology)) return QUERY_SAME_PRIMARY;
-  const afterRestart = boundaries.classifyAfterRestarts(
-    commit.id,
+  if (isSamePrimary(commit, topology)) return CHECK_SAME_PRIMARY;
+  const restartClassification = boundaries.classifyAfterRestarts(
+    commit.xid,
     commit.timeline,
-    commit.incarnation?.startedAtMs ?? null,
+    commit.serverRun?.startedAtMs ?? null,
   );
-  if (afterRestart === 'gone') return ROLLED_BACK;
-  switch (boundaries.classifyAfterFailover(commit.id, commit.timeline, topology)) {
-    case 'gone':
+  if (restartClassification === 'rolled-back') return ROLLED_BACK;
+  switch (boundaries.classifyAfterFailover(commit.xid, commit.timeline, topology)) {
+    case 'rolled-back':
       return ROLLED_BACK;
-    case 'ask':
-      return afterRestart === 'ask'
+    case 'query-status':
+      return restartClassification === 'query-status'
         ? QUERY_STATUS
-        : { kind: 'unknown', why: 'its server was started again, and nobody knows what it had kept by then' };
+        : { kind: 'unknown', reason: 'its server was started again, and nobody knows what it had kept by then' };
     case 'unknown':
-      return { kind: 'unknown', why: 'nobody knows how far the next primary was when it was promoted' };
+      return { kind: 'unknown', reason: 'nobody knows how far the next primary was when it was promoted' };
   }
 }
 
-/** Returns true if the commit was sent to the current primary. The timelines are compared, because a primary that is re-elected gets a new term but keeps its timeline. If the timelines are unknown (0), the terms are compared instead. */
+/**
+ * Returns true if the commit was sent to the current primary. The timelines are compared, because a primary that is
+ * re-elected gets a new term but keeps its timeline. If the timelines are unknown (0), the terms are compared instead.
+ */
 function isSamePrimary(commit: Pick<InDoubtCommit, 'term' | 'timeline'>, { primary, term }: Topology): boolean {
   const timeline = primary.kind === 'open' ? primary.server.timeline : 0;
   return timeline === commit.timeline && (timeline !== 0 || term === commit.term);
@@ -90,20 +100,21 @@ function isSamePrimary(commit: Pick<InDoubtCommit, 'term' | 'timeline'>, { prima
  * @param restart The server's last restart according to the topology.
  */
 export function planCommitStatusCheckOnSamePrimary(
-  { id, incarnation }: InDoubtCommit,
-  current: ServerIncarnation | null,
+  { xid, serverRun }: InDoubtCommit,
+  currentRun: ServerRunId | null,
   restart: PrimaryRestart | undefined,
 ): CommitStatusStep {
-  if (incarnation === null)
-    return { kind: 'unknown', why: 'the server had not told in time which of its lives this was' };
-  // pg_xact_status() can be trusted only if the server has run without interruption. A crash or restart loses unflushed WAL, and the IDs of the lost transactions are assigned again.
-  if (current?.startedAtMs === incarnation.startedAtMs)
-    return current.statsResetAtMs === incarnation.statsResetAtMs
+  if (serverRun === null)
+    return { kind: 'unknown', reason: 'the server had not told in time which of its lives this was' };
+  // pg_xact_status() can be trusted only if the server has run without interruption. A crash or restart loses unflushed
+  // WAL, and the IDs of the lost transactions are assigned again.
+  if (currentRun?.startedAtMs === serverRun.startedAtMs)
+    return currentRun.statsResetAtMs === serverRun.statsResetAtMs
       ? QUERY_STATUS
       : {
           kind: 'unknown',
-          why: 'the server has crashed and come back by itself, and nobody knows what it had kept by then',
+          reason: 'the server has crashed and come back by itself, and nobody knows what it had kept by then',
         };
-  if (restart?.before !== incarnation.startedAtMs) return WAIT;
-  return BigInt(id) >= BigInt(restart.xidBoundary) ? ROLLED_BACK : QUERY_STATUS;
+  if (restart?.before !== serverRun.startedAtMs) return WAIT;
+  return BigInt(xid) >= BigInt(restart.xidBoundary) ? ROLLED_BACK : QUERY_STATUS;
 }

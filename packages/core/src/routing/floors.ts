@@ -8,13 +8,13 @@ import type { Topology } from './topology.ts';
  * The minimum WAL position that a read must see. It is sampled on the primary after the commit has completed, so it is
  * never before the end of the commit record. Timeline 0 stands for the primary's current timeline.
  */
-export interface Floor {
+export interface LsnFloor {
   readonly timeline: number;
   readonly lsn: Lsn;
 }
 
 /** The floor that every server satisfies. */
-export const NO_FLOOR: Floor = { timeline: 0, lsn: 0n };
+export const NO_LSN_FLOOR: LsnFloor = { timeline: 0, lsn: 0n };
 
 /** A server's position in the WAL: replayed on a replica, written on a primary. */
 export interface TimelinePosition {
@@ -29,7 +29,10 @@ export function currentTimeline(topology: Topology): number {
     : topology.primary.server.timeline || newestTimeline(topology);
 }
 
-/** Returns the newest timeline that any replica follows. It stands in for the primary's timeline while there is no primary or the primary's timeline is unknown. */
+/**
+ * Returns the newest timeline that any replica follows. It stands in for the primary's timeline while there is no
+ * primary or the primary's timeline is unknown.
+ */
 function newestTimeline(topology: Topology): number {
   let timeline = 0;
   for (const replica of topology.replicas) timeline = Math.max(timeline, replica.timeline);
@@ -39,17 +42,20 @@ function newestTimeline(topology: Topology): number {
 /**
  * Translates a floor to the primary's current timeline.
  *
- * If a failover ended the floor's timeline, the WAL past the fork point is lost, so the floor is capped at the fork point. A timeline that is missing from the history either never belonged to this cluster or is too old to be listed. To be safe, such a floor becomes the newest fork point, or keeps its LSN if the history is empty. A floor on a timeline newer than the topology's is returned unchanged, so only a server on that timeline satisfies it.
+ * If a failover ended the floor's timeline, the WAL past the fork point is lost, so the floor is capped at the fork
+ * point. A timeline that is missing from the history either never belonged to this cluster or is too old to be listed.
+ * To be safe, such a floor becomes the newest fork point, or keeps its LSN if the history is empty. A floor on a
+ * timeline newer than the topology's is returned unchanged, so only a server on that timeline satisfies it.
  */
-export function mapFloorToCurrentTimeline(floor: Floor, topology: Topology): Floor {
+export function mapLsnFloorToCurrentTimeline(floor: LsnFloor, topology: Topology): LsnFloor {
   const current = currentTimeline(topology);
   if (floor.timeline === current || floor.lsn === 0n) return floor;
   if (floor.timeline === 0) return { timeline: current, lsn: floor.lsn };
   if (floor.timeline > current) return floor;
   const fork = findForkPoint(floor.timeline, topology);
   if (fork !== null) return { timeline: current, lsn: minLsn(floor.lsn, fork) };
-  const newest = topology.history[topology.history.length - 1];
-  return newest ? { timeline: current, lsn: newest.endLsn } : { timeline: current, lsn: floor.lsn };
+  const newestFork = topology.history[topology.history.length - 1];
+  return newestFork ? { timeline: current, lsn: newestFork.endLsn } : { timeline: current, lsn: floor.lsn };
 }
 
 /** Returns the LSN at which a timeline ended, or null if the history does not list it. */
@@ -59,22 +65,26 @@ function findForkPoint(timeline: number, topology: Topology): Lsn | null {
 }
 
 /** Returns the stricter of two floors. */
-export function mergeFloors(a: Floor, b: Floor, topology: Topology): Floor {
+export function mergeLsnFloors(a: LsnFloor, b: LsnFloor, topology: Topology): LsnFloor {
   if (b.lsn === 0n) return a;
   if (a.lsn === 0n) return b;
-  const left = mapFloorToCurrentTimeline(a, topology);
-  const right = mapFloorToCurrentTimeline(b, topology);
+  const left = mapLsnFloorToCurrentTimeline(a, topology);
+  const right = mapLsnFloorToCurrentTimeline(b, topology);
   if (left.timeline !== right.timeline) return left.timeline > right.timeline ? left : right;
   return { timeline: left.timeline, lsn: maxLsn(left.lsn, right.lsn) };
 }
 
-/** Returns true if a server at `position` has all WAL up to `floor`. A server that is still on an older timeline qualifies only if the floor lies in the WAL that both timelines share. If that server has replayed past the fork point, it has diverged and satisfies no floor except the empty one (LSN 0). */
-export function satisfiesFloor(position: TimelinePosition, floor: Floor, topology: Topology): boolean {
+/**
+ * Returns true if a server at `position` has all WAL up to `floor`. A server that is still on an older timeline
+ * qualifies only if the floor lies in the WAL that both timelines share. If that server has replayed past the fork
+ * point, it has diverged and satisfies no floor except the empty one (LSN 0).
+ */
+export function hasReachedLsnFloor(position: TimelinePosition, floor: LsnFloor, topology: Topology): boolean {
   if (floor.lsn === 0n) return true;
   const fork = findForkPoint(position.timeline, topology);
   if (fork === null && position.timeline === floor.timeline) return position.lsn >= floor.lsn;
   if (fork !== null && position.lsn > fork) return false;
-  const mapped = mapFloorToCurrentTimeline(floor, topology);
+  const mapped = mapLsnFloorToCurrentTimeline(floor, topology);
   const isComparable =
     position.timeline === mapped.timeline || (fork !== null && mapped.timeline === currentTimeline(topology));
   return isComparable && position.lsn >= mapped.lsn;

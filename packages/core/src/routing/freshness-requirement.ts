@@ -1,32 +1,40 @@
-// Computes how fresh a server must be to serve a read, from the consistency level and from what the session and the router have already seen. The result is a floor: the minimum LSN that the read must see. Floors come from probes, which are queries for a server's current WAL position.
+// Computes how fresh a server must be to serve a read, from the consistency level and from what the session and the
+// router have already seen. The result is a floor: the minimum LSN that the read must see. Floors come from probes,
+// which are queries for a server's current WAL position.
 
 import type { MemberId } from '../cluster/member.ts';
-import type { SessionCausality } from './causality.ts';
 import type { ConsistencyLevel } from './consistency-levels.ts';
-import { type Floor, mergeFloors, NO_FLOOR } from './floors.ts';
+import type { SessionConsistencyState } from './consistency-state.ts';
+import { type LsnFloor, mergeLsnFloors, NO_LSN_FLOOR } from './floors.ts';
 import { isProbeAnswered, nextProbeId } from './probes.ts';
 import type { RouterView } from './router-view.ts';
-import { getStandbySource } from './topology.ts';
+import { getStandbyClusterSource } from './topology.ts';
 
 /** Raises the session's floor using the probe results that have arrived. */
-function applyProbeResults(session: SessionCausality, view: RouterView, nowMs: number): void {
-  const { causality, topology } = view;
+function applyProbeResults(session: SessionConsistencyState, view: RouterView, nowMs: number): void {
+  const { consistencyState, topology } = view;
   if (session.replicaId !== null) applyReplicaProbeResult(session, session.replicaId, view, nowMs);
-  if (session.primaryProbeId > 0 && isProbeAnswered(causality.probes, session.primaryProbeId)) {
-    session.floor = mergeFloors(session.floor, causality.floor, topology);
+  if (session.primaryProbeId > 0 && isProbeAnswered(consistencyState.probes, session.primaryProbeId)) {
+    session.floor = mergeLsnFloors(session.floor, consistencyState.floor, topology);
     session.primaryProbeId = 0;
   }
 }
 
-function applyReplicaProbeResult(session: SessionCausality, id: MemberId, view: RouterView, nowMs: number): void {
-  const replica = view.byId.get(id);
+function applyReplicaProbeResult(
+  session: SessionConsistencyState,
+  id: MemberId,
+  view: RouterView,
+  nowMs: number,
+): void {
+  const replica = view.candidatesById.get(id);
   if (replica && isProbeAnswered(replica.probes, session.replicaProbeId)) {
-    session.floor = mergeFloors(session.floor, replica.position, view.topology);
+    session.floor = mergeLsnFloors(session.floor, replica.position, view.topology);
   } else if (replica && nowMs - replica.observedAtMs <= view.policy.balance.maxSilenceMs) {
     return;
   } else {
-    // The replica was removed or is unresponsive, so the position that the last read saw will stay unknown. Use the primary's position instead, which cannot be behind the replica's.
-    session.primaryProbeId = nextProbeId(view.causality.probes);
+    // The replica was removed or is unresponsive, so the position that the last read saw will stay unknown. Use the
+    // primary's position instead, which cannot be behind the replica's.
+    session.primaryProbeId = nextProbeId(view.consistencyState.probes);
   }
   session.replicaId = null;
 }
@@ -36,35 +44,44 @@ function applyReplicaProbeResult(session: SessionCausality, id: MemberId, view: 
  * `probeId`.
  */
 export type FreshnessRequirement =
-  | { readonly kind: 'floor'; readonly floor: Floor; readonly onlyReplica: MemberId | null }
+  | { readonly kind: 'floor'; readonly floor: LsnFloor; readonly requiredReplicaId: MemberId | null }
   | { readonly kind: 'pending'; readonly probeId: number }
-  /** The consistency level cannot be provided. This is a standby cluster, which replicates from another cluster and cannot determine that cluster's latest commit. */
+  /**
+   * The consistency level cannot be provided. This is a standby cluster, which replicates from another cluster and
+   * cannot determine that cluster's latest commit.
+   */
   | { readonly kind: 'impossible' };
 
-const NO_REQUIREMENT: FreshnessRequirement = { kind: 'floor', floor: NO_FLOOR, onlyReplica: null };
+const NO_REQUIREMENT: FreshnessRequirement = { kind: 'floor', floor: NO_LSN_FLOOR, requiredReplicaId: null };
 
 /**
- * Returns the freshness that a read at this consistency level currently requires. As a side effect, it applies new probe results to the session's floor.
+ * Returns the freshness that a read at this consistency level currently requires. As a side effect, it applies new
+ * probe results to the session's floor.
  *
- * `requiredReplicaId` names the replica that served the session's last read, for as long as that replica's position is unknown. The read must not go to another replica, which could be further behind and return older data.
+ * `requiredReplicaId` names the replica that served the session's last read, for as long as that replica's position is
+ * unknown. The read must not go to another replica, which could be further behind and return older data.
  */
 export function computeFreshnessRequirement(
   level: ConsistencyLevel,
-  session: SessionCausality,
+  session: SessionConsistencyState,
   view: RouterView,
   nowMs: number,
 ): FreshnessRequirement {
   if (level.kind === 'eventual' || level.kind === 'bounded') return NO_REQUIREMENT;
-  if (getStandbySource(view.topology) !== null) return { kind: 'impossible' };
+  if (getStandbyClusterSource(view.topology) !== null) return { kind: 'impossible' };
   applyProbeResults(session, view, nowMs);
-  const router = view.causality;
-  // The topology is out of date, so another primary may have accepted writes by now. The last known position of the primary is therefore not a valid floor.
+  const router = view.consistencyState;
+  // The topology is out of date, so another primary may have accepted writes by now. The last known position of the
+  // primary is therefore not a valid floor.
   if (level.kind === 'strong' && view.topology.isStale) return { kind: 'pending', probeId: nextProbeId(router.probes) };
-  // The barrier fixes the commits of other sessions that the read must see, so commits made while it waits do not delay it. The writes and reads of its own session always count, which is why the later of the two probes is used.
+  // The barrier fixes the commits of other sessions that the read must see, so commits made while it waits do not delay
+  // it. The writes and reads of its own session always count, which is why the later of the two probes is used.
   const barrier = view.barrier ?? router;
   const probeId = level.kind === 'strong' ? Math.max(barrier.probeId, session.primaryProbeId) : session.primaryProbeId;
   if (!isProbeAnswered(router.probes, probeId)) return { kind: 'pending', probeId };
   const floor =
-    level.kind === 'strong' ? mergeFloors(session.floor, barrier.floor ?? router.floor, view.topology) : session.floor;
-  return { kind: 'floor', floor, onlyReplica: session.replicaId };
+    level.kind === 'strong'
+      ? mergeLsnFloors(session.floor, barrier.floor ?? router.floor, view.topology)
+      : session.floor;
+  return { kind: 'floor', floor, requiredReplicaId: session.replicaId };
 }

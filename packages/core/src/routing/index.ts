@@ -2,11 +2,11 @@
 // This code performs no I/O; the router package acts on its decisions.
 
 export * from './address.ts';
-export { buildTopology, type DrainDeadline, findDrainingIntent } from './build-topology.ts';
-export * from './causality.ts';
+export { buildTopology, type DrainDeadline, findOperationRequiringDrain } from './build-topology.ts';
 export * from './choose-server.ts';
 export * from './commit-status.ts';
 export * from './consistency-levels.ts';
+export * from './consistency-state.ts';
 export * from './consistency-token.ts';
 export * from './discovery/infer-topology.ts';
 export * from './discovery/patroni.ts';

@@ -9,11 +9,11 @@ import type { Lsn } from '../cluster/lsn.ts';
  */
 const MAX_SAMPLES = 1024;
 
-interface Sample {
+interface PositionSample {
   readonly lsn: Lsn;
   /** When the primary was first and last seen at this LSN. */
-  readonly firstMs: number;
-  lastMs: number;
+  readonly firstSeenAtMs: number;
+  lastSeenAtMs: number;
 }
 
 /**
@@ -22,52 +22,58 @@ interface Sample {
  * clock.
  */
 export class LagTracker {
-  #samples: Sample[] = [];
+  #samples: PositionSample[] = [];
 
   /**
    * Records the primary's position. A new timeline may start below the end of the old one, in which case all earlier
    * samples are discarded.
    */
-  sample(lsn: Lsn, atMs: number): void {
+  recordPrimaryLsn(lsn: Lsn, atMs: number): void {
     const last = this.#samples.at(-1);
     if (last && lsn < last.lsn) this.#samples = [];
     if (last && lsn === last.lsn) {
-      last.lastMs = atMs;
+      last.lastSeenAtMs = atMs;
       return;
     }
-    this.#samples.push({ lsn, firstMs: atMs, lastMs: atMs });
+    this.#samples.push({ lsn, firstSeenAtMs: atMs, lastSeenAtMs: atMs });
     if (this.#samples.length > MAX_SAMPLES)
       this.#samples = this.#samples.filter((_, i) => i >= MAX_SAMPLES / 2 || i % 2 === 0);
   }
 
   /** The primary's latest position, or null before the first sample. */
-  get newest(): Lsn | null {
+  get latestPrimaryLsn(): Lsn | null {
     return this.#samples.at(-1)?.lsn ?? null;
   }
 
   /** When the primary was last sampled, or -Infinity before the first sample. */
   get sampledAtMs(): number {
-    return this.#samples.at(-1)?.lastMs ?? Number.NEGATIVE_INFINITY;
+    return this.#samples.at(-1)?.lastSeenAtMs ?? Number.NEGATIVE_INFINITY;
   }
 
-  /** Returns the lag for display: the milliseconds since the primary was first seen at a position past `replayedLsn`. Returns 0 if no sample is past it. */
-  lagMs(replayed: Lsn, nowMs: number): number {
-    const firstUnreplayed = this.#samples[this.#countReached(replayed)];
-    return firstUnreplayed ? Math.max(0, Math.round(nowMs - firstUnreplayed.firstMs)) : 0;
+  /**
+   * Returns the lag for display: the milliseconds since the primary was first seen at a position past `replayedLsn`.
+   * Returns 0 if no sample is past it.
+   */
+  lagMs(replayedLsn: Lsn, nowMs: number): number {
+    const firstUnreplayed = this.#samples[this.#countReplayedSamples(replayedLsn)];
+    return firstUnreplayed ? Math.max(0, Math.round(nowMs - firstUnreplayed.firstSeenAtMs)) : 0;
   }
 
-  /** Returns an upper bound on staleness, for consistency guarantees: a read at `replayedLsn` sees everything committed at least this many milliseconds ago. Infinity if unknown. */
-  ageMs(replayed: Lsn, nowMs: number): number {
-    const lastReplayed = this.#samples[this.#countReached(replayed) - 1];
-    return lastReplayed ? Math.max(0, nowMs - lastReplayed.lastMs) : Number.POSITIVE_INFINITY;
+  /**
+   * Returns an upper bound on staleness, for consistency guarantees: a read at `replayedLsn` sees everything committed
+   * at least this many milliseconds ago. Infinity if unknown.
+   */
+  maxStalenessMs(replayedLsn: Lsn, nowMs: number): number {
+    const lastReplayed = this.#samples[this.#countReplayedSamples(replayedLsn) - 1];
+    return lastReplayed ? Math.max(0, nowMs - lastReplayed.lastSeenAtMs) : Number.POSITIVE_INFINITY;
   }
 
   /** Counts the samples at or before `replayedLsn`, by binary search. */
-  #countReached(replayed: Lsn): number {
+  #countReplayedSamples(replayedLsn: Lsn): number {
     let [low, high] = [0, this.#samples.length];
     while (low < high) {
       const middle = (low + high) >> 1;
-      if ((this.#samples[middle] as Sample).lsn <= replayed) low = middle + 1;
+      if ((this.#samples[middle] as PositionSample).lsn <= replayedLsn) low = middle + 1;
       else high = middle;
     }
     return low;

@@ -1,11 +1,14 @@
-// Balances reads across replicas using the "power of two choices": draw two eligible replicas at random and use the one with the shorter expected wait. A replica is eligible if it is healthy and has replayed up to the read's floor (the minimum LSN that the read must see).
+// Balances reads across replicas using the "power of two choices": draw two eligible replicas at random and use the one
+// with the shorter expected wait. A replica is eligible if it is healthy and has replayed up to the read's floor (the
+// minimum LSN that the read must see).
 //
-// Weights and zones adjust the draw, as do slow start (a new replica's share of reads ramps up gradually) and ejection (a failing or slow replica is excluded for a while).
+// Weights and zones adjust the draw, as do slow start (a new replica's share of reads ramps up gradually) and ejection
+// (a failing or slow replica is excluded for a while).
 
 import type { MemberId } from '../cluster/member.ts';
 import { type ConsistencyLevel, EVENTUAL_CONSISTENCY } from './consistency-levels.ts';
-import { type Floor, satisfiesFloor } from './floors.ts';
-import { type BalancePolicy, expectedLatencyMs, type ReplicaState } from './replica-state.ts';
+import { hasReachedLsnFloor, type LsnFloor } from './floors.ts';
+import { expectedLatencyMs, type LoadBalancingPolicy, type ReplicaState } from './replica-state.ts';
 import type { RouterView } from './router-view.ts';
 
 /**
@@ -14,12 +17,16 @@ import type { RouterView } from './router-view.ts';
  */
 const WAIT_TOLERANCE_FACTOR = 1.25;
 /** Added to every latency so that differences of a fraction of a millisecond do not matter. */
-const LATENCY_FLOOR_MS = 0.5;
+const LATENCY_OFFSET_MS = 0.5;
 /** The share of its normal reads that a new or readmitted replica gets at first. */
 const INITIAL_SLOW_START_SHARE = 0.1;
-/** A replica gets one trial read, which refreshes its latency estimate, after it has been idle for this many times that estimate. The idle time is clamped to `TRIAL_IDLE_LIMITS_MS`. Without trial reads, one slow response (a cold cache, a long report) would keep the replica idle for as long as the others can handle the load. */
-const TRIAL_AFTER_LATENCIES = 50;
-const TRIAL_AFTER_MS = { min: 100, max: 1_000 } as const;
+/**
+ * A replica gets one trial read, which refreshes its latency estimate, after it has been idle for this many times that
+ * estimate. The idle time is clamped to `TRIAL_IDLE_LIMITS_MS`. Without trial reads, one slow response (a cold cache, a
+ * long report) would keep the replica idle for as long as the others can handle the load.
+ */
+const TRIAL_IDLE_LATENCY_MULTIPLE = 50;
+const TRIAL_IDLE_LIMITS_MS = { min: 100, max: 1_000 } as const;
 /** Number of random draws before falling back to a linear scan of the candidates. */
 const MAX_DRAWS = 6;
 
@@ -27,7 +34,7 @@ const MAX_DRAWS = 6;
 interface PickContext {
   readonly view: RouterView;
   readonly level: ConsistencyLevel;
-  readonly floor: Floor;
+  readonly floor: LsnFloor;
   readonly nowMs: number;
   readonly random: () => number;
   /**
@@ -40,55 +47,68 @@ interface PickContext {
 /**
  * Picks the replica for a read, or returns null if none can serve it.
  *
- * Weights determine how often a replica is drawn and how much load it can take. With zones, two replicas are drawn from the router's zone and a third from the other zones. The third one's wait is multiplied by `zonePenalty`, so it gets only the load that the local zone cannot handle.
+ * Weights determine how often a replica is drawn and how much load it can take. With zones, two replicas are drawn from
+ * the router's zone and a third from the other zones. The third one's wait is multiplied by `zonePenalty`, so it gets
+ * only the load that the local zone cannot handle.
  *
  * @param requiredReplicaId If set, no other replica is considered.
- * @param batchReplicaId A replica already drawn for other reads in the same batch. It is used without a draw if it can serve this read.
+ * @param batchReplicaId A replica already drawn for other reads in the same batch. It is used without a draw if it can
+ *   serve this read.
  */
 export function pickReplica(
   view: RouterView,
   level: ConsistencyLevel,
-  floor: Floor,
-  onlyReplicaId: MemberId | null,
+  floor: LsnFloor,
+  requiredReplicaId: MemberId | null,
   nowMs: number,
   random: () => number,
   batchReplicaId: MemberId | null = null,
 ): ReplicaState | null {
   const context: PickContext = { view, level, floor, nowMs, random, slowStartDraw: random() };
-  if (onlyReplicaId === null)
-    return pickById(context, batchReplicaId) ?? pickAny(context) ?? pickAny({ ...context, slowStartDraw: 0 });
-  return pickById({ ...context, slowStartDraw: 0 }, onlyReplicaId);
+  if (requiredReplicaId === null)
+    return (
+      pickById(context, batchReplicaId) ??
+      pickByRandomDraw(context) ??
+      pickByRandomDraw({ ...context, slowStartDraw: 0 })
+    );
+  return pickById({ ...context, slowStartDraw: 0 }, requiredReplicaId);
 }
 
 function pickById(context: PickContext, id: MemberId | null): ReplicaState | null {
-  const replica = id === null ? undefined : context.view.byId.get(id);
+  const replica = id === null ? undefined : context.view.candidatesById.get(id);
   return replica !== undefined && canServe(context, replica) ? replica : null;
 }
 
-/** Returns any replica that could serve reads once it has caught up, or null if there is none. Delayed replicas do not count, because they stay behind on purpose. */
+/**
+ * Returns any replica that could serve reads once it has caught up, or null if there is none. Delayed replicas do not
+ * count, because they stay behind on purpose.
+ */
 export function findUsableReplica(view: RouterView, nowMs: number): ReplicaState | null {
-  const mayBecomeFresh = ({ server }: ReplicaState): boolean => server.applyDelayMs === undefined;
+  const canCatchUp = ({ server }: ReplicaState): boolean => server.applyDelayMs === undefined;
   return (
     view.candidates.find(
       candidate =>
-        mayBecomeFresh(candidate) && isReplicaUsable(candidate, EVENTUAL_CONSISTENCY, nowMs, view.policy.balance),
+        canCatchUp(candidate) && isReplicaUsable(candidate, EVENTUAL_CONSISTENCY, nowMs, view.policy.balance),
     ) ?? null
   );
 }
 
-/** Picks a replica when all replicas are ejected. Of those that are fresh enough, it returns the one whose ejection ends first, or null if none is fresh enough. */
-export function findLastResortReplica(
+/**
+ * Picks a replica when all replicas are ejected. Of those that are fresh enough, it returns the one whose ejection ends
+ * first, or null if none is fresh enough.
+ */
+export function findEjectedFallbackReplica(
   view: RouterView,
   level: ConsistencyLevel,
-  floor: Floor,
+  floor: LsnFloor,
   nowMs: number,
 ): ReplicaState | null {
   let best: ReplicaState | null = null;
   for (const candidate of view.candidates) {
     if (best !== null && candidate.ejectedUntilMs >= best.ejectedUntilMs) continue;
     if (
-      isReplicaUsable(candidate, level, nowMs, view.policy.balance, 'even-ejected') &&
-      satisfiesFloor(candidate.position, floor, view.topology)
+      isReplicaUsable(candidate, level, nowMs, view.policy.balance, 'include-ejected') &&
+      hasReachedLsnFloor(candidate.position, floor, view.topology)
     )
       best = candidate;
   }
@@ -102,38 +122,42 @@ export function isReplicaUsable(
   replica: ReplicaState,
   level: ConsistencyLevel,
   nowMs: number,
-  policy: BalancePolicy,
-  ejected: 'never-ejected' | 'even-ejected' = 'never-ejected',
+  policy: LoadBalancingPolicy,
+  ejectionHandling: 'exclude-ejected' | 'include-ejected' = 'exclude-ejected',
 ): boolean {
-  if (replica.replayPaused || replica.lagging || replica.server.weight <= 0) return false;
-  // A delayed replica serves only `eventual` reads. The floor alone would not exclude it: a session that has not written yet has no floor, but still does not expect data that old.
+  if (replica.replayPaused || replica.exceedsLagLimit || replica.server.weight <= 0) return false;
+  // A delayed replica serves only `eventual` reads. The floor alone would not exclude it: a session that has not
+  // written yet has no floor, but still does not expect data that old.
   if (replica.server.applyDelayMs !== undefined && level.kind !== 'eventual') return false;
-  if (nowMs < replica.ejectedUntilMs && ejected === 'never-ejected') return false;
+  if (nowMs < replica.ejectedUntilMs && ejectionHandling === 'exclude-ejected') return false;
   const sinceReportMs = nowMs - replica.observedAtMs;
   if (sinceReportMs > policy.maxSilenceMs) return false;
   // Replay may have stalled since the last report, so the report's age is added to the lag.
   return level.kind !== 'bounded' || replica.lagMs + Math.max(0, sinceReportMs) <= level.maxLagMs;
 }
 
-function pickAny(context: PickContext): ReplicaState | null {
-  const { candidates, localCount } = context.view;
-  const first = drawWeighted(context, 0, localCount, null);
-  const second = first && localCount > 1 ? drawWeighted(context, 0, localCount, first) : null;
+function pickByRandomDraw(context: PickContext): ReplicaState | null {
+  const { candidates, localCandidateCount } = context.view;
+  const first = drawWeighted(context, 0, localCandidateCount, null);
+  const second = first && localCandidateCount > 1 ? drawWeighted(context, 0, localCandidateCount, first) : null;
   const best = pickTrialCandidate(context, first, second) ?? pickShorterWait(context, first, second);
-  return localCount === candidates.length
+  return localCandidateCount === candidates.length
     ? best
-    : pickShorterWait(context, best, drawWeighted(context, localCount, candidates.length, null));
+    : pickShorterWait(context, best, drawWeighted(context, localCandidateCount, candidates.length, null));
 }
 
 function canServe({ view, level, floor, nowMs, slowStartDraw }: PickContext, replica: ReplicaState): boolean {
   if (
     !isReplicaUsable(replica, level, nowMs, view.policy.balance) ||
-    !satisfiesFloor(replica.position, floor, view.topology)
+    !hasReachedLsnFloor(replica.position, floor, view.topology)
   )
     return false;
-  const sinceMs = nowMs - replica.admittedAtMs;
+  const sinceAdmissionMs = nowMs - replica.admittedAtMs;
   const { slowStartMs } = view.policy.balance;
-  return sinceMs >= slowStartMs || slowStartDraw <= Math.max(INITIAL_SLOW_START_SHARE, sinceMs / slowStartMs);
+  return (
+    sinceAdmissionMs >= slowStartMs ||
+    slowStartDraw <= Math.max(INITIAL_SLOW_START_SHARE, sinceAdmissionMs / slowStartMs)
+  );
 }
 
 /**
@@ -143,7 +167,7 @@ function drawWeighted(
   context: PickContext,
   from: number,
   to: number,
-  except: ReplicaState | null,
+  excluded: ReplicaState | null,
 ): ReplicaState | null {
   const { view, random } = context;
   const { candidates, maxWeight } = view;
@@ -151,7 +175,7 @@ function drawWeighted(
   if (count <= 0) return null;
   for (let i = 0; i < MAX_DRAWS; i++) {
     const candidate = candidates[from + Math.floor(random() * count)] as ReplicaState;
-    if (candidate === except || !canServe(context, candidate)) continue;
+    if (candidate === excluded || !canServe(context, candidate)) continue;
     const { weight } = candidate.server;
     // Rejection sampling. A replica with the maximum weight is always accepted, which saves a random number in the
     // usual case of equal weights.
@@ -160,7 +184,7 @@ function drawWeighted(
   const start = Math.floor(random() * count);
   for (let i = 0; i < count; i++) {
     const candidate = candidates[from + ((start + i) % count)] as ReplicaState;
-    if (candidate !== except && canServe(context, candidate)) return candidate;
+    if (candidate !== excluded && canServe(context, candidate)) return candidate;
   }
   return null;
 }
@@ -174,19 +198,20 @@ function pickTrialCandidate(
   second: ReplicaState | null,
 ): ReplicaState | null {
   if (first === null || second === null) return null;
-  const due = isTrialDue(first, nowMs) ? first : isTrialDue(second, nowMs) ? second : null;
-  // Record the trial when it is picked rather than when it completes. The response may take long, and the replica should get only one trial read in the meantime.
-  if (due) due.triedAtMs = nowMs;
-  return due;
+  const dueReplica = isTrialDue(first, nowMs) ? first : isTrialDue(second, nowMs) ? second : null;
+  // Record the trial when it is picked rather than when it completes. The response may take long, and the replica
+  // should get only one trial read in the meantime.
+  if (dueReplica) dueReplica.lastTrialAtMs = nowMs;
+  return dueReplica;
 }
 
 function isTrialDue(replica: ReplicaState, nowMs: number): boolean {
   if (replica.inFlight > 0) return false;
   const trialAfterMs = Math.min(
-    Math.max(replica.latencyMs * TRIAL_AFTER_LATENCIES, TRIAL_AFTER_MS.min),
-    TRIAL_AFTER_MS.max,
+    Math.max(replica.latencyMs * TRIAL_IDLE_LATENCY_MULTIPLE, TRIAL_IDLE_LIMITS_MS.min),
+    TRIAL_IDLE_LIMITS_MS.max,
   );
-  return nowMs - Math.max(replica.lastFinishAtMs, replica.triedAtMs) >= trialAfterMs;
+  return nowMs - Math.max(replica.lastFinishAtMs, replica.lastTrialAtMs) >= trialAfterMs;
 }
 
 function pickShorterWait(
@@ -195,16 +220,16 @@ function pickShorterWait(
   second: ReplicaState | null,
 ): ReplicaState | null {
   if (first === null || second === null) return first ?? second;
-  return expectedWait(context, second) * WAIT_TOLERANCE_FACTOR < expectedWait(context, first) ? second : first;
+  return expectedWaitMs(context, second) * WAIT_TOLERANCE_FACTOR < expectedWaitMs(context, first) ? second : first;
 }
 
 /**
  * Estimates how long a statement sent now would take, in milliseconds. The estimate is only good for ranking
  * candidates.
  */
-function expectedWait({ view, nowMs }: PickContext, replica: ReplicaState): number {
+function expectedWaitMs({ view, nowMs }: PickContext, replica: ReplicaState): number {
   const { balance, zone } = view.policy;
-  const queue = 1 + (replica.inFlight * view.maxWeight) / replica.server.weight;
+  const queueFactor = 1 + (replica.inFlight * view.maxWeight) / replica.server.weight;
   const zoneFactor = zone !== null && replica.server.zone !== zone ? balance.zonePenalty : 1;
-  return (expectedLatencyMs(replica, nowMs) + LATENCY_FLOOR_MS) * queue * zoneFactor;
+  return (expectedLatencyMs(replica, nowMs) + LATENCY_OFFSET_MS) * queueFactor * zoneFactor;
 }

@@ -1,27 +1,29 @@
-// Numbers the probes (queries for a server's current WAL position) that the router sends. A probe's result is at or past every commit that completed before the probe was sent. Sessions therefore need no probes of their own: a session that commits notes the ID of the next probe, and all such sessions share that probe's result.
+// Numbers the probes (queries for a server's current WAL position) that the router sends. A probe's result is at or
+// past every commit that completed before the probe was sent. Sessions therefore need no probes of their own: a session
+// that commits notes the ID of the next probe, and all such sessions share that probe's result.
 
 /** Counts the probes sent to one server and answered by it. The functions in this file mutate it in place. */
 export interface ProbeCounters {
   /** ID of the last probe sent. */
-  sent: number;
+  lastSentId: number;
   /** ID of the last probe answered. */
-  answered: number;
+  lastAnsweredId: number;
 }
 
 export function newProbeCounters(): ProbeCounters {
-  return { sent: 0, answered: 0 };
+  return { lastSentId: 0, lastAnsweredId: 0 };
 }
 
 /**
  * Returns the ID of the next probe. Its result, or that of any later probe, covers everything that has happened so far.
  */
 export function nextProbeId(probes: ProbeCounters): number {
-  return probes.sent + 1;
+  return probes.lastSentId + 1;
 }
 
 /** Returns true if probe `probeId` or a later one has been answered. */
 export function isProbeAnswered(probes: ProbeCounters, probeId: number): boolean {
-  return probes.answered >= probeId;
+  return probes.lastAnsweredId >= probeId;
 }
 
 /**
@@ -29,11 +31,11 @@ export function isProbeAnswered(probes: ProbeCounters, probeId: number): boolean
  * caller sends another.
  */
 export function recordProbeSent(probes: ProbeCounters): number {
-  probes.sent++;
-  return probes.sent;
+  probes.lastSentId++;
+  return probes.lastSentId;
 }
 
 /** Records that probe `probeId` has been answered. */
 export function recordProbeAnswered(probes: ProbeCounters, probeId: number): void {
-  if (probeId > probes.answered) probes.answered = probeId;
+  if (probeId > probes.lastAnsweredId) probes.lastAnsweredId = probeId;
 }

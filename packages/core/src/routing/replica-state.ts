@@ -1,4 +1,5 @@
-// The router's state for each replica: replay position, lag, load, latency and health. The load balancer reads it. The functions here update it and eject (temporarily exclude) replicas that fail or are unusually slow.
+// The router's state for each replica: replay position, lag, load, latency and health. The load balancer reads it. The
+// functions here update it and eject (temporarily exclude) replicas that fail or are unusually slow.
 
 import { lagBytes } from '../cluster/lsn.ts';
 import type { TimelinePosition } from './floors.ts';
@@ -6,7 +7,7 @@ import { newProbeCounters, type ProbeCounters, recordProbeAnswered } from './pro
 import type { RoutableServer } from './topology.ts';
 
 /** Load-balancing limits and tuning. Times are in milliseconds. */
-export interface BalancePolicy {
+export interface LoadBalancingPolicy {
   /**
    * A replica that lags more than this takes no reads; null means no limit. It is readmitted at half the limit, to
    * avoid flapping.
@@ -32,7 +33,7 @@ export interface BalancePolicy {
   readonly zonePenalty: number;
 }
 
-export const DEFAULT_BALANCE_POLICY: BalancePolicy = {
+export const DEFAULT_LOAD_BALANCING_POLICY: LoadBalancingPolicy = {
   maxLagMs: null,
   maxLagBytes: null,
   maxSilenceMs: 1_500,
@@ -61,7 +62,7 @@ export interface ReplicaState {
   /** True if an operator paused replay or the server is being cloned. The replica then takes no reads. */
   replayPaused: boolean;
   /** True if the lag exceeds `maxLagMs` or `maxLagBytes`. */
-  lagging: boolean;
+  exceedsLagLimit: boolean;
   /** Counts the probes (queries for the replay position) sent to this replica. */
   readonly probes: ProbeCounters;
   /** Number of statements sent and not yet answered. */
@@ -75,7 +76,7 @@ export interface ReplicaState {
   responseCount: number;
   lastFinishAtMs: number;
   /** When the replica last got a trial read to refresh its latency estimate. */
-  triedAtMs: number;
+  lastTrialAtMs: number;
   consecutiveFailures: number;
   /** The replica takes no reads before this time. */
   ejectedUntilMs: number;
@@ -92,14 +93,14 @@ export interface ReplayObservation {
   readonly lagMs: number;
   readonly replayPaused: boolean;
   /** ID of the probe that produced this result. */
-  readonly probe: number;
+  readonly probeId: number;
 }
 
 /**
  * Creates the state for a replica. Pass `warm` for a replica that was already in the cluster when the router started;
  * it skips slow start.
  */
-export function newReplicaState(server: RoutableServer, nowMs: number, start: 'warm' | 'slow'): ReplicaState {
+export function newReplicaState(server: RoutableServer, nowMs: number, startMode: 'warm' | 'slow'): ReplicaState {
   return {
     server,
     position: { timeline: 0, lsn: 0n },
@@ -107,17 +108,17 @@ export function newReplicaState(server: RoutableServer, nowMs: number, start: 'w
     lagBytes: 0,
     observedAtMs: Number.NEGATIVE_INFINITY,
     replayPaused: false,
-    lagging: false,
+    exceedsLagLimit: false,
     probes: newProbeCounters(),
     inFlight: 0,
     latencyMs: 0,
     responseCount: 0,
     lastFinishAtMs: nowMs,
-    triedAtMs: Number.NEGATIVE_INFINITY,
+    lastTrialAtMs: Number.NEGATIVE_INFINITY,
     consecutiveFailures: 0,
     ejectedUntilMs: Number.NEGATIVE_INFINITY,
     consecutiveEjections: 0,
-    admittedAtMs: start === 'warm' ? Number.NEGATIVE_INFINITY : nowMs,
+    admittedAtMs: startMode === 'warm' ? Number.NEGATIVE_INFINITY : nowMs,
   };
 }
 
@@ -125,28 +126,28 @@ export function newReplicaState(server: RoutableServer, nowMs: number, start: 'w
  * Updates a replica's position and lag from a probe result. A replica that stops being paused or lagging goes through
  * slow start again.
  */
-export function observeReplay(
+export function recordReplayObservation(
   replica: ReplicaState,
   observation: ReplayObservation,
   nowMs: number,
-  policy: BalancePolicy,
+  policy: LoadBalancingPolicy,
 ): void {
-  const wasExcluded = replica.replayPaused || replica.lagging;
+  const wasExcluded = replica.replayPaused || replica.exceedsLagLimit;
   replica.position = observation.position;
   replica.lagMs = observation.lagMs;
   replica.lagBytes = lagBytes(observation.primaryLsn, observation.position.lsn);
   replica.observedAtMs = nowMs;
   replica.replayPaused = observation.replayPaused;
-  replica.lagging = isLagging(replica, policy);
-  recordProbeAnswered(replica.probes, observation.probe);
-  if (wasExcluded && !replica.replayPaused && !replica.lagging) replica.admittedAtMs = nowMs;
+  replica.exceedsLagLimit = isLagging(replica, policy);
+  recordProbeAnswered(replica.probes, observation.probeId);
+  if (wasExcluded && !replica.replayPaused && !replica.exceedsLagLimit) replica.admittedAtMs = nowMs;
 }
 
-function isLagging(replica: ReplicaState, policy: BalancePolicy): boolean {
-  const share = replica.lagging ? 0.5 : 1;
-  const byTime = policy.maxLagMs !== null && replica.lagMs > policy.maxLagMs * share;
-  const byBytes = policy.maxLagBytes !== null && replica.lagBytes > policy.maxLagBytes * share;
-  return byTime || byBytes;
+function isLagging(replica: ReplicaState, policy: LoadBalancingPolicy): boolean {
+  const limitFactor = replica.exceedsLagLimit ? 0.5 : 1;
+  const exceedsTimeLimit = policy.maxLagMs !== null && replica.lagMs > policy.maxLagMs * limitFactor;
+  const exceedsByteLimit = policy.maxLagBytes !== null && replica.lagBytes > policy.maxLagBytes * limitFactor;
+  return exceedsTimeLimit || exceedsByteLimit;
 }
 
 /** Records that a statement was sent to the replica. */
@@ -154,16 +155,24 @@ export function recordRequestStart(replica: ReplicaState): void {
   replica.inFlight++;
 }
 
-/** Weights of the newest response in the moving average when responses arrive close together. A response that is faster than the average weighs more than a slower one, because it is better evidence: a slow server never responds quickly, but a fast server is sometimes slow (a long statement, a cold cache). */
-const SLOWER_GAIN = 0.1;
-const FASTER_GAIN = 0.5;
+/**
+ * Weights of the newest response in the moving average when responses arrive close together. A response that is faster
+ * than the average weighs more than a slower one, because it is better evidence: a slow server never responds quickly,
+ * but a fast server is sometimes slow (a long statement, a cold cache).
+ */
+const SLOW_RESPONSE_WEIGHT = 0.1;
+const FAST_RESPONSE_WEIGHT = 0.5;
 /**
  * The latency estimate halves after this long without a response, so a replica that was slow once is eventually tried
  * and measured again.
  */
 const LATENCY_HALF_LIFE_MS = 5_000;
 
-/** The latency counts as unknown until this many responses have arrived. The first responses are slow, because they come over new connections and from cold caches. If they counted, the replica would get no further reads for as long as the others can handle the load. */
+/**
+ * The latency counts as unknown until this many responses have arrived. The first responses are slow, because they come
+ * over new connections and from cold caches. If they counted, the replica would get no further reads for as long as the
+ * others can handle the load.
+ */
 const WARMUP_RESPONSES = 4;
 
 /** Returns the replica's expected latency, or 0 if it is not known yet. */
@@ -193,9 +202,9 @@ export function recordRequestFinish(replica: ReplicaState, latencyMs: number, no
 }
 
 function updateLatencyAverage(replica: ReplicaState, latencyMs: number, nowMs: number): void {
-  const minGain = latencyMs < replica.latencyMs ? FASTER_GAIN : SLOWER_GAIN;
-  const gain = Math.max(minGain, 1 - latencyDecayFactor(nowMs - replica.lastFinishAtMs));
-  replica.latencyMs += (latencyMs - replica.latencyMs) * gain;
+  const minWeight = latencyMs < replica.latencyMs ? FAST_RESPONSE_WEIGHT : SLOW_RESPONSE_WEIGHT;
+  const weight = Math.max(minWeight, 1 - latencyDecayFactor(nowMs - replica.lastFinishAtMs));
+  replica.latencyMs += (latencyMs - replica.latencyMs) * weight;
 }
 
 /**
@@ -212,17 +221,17 @@ export function recordRequestAbandoned(replica: ReplicaState): void {
  */
 export function recordReplicaFailure(
   replica: ReplicaState,
-  sent: 'started' | 'not-started',
+  requestState: 'started' | 'not-started',
   nowMs: number,
-  policy: BalancePolicy,
+  policy: LoadBalancingPolicy,
 ): void {
-  if (sent === 'started' && replica.inFlight > 0) replica.inFlight--;
+  if (requestState === 'started' && replica.inFlight > 0) replica.inFlight--;
   replica.consecutiveFailures++;
   if (replica.consecutiveFailures >= policy.ejectAfterFailures && nowMs >= replica.ejectedUntilMs)
     eject(replica, nowMs, policy);
 }
 
-function eject(replica: ReplicaState, nowMs: number, policy: BalancePolicy): void {
+function eject(replica: ReplicaState, nowMs: number, policy: LoadBalancingPolicy): void {
   const durationMs = Math.min(
     policy.ejectionMs * 2 ** Math.min(replica.consecutiveEjections, 16),
     policy.maxEjectionMs,
@@ -237,7 +246,11 @@ function eject(replica: ReplicaState, nowMs: number, policy: BalancePolicy): voi
  * Ejects replicas whose latency exceeds the median by both `outlierFactor` and `outlierFloorMs`. At most half of the
  * replicas are ejected, because if most are slow the cause lies elsewhere. Call it about once a second.
  */
-export function ejectOutliers(replicas: readonly ReplicaState[], nowMs: number, policy: BalancePolicy): void {
+export function ejectLatencyOutliers(
+  replicas: readonly ReplicaState[],
+  nowMs: number,
+  policy: LoadBalancingPolicy,
+): void {
   if (policy.outlierFactor <= 0 || replicas.length < 2) return;
   const active = replicas.filter(replica => nowMs >= replica.ejectedUntilMs && replica.latencyMs > 0);
   const latencies = active.map(replica => replica.latencyMs).sort((a, b) => a - b);

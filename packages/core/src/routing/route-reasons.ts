@@ -38,19 +38,22 @@ const DESCRIPTIONS: Readonly<Record<RouteReason, string>> = {
 };
 
 /** Returns the user-facing description of a reason. */
-export function describeRoute(reason: RouteReason): string {
+export function describeRouteReason(reason: RouteReason): string {
   return DESCRIPTIONS[reason];
 }
 
 /** An alternative description of `asked-for-primary` that names the setting the client used. */
-export const ROUTE_PRIMARY_DESCRIPTION = 'understudy.route = primary';
+export const PRIMARY_ROUTE_SETTING_DESCRIPTION = 'understudy.route = primary';
 
 const REASON_BY_DESCRIPTION: ReadonlyMap<string, RouteReason> = new Map<string, RouteReason>([
   ...Object.entries(DESCRIPTIONS).map(([reason, description]) => [description, reason as RouteReason] as const),
-  [ROUTE_PRIMARY_DESCRIPTION, 'asked-for-primary'],
+  [PRIMARY_ROUTE_SETTING_DESCRIPTION, 'asked-for-primary'],
 ]);
 
-/** The inverse of {@link describeRouteReason}. The router also uses other descriptions, such as `in a transaction` or a statement's classification. They all explain why a statement needs the primary, so they map to `write`. */
+/**
+ * The inverse of {@link describeRouteReason}. The router also uses other descriptions, such as `in a transaction` or a
+ * statement's classification. They all explain why a statement needs the primary, so they map to `write`.
+ */
 export function parseRouteReason(description: string): RouteReason {
   return REASON_BY_DESCRIPTION.get(description) ?? 'write';
 }

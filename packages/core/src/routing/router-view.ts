@@ -2,15 +2,20 @@
 // precomputed so that routing one read takes constant time.
 
 import type { MemberId } from '../cluster/member.ts';
-import type { RouterCausality } from './causality.ts';
+import type { RouterConsistencyState } from './consistency-state.ts';
 import { currentTimeline } from './floors.ts';
 import type { ReadBarrier } from './read-barrier.ts';
-import { type BalancePolicy, DEFAULT_BALANCE_POLICY, newReplicaState, type ReplicaState } from './replica-state.ts';
+import {
+  DEFAULT_LOAD_BALANCING_POLICY,
+  type LoadBalancingPolicy,
+  newReplicaState,
+  type ReplicaState,
+} from './replica-state.ts';
 import type { RoutableServer, Topology } from './topology.ts';
 
 /** The operator's configuration for routing reads. */
 export interface ReadPolicy {
-  readonly balance: BalancePolicy;
+  readonly balance: LoadBalancingPolicy;
   /**
    * When the primary serves reads: `never`, as a `fallback` when no replica can, or always as one of the load-balanced
    * servers (`share`).
@@ -27,7 +32,7 @@ export interface ReadPolicy {
 }
 
 export const DEFAULT_READ_POLICY: ReadPolicy = {
-  balance: DEFAULT_BALANCE_POLICY,
+  balance: DEFAULT_LOAD_BALANCING_POLICY,
   readsOnPrimary: 'fallback',
   onStale: 'wait',
   freshWaitMs: 20,
@@ -48,15 +53,18 @@ export interface RouterView {
   /**
    * The candidates by member ID, so that finding a session's last replica does not scan a large fleet on every read.
    */
-  readonly byId: ReadonlyMap<MemberId, ReplicaState>;
+  readonly candidatesById: ReadonlyMap<MemberId, ReplicaState>;
   /** Number of leading candidates that are in the router's zone. Without zones, all of them. */
-  readonly localCount: number;
+  readonly localCandidateCount: number;
   /** The largest weight of any candidate. */
   readonly maxWeight: number;
   /** The primary's entry among the candidates, or null if it does not share the reads. */
   readonly primary: ReplicaState | null;
-  readonly causality: RouterCausality;
-  /** The commits that the read being routed must see, fixed when that read began. If null, the read must see every commit acknowledged so far. */
+  readonly consistencyState: RouterConsistencyState;
+  /**
+   * The commits that the read being routed must see, fixed when that read began. If null, the read must see every
+   * commit acknowledged so far.
+   */
   readonly barrier: ReadBarrier | null;
   readonly policy: ReadPolicy;
 }
@@ -67,7 +75,7 @@ export interface RouterViewInput {
   readonly replicas: readonly ReplicaState[];
   /** The primary's load state, from {@link newPrimaryReadCandidate}. Needed only for `readsOnPrimary: share`. */
   readonly primary: ReplicaState | null;
-  readonly causality: RouterCausality;
+  readonly consistencyState: RouterConsistencyState;
   readonly policy: ReadPolicy;
 }
 
@@ -76,28 +84,55 @@ export interface RouterViewInput {
  * replicas.
  */
 export function buildRouterView(input: RouterViewInput): RouterView {
-  const { topology, causality, policy } = input;
+  const { topology, consistencyState, policy } = input;
   const primarySharesReads = policy.readsOnPrimary === 'share' && topology.primary.kind === 'open';
   const primary = primarySharesReads ? input.primary : null;
-  const all = primary ? [...input.replicas, primary] : input.replicas;
+  const allCandidates = primary ? [...input.replicas, primary] : input.replicas;
   const isLocal = ({ server }: ReplicaState): boolean => policy.zone === null || server.zone === policy.zone;
-  const local = all.filter(isLocal);
-  const candidates = [...local, ...all.filter(candidate => !isLocal(candidate))];
-  const byId = new Map(candidates.map(candidate => [candidate.server.id, candidate]));
+  const localCandidates = allCandidates.filter(isLocal);
+  const candidates = [...localCandidates, ...allCandidates.filter(candidate => !isLocal(candidate))];
+  const candidatesById = new Map(candidates.map(candidate => [candidate.server.id, candidate]));
   const maxWeight = Math.max(0, ...candidates.map(candidate => candidate.server.weight));
-  return { topology, candidates, byId, localCount: local.length, maxWeight, primary, causality, barrier: null, policy };
+  return {
+    topology,
+    candidates,
+    candidatesById,
+    localCandidateCount: localCandidates.length,
+    maxWeight,
+    primary,
+    consistencyState,
+    barrier: null,
+    policy,
+  };
 }
 
-/** Returns a copy of the view with the barrier of one read. This runs for every read, so the fields are copied one by one. A spread would give the copy a different V8 hidden class, which slows down the code that reads it. */
+/**
+ * Returns a copy of the view with the barrier of one read. This runs for every read, so the fields are copied one by
+ * one. A spread would give the copy a different V8 hidden class, which slows down the code that reads it.
+ */
 export function withReadBarrier(view: RouterView, barrier: NonNullable<RouterView['barrier']>): RouterView {
-  const { topology, candidates, byId, localCount, maxWeight, primary, causality, policy } = view;
-  return { topology, candidates, byId, localCount, maxWeight, primary, causality, barrier, policy };
+  const { topology, candidates, candidatesById, localCandidateCount, maxWeight, primary, consistencyState, policy } =
+    view;
+  return {
+    topology,
+    candidates,
+    candidatesById,
+    localCandidateCount,
+    maxWeight,
+    primary,
+    consistencyState,
+    barrier,
+    policy,
+  };
 }
 
 const MAX_LSN = 0xffff_ffff_ffff_ffffn;
 
-/** Creates a state that lets the primary be picked like a replica that is always available and never stale. Keep the state when the view is rebuilt, because it tracks the primary's load. */
-export function primaryAsCandidate(server: RoutableServer, topology: Topology, nowMs: number): ReplicaState {
+/**
+ * Creates a state that lets the primary be picked like a replica that is always available and never stale. Keep the
+ * state when the view is rebuilt, because it tracks the primary's load.
+ */
+export function newPrimaryReadCandidate(server: RoutableServer, topology: Topology, nowMs: number): ReplicaState {
   const state = newReplicaState(server, nowMs, 'warm');
   state.position = { timeline: currentTimeline(topology), lsn: MAX_LSN };
   state.observedAtMs = Number.POSITIVE_INFINITY;
@@ -112,14 +147,14 @@ export function reconcileReplicaStates(
   topology: Topology,
   previous: readonly ReplicaState[],
   nowMs: number,
-  start: 'warm' | 'slow',
+  startMode: 'warm' | 'slow',
 ): ReplicaState[] {
   return topology.replicas.map(server => {
     const existing = previous.find(
       replica =>
         replica.server.id === server.id && replica.server.host === server.host && replica.server.port === server.port,
     );
-    if (!existing) return newReplicaState(server, nowMs, start);
+    if (!existing) return newReplicaState(server, nowMs, startMode);
     existing.server = server;
     return existing;
   });

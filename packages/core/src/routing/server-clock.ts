@@ -5,9 +5,9 @@
  * are in milliseconds.
  */
 export interface ClockReading {
-  readonly clockMs: number;
-  readonly askedAtMs: number;
-  readonly answeredAtMs: number;
+  readonly serverTimeMs: number;
+  readonly sentAtMs: number;
+  readonly receivedAtMs: number;
 }
 
 const MAX_READINGS = 20;
@@ -16,7 +16,7 @@ const MAX_READINGS = 20;
  * Bounds how far a server's clock is ahead of the local clock, using recent readings. The fastest round trips give the
  * tightest bounds.
  */
-export class ServerClock {
+export class ClockOffsetEstimator {
   readonly #readings: ClockReading[] = [];
 
   record(reading: ClockReading): void {
@@ -28,19 +28,19 @@ export class ServerClock {
 
   /** The lower bound of the offset, or -Infinity without readings. */
   get minOffsetMs(): number {
-    return Math.max(...this.#readings.map(({ clockMs, answeredAtMs }) => clockMs - answeredAtMs));
+    return Math.max(...this.#readings.map(({ serverTimeMs, receivedAtMs }) => serverTimeMs - receivedAtMs));
   }
 
   /** The upper bound of the offset, or Infinity without readings. */
   get maxOffsetMs(): number {
-    return Math.min(...this.#readings.map(({ clockMs, askedAtMs }) => clockMs - askedAtMs));
+    return Math.min(...this.#readings.map(({ serverTimeMs, sentAtMs }) => serverTimeMs - sentAtMs));
   }
 }
 
 /**
  * Returns the most by which `clock` can be behind `other`, in milliseconds. Returns 0 if either clock has no readings.
  */
-export function clockBehindMs(clock: ServerClock, other: ServerClock): number {
+export function maxClockLagMs(clock: ClockOffsetEstimator, other: ClockOffsetEstimator): number {
   const behindMs = other.maxOffsetMs - clock.minOffsetMs;
   return Number.isFinite(behindMs) ? Math.max(0, behindMs) : 0;
 }

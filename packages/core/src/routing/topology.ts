@@ -23,9 +23,15 @@ export interface RoutableServer {
 /** Whether the primary accepts new statements now (`open`), and if not, why. */
 export type PrimaryState =
   | { readonly kind: 'open'; readonly server: RoutableServer }
-  /** The server runs as the primary, but the router queues all work for it. Its synchronous standbys have not yet confirmed the WAL from before its promotion or restart, so that WAL could still be lost. */
+  /**
+   * The server runs as the primary, but the router queues all work for it. Its synchronous standbys have not yet
+   * confirmed the WAL from before its promotion or restart, so that WAL could still be lost.
+   */
   | { readonly kind: 'unconfirmed'; readonly server: RoutableServer }
-  /** The primary is being drained for a switchover or a planned restart. Open transactions may finish until `drainUntilMs` (on the router's monotonic clock), and new work is queued. */
+  /**
+   * The primary is being drained for a switchover or a planned restart. Open transactions may finish until
+   * `drainUntilMs` (on the router's monotonic clock), and new work is queued.
+   */
   | { readonly kind: 'draining'; readonly server: RoutableServer; readonly drainUntilMs: number }
   /**
    * There is no primary.
@@ -44,30 +50,44 @@ export type PrimaryState =
     };
 
 /** Returns the addresses of the source cluster if this is a standby cluster, otherwise null. */
-export function getStandbySource({ primary }: Topology): string | null {
+export function getStandbyClusterSource({ primary }: Topology): string | null {
   return primary.kind === 'absent' ? (primary.elsewhere ?? null) : null;
 }
 
 /** The router's view of the cluster. It is immutable; every change produces a new value. */
 export interface Topology {
-  /** The current term, a number that increases with each election. A primary connection opened in an older term must not be used again. */
+  /**
+   * The current term, a number that increases with each election. A primary connection opened in an older term must not
+   * be used again.
+   */
   readonly term: number;
   readonly primary: PrimaryState;
   /** The replicas that follow this term's primary and may serve reads if they are fresh enough. */
   readonly replicas: readonly RoutableServer[];
-  /** Set if the router has not been able to verify the topology for too long. Another primary may be accepting writes, so `strong` reads are not served. */
+  /**
+   * Set if the router has not been able to verify the topology for too long. Another primary may be accepting writes,
+   * so `strong` reads are not served.
+   */
   readonly isStale?: true;
   /** Set if the primary's disk is full and no member can take over. Statements that need disk space are rejected. */
   readonly isFull?: true;
   /** Set if the previous primary was lost together with its agent, so no process is left to close its connections. */
   readonly isFormerLost?: true;
-  /** The first transaction ID (xid8, in decimal) of which the primary had no record when it was promoted. Absent if unknown. */
+  /**
+   * The first transaction ID (xid8, in decimal) of which the primary had no record when it was promoted. Absent if
+   * unknown.
+   */
   readonly xidBoundary?: string;
   /** Set if the primary restarted during this term. `before` is the start time of the postmaster that exited. */
   readonly restart?: PrimaryRestart;
-  /** When the primary's postmaster started. A change of this value reveals a restart even if `restart` was not reported. */
+  /**
+   * When the primary's postmaster started. A change of this value reveals a restart even if `restart` was not reported.
+   */
   readonly startedAtMs?: number;
-  /** The primary's timeline, set only while the primary is restarting. The restarted server may reuse transaction IDs before its next report shows the new start time. */
+  /**
+   * The primary's timeline, set only while the primary is restarting. The restarted server may reuse transaction IDs
+   * before its next report shows the new start time.
+   */
   readonly restartsOn?: number;
   /** The fork points of the primary's timeline: where each older timeline ended, newest last. */
   readonly history: readonly { readonly timeline: number; readonly endLsn: bigint }[];

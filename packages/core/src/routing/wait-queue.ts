@@ -1,4 +1,5 @@
-// A bounded, ordered queue of reads that wait for a replica's replay position or for the result of a probe (a query for the primary's WAL position).
+// A bounded, ordered queue of reads that wait for a replica's replay position or for the result of a probe (a query for
+// the primary's WAL position).
 
 /** An entry that waits until `key` is reached. */
 export interface WaitQueueEntry<K, T> {
@@ -25,7 +26,7 @@ export class WaitQueue<K extends bigint | number, T> {
   }
 
   /** The smallest key, or null if the queue is empty. */
-  get first(): K | null {
+  get smallestKey(): K | null {
     return this.#waiters[0]?.key ?? null;
   }
 
@@ -45,14 +46,14 @@ export class WaitQueue<K extends bigint | number, T> {
   }
 
   /** Removes and returns all waiters whose key is at most `reachedKey`. */
-  advance(reached: K): readonly WaitQueueEntry<K, T>[] {
+  takeReached(reachedKey: K): readonly WaitQueueEntry<K, T>[] {
     let count = 0;
-    while (count < this.#waiters.length && (this.#waiters[count] as WaitQueueEntry<K, T>).key <= reached) count++;
+    while (count < this.#waiters.length && (this.#waiters[count] as WaitQueueEntry<K, T>).key <= reachedKey) count++;
     return count === 0 ? [] : this.#waiters.splice(0, count);
   }
 
   /** Removes and returns all waiters that have timed out. */
-  expire(nowMs: number): readonly WaitQueueEntry<K, T>[] {
+  takeExpired(nowMs: number): readonly WaitQueueEntry<K, T>[] {
     const expired = this.#waiters.filter(waiter => waiter.expiresAtMs <= nowMs);
     if (expired.length > 0) this.#waiters = this.#waiters.filter(waiter => waiter.expiresAtMs > nowMs);
     return expired;
@@ -68,13 +69,13 @@ export class WaitQueue<K extends bigint | number, T> {
 
   /** Removes one waiter, for example because its client disconnected. Returns false if it was not in the queue. */
   remove(value: T): boolean {
-    const at = this.#waiters.findIndex(waiter => waiter.value === value);
-    if (at >= 0) this.#waiters.splice(at, 1);
-    return at >= 0;
+    const index = this.#waiters.findIndex(waiter => waiter.value === value);
+    if (index >= 0) this.#waiters.splice(index, 1);
+    return index >= 0;
   }
 
   /** Removes and returns all waiters. Used when a topology change invalidates what they wait for. */
-  drain(): readonly WaitQueueEntry<K, T>[] {
+  takeAll(): readonly WaitQueueEntry<K, T>[] {
     const all = this.#waiters;
     this.#waiters = [];
     return all;

@@ -4,10 +4,16 @@
 import type { PrimaryRestart } from '../cluster/state.ts';
 import type { Topology } from './topology.ts';
 
-/** Number of failovers, and of restarts, to remember. Old entries are not needed, because the router checks an in-doubt commit soon after it has lost the commit's server. */
-const MAX_TIMELINES = 100;
+/**
+ * Number of failovers, and of restarts, to remember. Old entries are not needed, because the router checks an in-doubt
+ * commit soon after it has lost the commit's server.
+ */
+const MAX_ENTRIES = 100;
 
-/** Recorded as the start time of a primary that is restarting. It differs from the start time noted with any commit, so those commits are treated as sent before a restart. */
+/**
+ * Recorded as the start time of a primary that is restarting. It differs from the start time noted with any commit, so
+ * those commits are treated as sent before a restart.
+ */
 const UNKNOWN_START_TIME = Number.POSITIVE_INFINITY;
 
 /**
@@ -17,11 +23,14 @@ const UNKNOWN_START_TIME = Number.POSITIVE_INFINITY;
  * - `query-status`: the ID was not reused, so pg_xact_status() on the current primary is accurate.
  * - `unknown`: the boundary is not known.
  */
-export type XidClassification = 'gone' | 'ask' | 'unknown';
+export type XidClassification = 'rolled-back' | 'query-status' | 'unknown';
 
-/** The XID boundary at which each timeline began, and the boundaries of the primaries' restarts. If several failovers happen between a commit and its status check, the boundary of the first one applies. */
-export class XidBoundaries {
-  readonly #byTimeline = new Map<number, string>();
+/**
+ * The XID boundary at which each timeline began, and the boundaries of the primaries' restarts. If several failovers
+ * happen between a commit and its status check, the boundary of the first one applies.
+ */
+export class XidBoundaryHistory {
+  readonly #boundaryByTimeline = new Map<number, string>();
   /** The latest postmaster start time seen for each timeline's primary. */
   readonly #lastStartedAtMs = new Map<number, number>();
   readonly #restarts: (PrimaryRestart & { readonly timeline: number })[] = [];
@@ -32,48 +41,54 @@ export class XidBoundaries {
     if (primary.kind === 'absent') return;
     if (startedAtMs !== undefined) setBounded(this.#lastStartedAtMs, primary.server.timeline, startedAtMs);
     if (restart !== undefined && this.#restarts.at(-1)?.before !== restart.before) {
-      if (this.#restarts.length >= MAX_TIMELINES) this.#restarts.shift();
+      if (this.#restarts.length >= MAX_ENTRIES) this.#restarts.shift();
       this.#restarts.push({ ...restart, timeline: primary.server.timeline });
     }
-    if (xidBoundary !== undefined) setBounded(this.#byTimeline, primary.server.timeline, xidBoundary);
+    if (xidBoundary !== undefined) setBounded(this.#boundaryByTimeline, primary.server.timeline, xidBoundary);
   }
 
   /** Classifies the ID (xid8, in decimal) of a transaction that ran on an earlier primary's timeline. */
-  classifyAfterFailover(id: string, timeline: number, topology: Topology): XidClassification {
+  classifyAfterFailover(xid: string, timeline: number, topology: Topology): XidClassification {
     const boundary = this.#findBoundaryAfter(timeline, topology);
     if (boundary === null) return 'unknown';
-    return BigInt(id) >= BigInt(boundary) ? 'gone' : 'ask';
+    return BigInt(xid) >= BigInt(boundary) ? 'rolled-back' : 'query-status';
   }
 
   /**
-   * Classifies the ID against the restarts of the primary that ran the transaction. That primary may have restarted and reused the ID before a failover, in which case the next primary has the other transaction's status under this ID.
+   * Classifies the ID against the restarts of the primary that ran the transaction. That primary may have restarted and
+   * reused the ID before a failover, in which case the next primary has the other transaction's status under this ID.
    *
    * @param serverStartedAtMs The postmaster start time when the commit was sent, or null if unknown.
    */
-  classifyAfterRestarts(id: string, timeline: number, serverStartedAtMs: number | null): XidClassification {
-    const first = this.#restarts.find(
-      each => each.timeline === timeline && (serverStartedAtMs === null || each.before >= serverStartedAtMs),
+  classifyAfterRestarts(xid: string, timeline: number, serverStartedAtMs: number | null): XidClassification {
+    const firstRestart = this.#restarts.find(
+      candidate =>
+        candidate.timeline === timeline && (serverStartedAtMs === null || candidate.before >= serverStartedAtMs),
     );
-    // No restart was reported, but the agent may have been lost together with its server and so could not report one. A changed postmaster start time still reveals such a restart.
-    if (first === undefined)
+    // No restart was reported, but the agent may have been lost together with its server and so could not report one. A
+    // changed postmaster start time still reveals such a restart.
+    if (firstRestart === undefined)
       return serverStartedAtMs === null ||
         (this.#lastStartedAtMs.get(timeline) ?? serverStartedAtMs) === serverStartedAtMs
-        ? 'ask'
+        ? 'query-status'
         : 'unknown';
-    if (first.before !== serverStartedAtMs) return 'unknown';
-    return BigInt(id) >= BigInt(first.xidBoundary) ? 'gone' : 'ask';
+    if (firstRestart.before !== serverStartedAtMs) return 'unknown';
+    return BigInt(xid) >= BigInt(firstRestart.xidBoundary) ? 'rolled-back' : 'query-status';
   }
 
-  /** Returns the XID boundary of the timeline that succeeded `timeline` in the current history, or null if it is unknown. */
+  /**
+   * Returns the XID boundary of the timeline that succeeded `timeline` in the current history, or null if it is
+   * unknown.
+   */
   #findBoundaryAfter(timeline: number, { primary, history }: Topology): string | null {
     if (primary.kind === 'absent') return null;
     const timelines = [...history.map(fork => fork.timeline), primary.server.timeline];
-    const at = timelines.indexOf(timeline);
-    return at < 0 ? null : (this.#byTimeline.get(timelines[at + 1] ?? -1) ?? null);
+    const index = timelines.indexOf(timeline);
+    return index < 0 ? null : (this.#boundaryByTimeline.get(timelines[index + 1] ?? -1) ?? null);
   }
 }
 
 function setBounded<T>(byTimeline: Map<number, T>, timeline: number, value: T): void {
   byTimeline.set(timeline, value);
-  if (byTimeline.size > MAX_TIMELINES) byTimeline.delete(byTimeline.keys().next().value as number);
+  if (byTimeline.size > MAX_ENTRIES) byTimeline.delete(byTimeline.keys().next().value as number);
 }

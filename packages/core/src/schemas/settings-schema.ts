@@ -12,7 +12,7 @@ import {
   normalizePostgresSettings,
   validatePostgresSetting,
 } from '../cluster/postgres-settings.ts';
-import { CONSISTENCY_LEVELS, REPLICAS_MAX, REPLICAS_MIN, type Settings, TLS_MODES } from '../cluster/settings.ts';
+import { CONSISTENCY_LEVELS, MAX_REPLICAS, MIN_REPLICAS, type Settings, TLS_MODES } from '../cluster/settings.ts';
 import { parseSourceConninfo } from '../cluster/standby.ts';
 
 /**
@@ -28,7 +28,7 @@ function integerBetween(min: number, max: number): z.ZodType<number> {
   );
 }
 
-const size: z.ZodType<number> = z.preprocess(
+const byteSize: z.ZodType<number> = z.preprocess(
   value => (typeof value === 'string' ? (parseBytes(value) ?? value) : value),
   z.number('must be a size such as 16MB').int('must be a size such as 16MB').min(0, 'must not be negative'),
 );
@@ -52,11 +52,11 @@ const host = z.string('must be a host name or an address').min(1, 'must not be e
 const path = z.string('must be a path').min(1, 'must not be empty');
 const milliseconds = integerBetween(0, 3_600_000);
 const longMilliseconds = integerBetween(0, 604_800_000);
-const timing = (name: keyof FailoverConfig, description: string) =>
+const failoverSetting = (name: keyof FailoverConfig, description: string) =>
   integerBetween(1, 86_400_000).default(DEFAULT_FAILOVER_CONFIG[name]).describe(description);
 
 /** A YAML list, or comma-separated names in an environment variable. */
-const names = z
+const nameList = z
   .preprocess(
     value => (typeof value === 'string' ? splitList(value) : value),
     z
@@ -66,7 +66,7 @@ const names = z
   .default([]);
 
 /** A YAML map, or comma-separated `name=level` pairs in an environment variable. */
-const levels = z
+const consistencyLevelMap = z
   .preprocess(
     value => (typeof value === 'string' ? Object.fromEntries(splitList(value).map(word => word.split('=', 2))) : value),
     z.record(
@@ -101,8 +101,10 @@ const postgres = z
   .default({});
 
 const parseAssignment = (text: string): readonly [string, string] => {
-  const at = text.indexOf('=');
-  return at === -1 ? [text.trim(), ''] : [text.slice(0, at).trim(), text.slice(at + 1).trim()];
+  const equalsIndex = text.indexOf('=');
+  return equalsIndex === -1
+    ? [text.trim(), '']
+    : [text.slice(0, equalsIndex).trim(), text.slice(equalsIndex + 1).trim()];
 };
 
 const splitList = (text: string): string[] =>
@@ -112,33 +114,33 @@ const splitList = (text: string): string[] =>
     .filter(word => word !== '');
 
 const failover = z.strictObject({
-  heartbeatMs: timing(
+  heartbeatMs: failoverSetting(
     'heartbeatMs',
     'How often a member reports that it is alive. An idle cluster on one machine waits a second longer, its replicas two.',
   ),
-  leaseMs: timing(
+  leaseMs: failoverSetting(
     'leaseMs',
     'A member that has not reported for this long may be dead. A primary that no replica can connect to is replaced sooner, after about two thirds of this time. Raise it to ride out longer network outages.',
   ),
-  hangTimeoutMs: timing(
+  hangTimeoutMs: failoverSetting(
     'hangTimeoutMs',
     'A server that has not answered new connections for this long counts as hanging. If a signal has stopped it, an eighth of this time is enough.',
   ),
-  streamVetoMs: timing(
+  streamVetoMs: failoverSetting(
     'streamVetoMs',
     'If a replica has received a message from the primary within this time, the primary counts as alive, as long as connections to it succeed.',
   ),
-  replicaTimeoutMs: timing(
+  replicaTimeoutMs: failoverSetting(
     'replicaTimeoutMs',
     'The acknowledgement of a replica that has been away for longer than this no longer counts.',
   ),
-  electionTimeoutMs: timing('electionTimeoutMs', 'An election that takes longer than this starts again.'),
-  drainTimeoutMs: timing('drainTimeoutMs', 'How long a switchover waits for open transactions to end.'),
-  flapBlockMs: timing(
+  electionTimeoutMs: failoverSetting('electionTimeoutMs', 'An election that takes longer than this starts again.'),
+  drainTimeoutMs: failoverSetting('drainTimeoutMs', 'How long a switchover waits for open transactions to end.'),
+  flapBlockMs: failoverSetting(
     'flapBlockMs',
     'After an automatic failover, there is no second one for this long while the primary still answers.',
   ),
-  repairAttempts: timing('repairAttempts', 'How often a repair is tried before it raises an alarm.'),
+  repairAttempts: failoverSetting('repairAttempts', 'How often a repair is tried before it raises an alarm.'),
 });
 
 const routing = z.strictObject({
@@ -166,7 +168,7 @@ const routing = z.strictObject({
     .nullable()
     .default(null)
     .describe('A replica that is further behind than this gets no reads, until it is at half of this limit again.'),
-  replicaMaxLagBytes: size.nullable().default(null).describe('The same in bytes of WAL.'),
+  replicaMaxLagBytes: byteSize.nullable().default(null).describe('The same in bytes of WAL.'),
   zone: z
     .string('must be a name')
     .min(1, 'must not be empty')
@@ -174,10 +176,12 @@ const routing = z.strictObject({
     .nullable()
     .default(null)
     .describe('Zone of the router: replicas of the same zone are preferred.'),
-  allowFunctions: names.describe('Functions that may run on a replica although they are volatile or unknown.'),
-  denyFunctions: names.describe('Functions that must run on the primary.'),
-  roleConsistency: levels.describe('Consistency levels for the sessions of a role, as role=level.'),
-  databaseConsistency: levels.describe('Consistency levels for the sessions of a database, as database=level.'),
+  allowFunctions: nameList.describe('Functions that may run on a replica although they are volatile or unknown.'),
+  denyFunctions: nameList.describe('Functions that must run on the primary.'),
+  roleConsistency: consistencyLevelMap.describe('Consistency levels for the sessions of a role, as role=level.'),
+  databaseConsistency: consistencyLevelMap.describe(
+    'Consistency levels for the sessions of a database, as database=level.',
+  ),
 });
 
 const proxy = z.strictObject({
@@ -252,7 +256,7 @@ const standby = z.strictObject({
     .string('must be a connection string')
     .superRefine((text, context) => {
       const result = parseSourceConninfo(text);
-      if (!result.ok) context.addIssue({ code: 'custom', message: result.why });
+      if (!result.ok) context.addIssue({ code: 'custom', message: result.reason });
     })
     .nullable()
     .default(null)
@@ -299,11 +303,13 @@ const backups = z.strictObject({
   keep: duration('1h').default('7d').describe('How far back you can go. Older data is removed from the archive.'),
 });
 
-const command = z.string('must be a shell command').min(1, 'must not be empty').nullable().default(null);
+const shellCommand = z.string('must be a shell command').min(1, 'must not be empty').nullable().default(null);
 
 const repository = z.strictObject({
-  fetchBackup: command.describe('Shell command that restores the newest backup into the empty directory `$PGDATA`.'),
-  fetchWal: command.describe(
+  fetchBackup: shellCommand.describe(
+    'Shell command that restores the newest backup into the empty directory `$PGDATA`.',
+  ),
+  fetchWal: shellCommand.describe(
     "Shell command that copies the WAL file `%f` to `%p`, like PostgreSQL's `restore_command`.",
   ),
 });
@@ -324,7 +330,7 @@ const schema = z.strictObject({
   memberPort: port
     .default(5433)
     .describe('First port for the PostgreSQL servers. Each member takes the next free one.'),
-  replicas: integerBetween(REPLICAS_MIN, REPLICAS_MAX).default(2).describe('How many replicas a new cluster has.'),
+  replicas: integerBetween(MIN_REPLICAS, MAX_REPLICAS).default(2).describe('How many replicas a new cluster has.'),
   provider: oneOf(['embedded', 'system', 'conda'])
     .default('embedded')
     .describe(
@@ -345,7 +351,7 @@ const schema = z.strictObject({
     .describe(
       'quorum: a commit waits until replicas have it. async: it does not wait, and a failover can lose the last writes.',
     ),
-  acks: integerBetween(1, REPLICAS_MAX)
+  acks: integerBetween(1, MAX_REPLICAS)
     .default(1)
     .describe('With quorum: how many replicas must have a commit before it is acknowledged.'),
   whenAlone: oneOf(['continue', 'block'])
@@ -356,7 +362,7 @@ const schema = z.strictObject({
     .describe(
       "Which replicas' acknowledgements count: all, or only those in zones other than the primary's, as long as there are any.",
     ),
-  maxLossBytes: size
+  maxLossBytes: byteSize
     .default(16 * 1024 ** 2)
     .describe('With async: a replica that is further behind than this is not promoted automatically.'),
   consistency: oneOf(CONSISTENCY_LEVELS)
@@ -382,7 +388,7 @@ const schema = z.strictObject({
 /** One problem in a configuration. */
 export type SettingsIssue =
   | { readonly kind: 'unknown-key'; readonly key: string }
-  | { readonly kind: 'bad-value'; readonly key: string; readonly why: string };
+  | { readonly kind: 'bad-value'; readonly key: string; readonly message: string };
 
 export type SettingsResult =
   | { readonly ok: true; readonly settings: Settings }
@@ -400,9 +406,9 @@ export function parseSettings(value: unknown): SettingsResult {
 
 /** Checks for values that are valid individually but conflict with each other. Returns null if there are none. */
 function checkSettingsConsistency(settings: Settings): SettingsResult | null {
-  const issue = (key: string, why: string): SettingsResult => ({
+  const issue = (key: string, message: string): SettingsResult => ({
     ok: false,
-    issues: [{ kind: 'bad-value', key, why }],
+    issues: [{ kind: 'bad-value', key, message }],
   });
   if (settings.acks > settings.replicas) {
     return issue('acks', `must not be more than the number of replicas (${settings.replicas})`);
@@ -424,9 +430,10 @@ function checkSettingsConsistency(settings: Settings): SettingsResult | null {
 }
 
 function toSettingsIssues(issue: z.core.$ZodIssue): readonly SettingsIssue[] {
-  const at = issue.path.map(String);
-  if (issue.code !== 'unrecognized_keys') return [{ kind: 'bad-value', key: at.join('.'), why: issue.message }];
-  return issue.keys.map(key => ({ kind: 'unknown-key', key: [...at, key].join('.') }));
+  const keyPath = issue.path.map(String);
+  if (issue.code !== 'unrecognized_keys')
+    return [{ kind: 'bad-value', key: keyPath.join('.'), message: issue.message }];
+  return issue.keys.map(key => ({ kind: 'unknown-key', key: [...keyPath, key].join('.') }));
 }
 
 /** Describes one setting, for the reference documentation and for deriving environment variable names. */
@@ -461,8 +468,11 @@ interface JsonLeafSchema extends Partial<JsonObjectSchema> {
   readonly maximum?: number;
 }
 
-/** Converts a default to a scalar for display. Lists and maps default to empty and are shown as an empty string, which is parsed as an empty list or map both in a file and in the environment. */
-function plainDefault(value: JsonLeafSchema['default']): SettingDescription['default'] {
+/**
+ * Converts a default to a scalar for display. Lists and maps default to empty and are shown as an empty string, which
+ * is parsed as an empty list or map both in a file and in the environment.
+ */
+function toScalarDefault(value: JsonLeafSchema['default']): SettingDescription['default'] {
   if (value === undefined || value === null) return null;
   return typeof value === 'object' ? '' : value;
 }
@@ -479,7 +489,7 @@ function describeObject(object: JsonObjectSchema, prefix: string): readonly Sett
       {
         key: `${prefix}${name}`,
         description,
-        default: plainDefault(leaf.default),
+        default: toScalarDefault(leaf.default),
         values: choices ? choices.join(' | ') : range,
       },
     ];

@@ -1,10 +1,16 @@
-// The zod schema of the cluster state. It validates the data read from the store, and tolerates additions by newer Understudy versions. The fields are documented in `cluster/state.ts`.
+// The zod schema of the cluster state. It validates the data read from the store, and tolerates additions by newer
+// Understudy versions. The fields are documented in `cluster/state.ts`.
 
 import * as z from 'zod';
-import { APPLY_DELAY_MS_MAX } from '../cluster/member.ts';
-import type { AckRule } from '../cluster/rule.ts';
-import { SOURCE_HOSTS_MAX } from '../cluster/standby.ts';
-import { type ClusterState, type ElectionTrigger, MAX_TERM_HISTORY, type OperatorIntent } from '../cluster/state.ts';
+import { MAX_APPLY_DELAY_MS } from '../cluster/member.ts';
+import type { CommitQuorum } from '../cluster/rule.ts';
+import { MAX_SOURCE_HOSTS } from '../cluster/standby.ts';
+import {
+  type ClusterState,
+  type ElectionTrigger,
+  MAX_TERM_HISTORY,
+  type PendingOperatorRequest,
+} from '../cluster/state.ts';
 
 const term = z.number().int().positive();
 const memberId = z.string().regex(/^[a-z][a-z0-9]{0,15}$/);
@@ -13,16 +19,21 @@ const KNOWN_INTENTS: ReadonlySet<string> = new Set([
   'switchover',
   'failover',
   'restart',
-] satisfies readonly OperatorIntent['kind'][]);
+] satisfies readonly PendingOperatorRequest['kind'][]);
 
-const ackRule = { term, primary: memberId, cohort: z.array(memberId), acks: z.number().int().nonnegative() };
+const commitQuorumShape = { term, primary: memberId, cohort: z.array(memberId), acks: z.number().int().nonnegative() };
 
-/** `acks` is the number of cohort members (synchronous standbys) that must acknowledge a commit. If it exceeded the size of the cohort, no commit could be acknowledged and any set of voters could elect a primary. */
-const isValidAckRule = ({ primary, cohort, acks }: AckRule): boolean =>
+/**
+ * `acks` is the number of cohort members (synchronous standbys) that must acknowledge a commit. If it exceeded the size
+ * of the cohort, no commit could be acknowledged and any set of voters could elect a primary.
+ */
+const isValidCommitQuorum = ({ primary, cohort, acks }: CommitQuorum): boolean =>
   !cohort.includes(primary) && acks <= cohort.length;
 const INVALID_RULE_MESSAGE = 'the cohort holds the primary, or fewer members than must acknowledge';
 
-/** Accepts any election trigger, because a newer version may have added values, and an unknown one is only displayed. */
+/**
+ * Accepts any election trigger, because a newer version may have added values, and an unknown one is only displayed.
+ */
 const trigger = z
   .string()
   .min(1)
@@ -32,7 +43,7 @@ const trigger = z
 const unknownIntent = z
   .looseObject({ kind: z.string(), id: z.string(), fromTerm: term, atMs: z.number() })
   .refine(({ kind }) => !KNOWN_INTENTS.has(kind), 'an order of a known kind with wrong contents')
-  .transform(intent => intent as unknown as OperatorIntent);
+  .transform(intent => intent as unknown as PendingOperatorRequest);
 
 const tlsFile = z.string().nullable();
 const standby = z.looseObject({
@@ -40,7 +51,7 @@ const standby = z.looseObject({
     hosts: z
       .array(z.looseObject({ host: z.string().min(1), port: z.number().int().min(1).max(65_535) }))
       .min(1)
-      .max(SOURCE_HOSTS_MAX),
+      .max(MAX_SOURCE_HOSTS),
     user: z.string().nullable(),
     tls: z
       .looseObject({
@@ -54,7 +65,11 @@ const standby = z.looseObject({
   sinceMs: z.number(),
 });
 
-/** During a rolling upgrade, the state may have been written by a newer version. Unknown keys are therefore preserved and written back with every change. A change that older versions must not ignore increments the state's `schema` field instead, and is written only when all members support it. */
+/**
+ * During a rolling upgrade, the state may have been written by a newer version. Unknown keys are therefore preserved
+ * and written back with every change. A change that older versions must not ignore increments the state's `schema`
+ * field instead, and is written only when all members support it.
+ */
 const schema = z.looseObject({
   schema: z.literal(1),
   name: z.string().min(1).max(63),
@@ -63,12 +78,12 @@ const schema = z.looseObject({
   standby: standby.nullable().optional(),
   rule: z
     .looseObject({
-      ...ackRule,
+      ...commitQuorumShape,
       timeline: term,
       established: z.boolean(),
-      before: z.array(z.looseObject(ackRule).refine(isValidAckRule, INVALID_RULE_MESSAGE)),
+      before: z.array(z.looseObject(commitQuorumShape).refine(isValidCommitQuorum, INVALID_RULE_MESSAGE)),
     })
-    .refine(isValidAckRule, INVALID_RULE_MESSAGE)
+    .refine(isValidCommitQuorum, INVALID_RULE_MESSAGE)
     .nullable(),
   members: z
     .record(
@@ -80,7 +95,7 @@ const schema = z.looseObject({
         priority: z.number().int().min(0).max(1000),
         nofailover: z.boolean(),
         nosync: z.boolean(),
-        applyDelayMs: z.number().int().min(0).max(APPLY_DELAY_MS_MAX).default(0),
+        applyDelayMs: z.number().int().min(0).max(MAX_APPLY_DELAY_MS).default(0),
         follows: memberId.nullable().default(null),
         zone: z.string().nullable(),
         readWeight: z.number().min(0).max(1000),

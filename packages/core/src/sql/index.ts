@@ -6,7 +6,7 @@
 
 export { isParserSetting, isRoleSetting } from './builtins/parser-settings.ts';
 export { CatalogSnapshot } from './catalog/catalog-snapshot.ts';
-export { CurrentDatabaseFacts } from './catalog/current-facts.ts';
+export { LatestCatalogFacts } from './catalog/current-facts.ts';
 export * from './catalog/database-facts.ts';
 export { NO_EFFECTS, type TransitiveEffects } from './catalog/dependency-closure.ts';
 export { CATALOG_FINGERPRINT_QUERY } from './catalog/queries.ts';
@@ -16,7 +16,7 @@ export * from './classify/statement-cache.ts';
 export { MAX_FINGERPRINT_BYTES } from './fingerprint/buffer.ts';
 export * from './fingerprint/fingerprinter.ts';
 export * from './rewrite/insert-values.ts';
-export { toOffsettableQuery } from './rewrite/offsettable-query.ts';
+export { rewriteToAcceptOffset } from './rewrite/offsettable-query.ts';
 export { findStatementEnds } from './rewrite/statement-ends.ts';
 export { needsDiskSpace } from './statement/disk-space.ts';
 export * from './statement/hints.ts';
@@ -24,7 +24,7 @@ export * from './statement/parsed-query.ts';
 export * from './statement/reasons.ts';
 export * from './statement/router-commands.ts';
 export * from './statement/set-statement.ts';
-export type { SessionSideEffect } from './statement/side-effects.ts';
+export type { SideEffectLevel } from './statement/side-effects.ts';
 export * from './syntax/encodings.ts';
 export * from './syntax/parser.ts';
 export * from './transaction/modes.ts';

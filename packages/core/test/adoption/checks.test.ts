@@ -2,7 +2,7 @@ import { describe, expect, it, test } from 'vitest';
 import {
   type AdoptionInputs,
   checkAdoption,
-  checkLocalAdoption,
+  checkSingleMachineAdoption,
   createAdoptedState,
   type InspectedServer,
   selectInheritedSettings,
@@ -15,12 +15,12 @@ const OPTIONS: AdoptionInputs['options'] = {
   host: '10.0.0.1',
   port: 5432,
   superuserRole: 'understudy',
-  account: { uid: 100, name: 'postgres' },
-  programs: { major: 15, version: '15.18', directory: '/usr/lib/postgresql/15/bin', refusal: null },
+  osAccount: { uid: 100, name: 'postgres' },
+  binaries: { major: 15, version: '15.18', directory: '/usr/lib/postgresql/15/bin', incompatibilityReason: null },
   directory: '/var/lib/understudy/n1',
   canEnterDirectory: true,
   hasTls: false,
-  isDelayed: false,
+  isDelayedReplica: false,
   promisedTerm: 0,
 };
 
@@ -51,11 +51,11 @@ function found(
     isMountPoint: false,
     owner: { uid: 100, name: 'postgres' },
     slots: [],
-    patroniSessions: 0,
-    superuser: 'absent',
+    patroniSessionCount: 0,
+    superuserState: 'absent',
     md5Roles: [],
     configErrors: [],
-    unreachable: null,
+    unreachableReason: null,
     autoStartFile: null,
     ...change,
     settings: { ...SETTINGS, ...settings },
@@ -77,14 +77,14 @@ const HISTORY = [
   { timeline: 2, endLsn: 200n },
 ];
 const STATE_WITH_PRIMARY: ClusterState = buildState({ rule: { ...buildState().rule!, primary: 'n9', timeline: 3 } });
-const LEADER: AdoptionInputs['leader'] = {
+const LEADER: AdoptionInputs['clusterPrimary'] = {
   kind: 'reachable',
   systemId: '42',
-  end: { timeline: 3, lsn: 500n, history: HISTORY },
+  walEnd: { timeline: 3, lsn: 500n, history: HISTORY },
 };
 
 const check = (change: Partial<AdoptionInputs> = {}): readonly string[] =>
-  checkAdoption({ found: found(), options: OPTIONS, state: null, leader: null, ...change }).map(
+  checkAdoption({ server: found(), options: OPTIONS, state: null, clusterPrimary: null, ...change }).map(
     ({ level, message }) => `${level}: ${message}`,
   );
 
@@ -97,51 +97,55 @@ describe('checkAdoption', () => {
       'ok: It is a primary on timeline 3, system identifier 42.',
       'ok: PostgreSQL 15.18; the programs in /usr/lib/postgresql/15/bin fit.',
     ]);
-    expect(blockers({ found: found(replica(500n)), state: STATE_WITH_PRIMARY, leader: LEADER })).toEqual([]);
+    expect(blockers({ server: found(replica(500n)), state: STATE_WITH_PRIMARY, clusterPrimary: LEADER })).toEqual([]);
   });
 
   it.each<[string, Partial<AdoptionInputs>, RegExp]>([
     [
       'of another major version',
-      { found: found({ major: 14, version: '14.9' }) },
+      { server: found({ major: 14, version: '14.9' }) },
       /^stop: It is PostgreSQL 14\.9, and/,
     ],
     [
       'that the programs cannot read',
-      { options: { ...OPTIONS, programs: { ...OPTIONS.programs, refusal: 'invalid value' } } },
+      { options: { ...OPTIONS, binaries: { ...OPTIONS.binaries, incompatibilityReason: 'invalid value' } } },
       /lack a compression method/,
     ],
-    ['of another account', { found: found({ owner: { uid: 7, name: 'pg' } }) }, /belongs to the account pg/],
+    ['of another account', { server: found({ owner: { uid: 7, name: 'pg' } }) }, /belongs to the account pg/],
     [
       'whose account cannot reach its member',
       { options: { ...OPTIONS, canEnterDirectory: false } },
       /cannot enter \/var\/lib\/understudy\/n1/,
     ],
-    ['run by Patroni', { found: found({ patroniSessions: 2 }) }, /^stop: Patroni runs this server/],
+    ['run by Patroni', { server: found({ patroniSessionCount: 2 }) }, /^stop: Patroni runs this server/],
     [
       'that something else may promote',
-      { found: found({}, { promote_trigger_file: '/tmp/x' }) },
+      { server: found({}, { promote_trigger_file: '/tmp/x' }) },
       /promote_trigger_file/,
     ],
     [
       'that listens elsewhere',
-      { found: found({ unreachable: 'ECONNREFUSED' }) },
+      { server: found({ unreachableReason: 'ECONNREFUSED' }) },
       /cannot be reached at 10\.0\.0\.1:5432/,
     ],
-    ['on another port', { found: found({}, { port: '5433' }) }, /listens on port 5433/],
-    ['whose superuser is none', { found: found({ superuser: 'not-superuser' }) }, /not a superuser/],
+    ['on another port', { server: found({}, { port: '5433' }) }, /listens on port 5433/],
+    ['whose superuser is none', { server: found({ superuserState: 'not-superuser' }) }, /not a superuser/],
     [
       'with an error in its files',
-      { found: found({ configErrors: ['pg_hba.conf line 3: x'] }) },
+      { server: found({ configErrors: ['pg_hba.conf line 3: x'] }) },
       /pg_hba\.conf line 3/,
     ],
-    ['that nobody can stream from', { found: found({}, { wal_level: 'minimal' }) }, /wal_level is minimal/],
-    ['without room for senders', { found: found({}, { max_wal_senders: '3' }) }, /max_wal_senders is 3/],
-    ['without room for slots', { found: found({}, { max_replication_slots: '2' }) }, /max_replication_slots is 2/],
-    ['that is to be delayed and leads', { options: { ...OPTIONS, isDelayed: true } }, /applyDelayMs is set/],
+    ['that nobody can stream from', { server: found({}, { wal_level: 'minimal' }) }, /wal_level is minimal/],
+    ['without room for senders', { server: found({}, { max_wal_senders: '3' }) }, /max_wal_senders is 3/],
+    ['without room for slots', { server: found({}, { max_replication_slots: '2' }) }, /max_replication_slots is 2/],
+    ['that is to be delayed and leads', { options: { ...OPTIONS, isDelayedReplica: true } }, /applyDelayMs is set/],
     [
       'that is a delayed replica',
-      { found: found(replica(500n), { recovery_min_apply_delay: '60000' }), state: STATE_WITH_PRIMARY, leader: LEADER },
+      {
+        server: found(replica(500n), { recovery_min_apply_delay: '60000' }),
+        state: STATE_WITH_PRIMARY,
+        clusterPrimary: LEADER,
+      },
       /60000 ms/,
     ],
     [
@@ -160,57 +164,65 @@ describe('checkAdoption', () => {
       { state: buildState({ rule: null, systemId: null }) },
       /have started to create a new cluster/,
     ],
-    ['a replica before its primary', { found: found(replica(500n)) }, /there is no cluster in the store yet/],
+    ['a replica before its primary', { server: found(replica(500n)) }, /there is no cluster in the store yet/],
     [
       'a replica of another cluster',
-      { found: found(replica(500n)), state: buildState({ systemId: '7' }), leader: LEADER },
+      { server: found(replica(500n)), state: buildState({ systemId: '7' }), clusterPrimary: LEADER },
       /They are|system identifier 7/,
     ],
     [
       'a replica under the name of the primary',
-      { found: found(replica(500n)), state: buildState(), leader: null },
+      { server: found(replica(500n)), state: buildState(), clusterPrimary: null },
       /knows n1 as its primary/,
     ],
     [
       'a replica that the primary does not let in',
-      { found: found(replica(500n)), state: STATE_WITH_PRIMARY, leader: { kind: 'unreachable', why: 'no entry' } },
+      {
+        server: found(replica(500n)),
+        state: STATE_WITH_PRIMARY,
+        clusterPrimary: { kind: 'unreachable', reason: 'no entry' },
+      },
       /n9 does not accept replication connections: no entry/,
     ],
     [
       'a replica of another system',
-      { found: found(replica(500n)), state: STATE_WITH_PRIMARY, leader: { ...LEADER, systemId: '8' } as never },
+      {
+        server: found(replica(500n)),
+        state: STATE_WITH_PRIMARY,
+        clusterPrimary: { ...LEADER, systemId: '8' } as never,
+      },
       /identifier 8/,
     ],
     [
       'a replica that went another way',
-      { found: found(replica(300n, 2)), state: STATE_WITH_PRIMARY, leader: LEADER },
+      { server: found(replica(300n, 2)), state: STATE_WITH_PRIMARY, clusterPrimary: LEADER },
       /not part of the history of n9/,
     ],
     [
       'a replica on a newer timeline',
-      { found: found(replica(600n, 5)), state: STATE_WITH_PRIMARY, leader: LEADER },
+      { server: found(replica(600n, 5)), state: STATE_WITH_PRIMARY, clusterPrimary: LEADER },
       /not part of the history of n9/,
     ],
     [
       'a replica that still replays',
-      { found: found(replica(null)), state: STATE_WITH_PRIMARY, leader: LEADER },
+      { server: found(replica(null)), state: STATE_WITH_PRIMARY, clusterPrimary: LEADER },
       /Where its WAL ends is not known/,
     ],
     [
       'a replica during an election',
       {
-        found: found(replica(500n)),
+        server: found(replica(500n)),
         state: { ...STATE_WITH_PRIMARY, proposal: { ...STATE_WITH_PRIMARY.proposal!, term: 8 } },
-        leader: LEADER,
+        clusterPrimary: LEADER,
       },
       /An election is under way \(term 8\)/,
     ],
     [
       'a replica that has promised more',
       {
-        found: found(replica(500n)),
+        server: found(replica(500n)),
         state: STATE_WITH_PRIMARY,
-        leader: LEADER,
+        clusterPrimary: LEADER,
         options: { ...OPTIONS, promisedTerm: 9 },
       },
       /has promised term 9 before/,
@@ -222,12 +234,12 @@ describe('checkAdoption', () => {
   });
 
   it('accepts a replica that has streamed past the position that the primary reported', () => {
-    expect(blockers({ found: found(replica(700n)), state: STATE_WITH_PRIMARY, leader: LEADER })).toEqual([]);
+    expect(blockers({ server: found(replica(700n)), state: STATE_WITH_PRIMARY, clusterPrimary: LEADER })).toEqual([]);
   });
 
   it('lists warnings and notes, most severe first', () => {
     const results = check({
-      found: found(
+      server: found(
         {
           replication: {
             kind: 'primary',
@@ -308,13 +320,13 @@ test('an adopted cluster starts above every proposed or promised term, without s
 });
 
 describe('adoption on a single machine', () => {
-  const configured = { data_directory: '/data', timezone: 'Asia/Tokyo', cluster_name: '15/main' };
+  const fileSettings = { data_directory: '/data', timezone: 'Asia/Tokyo', cluster_name: '15/main' };
   const worst = (server: InspectedServer, isConfigCopied: boolean): string | undefined =>
-    checkLocalAdoption(server, OPTIONS, { configured, isConfigCopied, isHbaCopied: true })[0]?.level;
+    checkSingleMachineAdoption(server, OPTIONS, { fileSettings, isConfigCopied, isHbaCopied: true })[0]?.level;
 
   it('refuses a server whose replicas would use its data directory', () =>
     expect([worst(found(), true), worst(found(), false)]).toEqual(['stop', 'warn']));
   it('refuses a replica', () => expect(worst(found(replica(300n)), false)).toBe('stop'));
   it('passes on only the settings that servers can share', () =>
-    expect(selectInheritedSettings(configured)).toEqual({ timezone: 'Asia/Tokyo' }));
+    expect(selectInheritedSettings(fileSettings)).toEqual({ timezone: 'Asia/Tokyo' }));
 });

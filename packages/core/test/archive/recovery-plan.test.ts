@@ -4,11 +4,11 @@ import {
   chooseIncrementalBase,
   computeGaplessStartLsn,
   findArchiveResumePoint,
-  findContiguousParts,
+  findContiguousWalRanges,
   findExpiredObjects,
   isBackupDue,
   parseWalObjectName,
-  planPartialSegment,
+  planPartialSegmentUpload,
   planRecovery,
   type WalObject,
   walObjectName,
@@ -53,7 +53,7 @@ const at = (atMs: number) => ({ kind: 'time', atMs, microseconds: 0 }) as const;
 
 const summarizePlan = (listing: ArchiveListing, atMs: number): unknown => {
   const result = planRecovery(listing, at(atMs));
-  if (!result.ok) return result.fault.kind;
+  if (!result.ok) return result.error.kind;
   const { backup: from, timeline, segments, endsAtGap } = result.plan;
   return {
     from: from.id,
@@ -133,11 +133,11 @@ describe('partial segments', () => {
     let parts: WalObject[] = [];
     let written = 0;
     for (let end = 100; end <= 100_000; end += 100) {
-      const { startLsn, replaces } = planPartialSegment(parts, lsn(1), lsn(1, end));
+      const { startLsn, replaces } = planPartialSegmentUpload(parts, lsn(1), lsn(1, end));
       parts = [...parts.filter(part => !replaces.includes(part)), wal(1, 1, Number(startLsn - lsn(1)), end)];
       written += Number(lsn(1, end) - startLsn);
       expect(parts.length).toBeLessThanOrEqual(11);
-      expect(findContiguousParts(parts, lsn(1))).toEqual(parts);
+      expect(findContiguousWalRanges(parts, lsn(1))).toEqual(parts);
       expect(parts.at(-1)!.endLsn).toBe(lsn(1, end));
     }
     expect(written).toBeLessThan(11 * 100_000);
@@ -145,7 +145,7 @@ describe('partial segments', () => {
 
   it('are joined where they overlap, and ignored after a gap', () => {
     const parts = [wal(1, 1, 0, 100), wal(1, 1, 0, 50), wal(1, 1, 50, 150), wal(1, 1, 200, 300)];
-    expect(findContiguousParts(parts, lsn(1))).toEqual([parts[0], parts[2]]);
+    expect(findContiguousWalRanges(parts, lsn(1))).toEqual([parts[0], parts[2]]);
   });
 
   it('have names that parse back to their range', () => {

@@ -15,7 +15,7 @@ const offsetAt = (atMs: number): number =>
 
 const read = (text: string): string => {
   const result = parseRecoveryTarget(text, NOW, offsetAt);
-  if (!result.ok) return result.why;
+  if (!result.ok) return result.reason;
   return result.target.kind === 'time' ? formatRecoveryTargetTime(result.target) : result.target.kind;
 };
 

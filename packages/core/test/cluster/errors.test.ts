@@ -22,17 +22,17 @@ describe.each(codes)('%s', code => {
   test('has a message, an action and a known non-zero exit code', () => {
     expect(error.message).not.toBe('');
     expect(error.action).not.toBe('');
-    expect(Object.values(EXIT_CODES)).toContain(error.exit);
-    expect(error.exit).not.toBe(EXIT_CODES.ok);
+    expect(Object.values(EXIT_CODES)).toContain(error.exitCode);
+    expect(error.exitCode).not.toBe(EXIT_CODES.ok);
   });
 });
 
 test('exit codes match the reference', () => {
   expect(EXIT_CODES).toEqual({ ok: 0, error: 1, usage: 2, degraded: 3, noPrimary: 4, timedOut: 5, refused: 6 });
-  expect(new UnderstudyError('bad-usage', { why: 'x', help: 'y' }).exit).toBe(2);
-  expect(new UnderstudyError('no-primary', { why: 'x' }).exit).toBe(4);
-  expect(new UnderstudyError('timed-out', { what: 'x', limitMs: 1 }).exit).toBe(5);
-  expect(new UnderstudyError('would-lose-data', { why: 'x', missing: 'y' }).exit).toBe(6);
+  expect(new UnderstudyError('bad-usage', { why: 'x', help: 'y' }).exitCode).toBe(2);
+  expect(new UnderstudyError('no-primary', { why: 'x' }).exitCode).toBe(4);
+  expect(new UnderstudyError('timed-out', { what: 'x', limitMs: 1 }).exitCode).toBe(5);
+  expect(new UnderstudyError('would-lose-data', { why: 'x', missing: 'y' }).exitCode).toBe(6);
 });
 
 test('a detail that looks like a placeholder or replacement pattern is inserted literally', () => {

@@ -6,7 +6,7 @@ const annotate = (
   ...known: Parameters<typeof splitAtGlossaryTerms>[1] extends ReadonlySet<infer W> | undefined ? W[] : never
 ): string =>
   splitAtGlossaryTerms(text, new Set(known))
-    .map(({ text: part, word }) => (word === null ? part : `[${part}=${word}]`))
+    .map(({ text: part, glossaryKey }) => (glossaryKey === null ? part : `[${part}=${glossaryKey}]`))
     .join('');
 
 test('marks only the first occurrence of a term, and only whole words', () => {

@@ -1,21 +1,21 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import {
-  formatCascadeStreamName,
-  formatStreamName,
+  formatCascadingApplicationName,
+  formatReplicaApplicationName,
   isMemberId,
-  parseReplicationName,
-  parseStreamName,
+  parseAnyApplicationName,
+  parseReplicaApplicationName,
 } from '../../src/cluster/index.ts';
 
 const memberId = fc.stringMatching(/^[a-z][a-z0-9]{0,15}$/);
 
 test('a stream name encodes the member and the term', () => {
-  expect(formatStreamName('n2', 7)).toBe('n2_t7');
+  expect(formatReplicaApplicationName('n2', 7)).toBe('n2_t7');
   fc.assert(
     fc.property(memberId, fc.nat({ max: 999_999_999_999_999 }), (id, term) => {
-      const name = formatStreamName(id, term);
-      expect(parseStreamName(name)).toEqual({ id, term });
+      const name = formatReplicaApplicationName(id, term);
+      expect(parseReplicaApplicationName(name)).toEqual({ id, term });
       // PostgreSQL truncates application_name to 63 bytes, so a longer name would never match.
       expect(name.length).toBeLessThanOrEqual(63);
     }),
@@ -26,15 +26,15 @@ test('a stream name encodes the member and the term', () => {
 test('a cascade name also encodes the upstream, and does not parse as a stream name', () => {
   fc.assert(
     fc.property(memberId, fc.nat({ max: 999_999_999_999_999 }), memberId, (id, term, upstream) => {
-      const name = formatCascadeStreamName(id, term, upstream);
-      expect(parseReplicationName(name)).toEqual({ id, term, upstream: { member: upstream } });
-      expect(parseReplicationName(formatStreamName(id, term))).toEqual({ id, term, upstream: null });
-      expect(parseStreamName(name)).toBeNull();
+      const name = formatCascadingApplicationName(id, term, upstream);
+      expect(parseAnyApplicationName(name)).toEqual({ id, term, upstream: { member: upstream } });
+      expect(parseAnyApplicationName(formatReplicaApplicationName(id, term))).toEqual({ id, term, upstream: null });
+      expect(parseReplicaApplicationName(name)).toBeNull();
       expect(name.length).toBeLessThanOrEqual(63);
     }),
     { seed: 3 },
   );
-  expect(parseReplicationName('n4_t7_from_')).toBeNull();
+  expect(parseAnyApplicationName('n4_t7_from_')).toBeNull();
 });
 
 test.each([
@@ -51,7 +51,7 @@ test.each([
   'n2_t7_t8',
   'n_2_t7',
 ])('%j is not a stream name', name => {
-  expect(parseStreamName(name)).toBeNull();
+  expect(parseReplicaApplicationName(name)).toBeNull();
 });
 
 test.each([

@@ -1,5 +1,10 @@
 import { expect, test } from 'vitest';
-import { type AckRule, hasElectionQuorum, isRevocationQuorum, type ReplicationRule } from '../../src/cluster/index.ts';
+import {
+  type CommitQuorum,
+  hasElectionQuorum,
+  intersectsCommitQuorum,
+  type QuorumRule,
+} from '../../src/cluster/index.ts';
 
 const IDS = ['n1', 'n2', 'n3', 'n4', 'n5'];
 
@@ -10,13 +15,13 @@ function subsets(ids: readonly string[]): readonly (readonly string[])[] {
 }
 
 /** The definition: every set of replicas that could have acknowledged a commit includes a voter. */
-function isQuorumByDefinition(rule: AckRule, recruits: ReadonlySet<string>): boolean {
+function isQuorumByDefinition(rule: CommitQuorum, recruits: ReadonlySet<string>): boolean {
   if (recruits.has(rule.primary)) return true;
   const acknowledging = subsets(rule.cohort).filter(set => set.length === rule.acks);
   return acknowledging.every(set => set.some(id => recruits.has(id)));
 }
 
-function everyRule(term: number): readonly AckRule[] {
+function everyRule(term: number): readonly CommitQuorum[] {
   return IDS.flatMap(primary =>
     subsets(IDS.filter(id => id !== primary)).flatMap(cohort =>
       [...Array(cohort.length + 1).keys()]
@@ -32,7 +37,7 @@ test('voters form a quorum exactly when they intersect every set that could have
   for (const rule of rules) {
     for (const recruits of subsets(IDS)) {
       const set = new Set(recruits);
-      expect([rule, recruits, isRevocationQuorum(rule, set)]).toEqual([
+      expect([rule, recruits, intersectsCommitQuorum(rule, set)]).toEqual([
         rule,
         recruits,
         isQuorumByDefinition(rule, set),
@@ -45,15 +50,15 @@ test('the members outside a quorum are too few to acknowledge a commit', () => {
   for (const rule of everyRule(7)) {
     for (const recruits of subsets(IDS)) {
       const set = new Set(recruits);
-      if (set.has(rule.primary) || !isRevocationQuorum(rule, set)) continue;
+      if (set.has(rule.primary) || !intersectsCommitQuorum(rule, set)) continue;
       expect(rule.cohort.filter(id => !set.has(id)).length).toBeLessThan(rule.acks);
     }
   }
 });
 
-const older: AckRule = { term: 5, primary: 'n1', cohort: ['n2', 'n3'], acks: 1 };
-const middle: AckRule = { term: 6, primary: 'n2', cohort: ['n3', 'n4'], acks: 1 };
-const newest: ReplicationRule = {
+const older: CommitQuorum = { term: 5, primary: 'n1', cohort: ['n2', 'n3'], acks: 1 };
+const middle: CommitQuorum = { term: 6, primary: 'n2', cohort: ['n3', 'n4'], acks: 1 };
+const newest: QuorumRule = {
   term: 7,
   primary: 'n5',
   cohort: ['n4'],
@@ -82,7 +87,7 @@ test('an established rule needs no quorum under earlier rules', () => {
   const established = { ...newest, established: true, before: [] };
   for (const recruits of subsets(IDS)) {
     const set = new Set(recruits);
-    expect(hasElectionQuorum(established, set)).toBe(isRevocationQuorum(established, set));
+    expect(hasElectionQuorum(established, set)).toBe(intersectsCommitQuorum(established, set));
   }
 });
 

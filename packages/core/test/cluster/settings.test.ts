@@ -49,8 +49,8 @@ describe('parseSettings', () => {
     [{ postgres: { work_mem: "1\nfsync = 'off'" } }, 'postgres.work_mem', 'must be one line'],
     [{ postgres: ['work_mem'] }, 'postgres', 'must be a map of names to values'],
     [{ binDir: '/opt/pg/bin' }, 'binDir', 'can only be used with the provider system'],
-  ])('explains what is wrong with %j', (value, key, why) => {
-    expect(parseSettings(value)).toEqual({ ok: false, issues: [{ kind: 'bad-value', key, why }] });
+  ])('explains what is wrong with %j', (value, key, message) => {
+    expect(parseSettings(value)).toEqual({ ok: false, issues: [{ kind: 'bad-value', key, message }] });
   });
 
   it('reads PostgreSQL settings from a file and from the environment', () => {

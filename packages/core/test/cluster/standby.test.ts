@@ -3,24 +3,24 @@ import {
   deriveStateChangeEvents,
   formatSourceAddress,
   formatSourceHosts,
-  formatStandbyStreamName,
-  parseReplicationName,
+  formatStandbyLeaderApplicationName,
+  parseAnyApplicationName,
+  parseReplicaApplicationName,
   parseSourceConninfo,
-  parseStreamName,
-  standbySlotName,
+  standbyClusterSlotName,
 } from '../../src/cluster/index.ts';
-import { decodeState, encodeState } from '../../src/cluster/state-json.ts';
+import { parseJsonWithLsns, stringifyWithLsns } from '../../src/cluster/state-json.ts';
 import { parseClusterState } from '../../src/schemas/state-schema.ts';
 import { buildState } from '../failover/view-builder.ts';
 
 const parsed = (text: string) => {
   const result = parseSourceConninfo(text);
-  if (!result.ok) throw new Error(result.why);
+  if (!result.ok) throw new Error(result.reason);
   return result.source;
 };
 const parseError = (text: string): string | null => {
   const result = parseSourceConninfo(text);
-  return result.ok ? null : result.why;
+  return result.ok ? null : result.reason;
 };
 
 describe('the source connection string', () => {
@@ -80,17 +80,17 @@ describe('the source connection string', () => {
 });
 
 test('the source cannot mistake a standby leader for one of its own members', () => {
-  const name = formatStandbyStreamName('n1', 7);
-  expect(parseStreamName(name)).toBeNull();
-  expect(parseReplicationName(name)).toEqual({ id: 'n1', term: 7, upstream: 'source' });
+  const name = formatStandbyLeaderApplicationName('n1', 7);
+  expect(parseReplicaApplicationName(name)).toBeNull();
+  expect(parseAnyApplicationName(name)).toEqual({ id: 'n1', term: 7, upstream: 'source' });
   // The prefix must differ from that of member slots, because the source drops member slots that it does not recognize.
-  expect(standbySlotName('eu-west')).toBe('standby_eu_west');
+  expect(standbyClusterSlotName('eu-west')).toBe('standby_eu_west');
 });
 
 test('the state preserves the source, and a state from an older release has none', () => {
   const standby = { source: parsed('host=a sslmode=disable'), sinceMs: 5 };
   const state = buildState({ standby });
-  expect(parseClusterState(decodeState(encodeState(state)))).toEqual(state);
+  expect(parseClusterState(parseJsonWithLsns(stringifyWithLsns(state)))).toEqual(state);
   expect(parseClusterState(buildState()).standby ?? null).toBeNull();
 });
 

@@ -2,9 +2,9 @@ import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import {
   type ClusterState,
-  decodeState,
-  encodeState,
   MAX_TERM_HISTORY,
+  parseJsonWithLsns,
+  stringifyWithLsns,
   type TermRecord,
 } from '../../src/cluster/index.ts';
 import { parseClusterState } from '../../src/schemas/index.ts';
@@ -33,7 +33,7 @@ const full: ClusterState = buildState({
 
 describe('state encoding', () => {
   test('round-trips a state', () => {
-    expect(parseClusterState(decodeState(encodeState(full)))).toEqual(full);
+    expect(parseClusterState(parseJsonWithLsns(stringifyWithLsns(full)))).toEqual(full);
   });
 
   test('round-trips any plain data, including LSNs and strings that look like them', () => {
@@ -58,7 +58,7 @@ describe('state encoding', () => {
     })).any;
     fc.assert(
       fc.property(value, v => {
-        expect(decodeState(encodeState({ v }))).toEqual({ v });
+        expect(parseJsonWithLsns(stringifyWithLsns({ v }))).toEqual({ v });
       }),
       { seed: 4 },
     );
@@ -94,7 +94,7 @@ describe('parseClusterState', () => {
       history: full.history.map(each => ({ ...each, trigger: 'primary-too-hot', degrees: 90 })),
     };
     expect(parseClusterState(later)).toEqual(later);
-    expect(parseClusterState(decodeState(encodeState(later)))).toEqual(later);
+    expect(parseClusterState(parseJsonWithLsns(stringifyWithLsns(later)))).toEqual(later);
   });
 
   test.each(Object.keys(full))('rejects a state without %s', key => {
@@ -132,8 +132,8 @@ describe('parseClusterState', () => {
   });
 
   test('rejects truncated JSON', () => {
-    const text = encodeState(full);
+    const text = stringifyWithLsns(full);
     for (let end = 0; end < text.length; end += 7)
-      expect(() => parseClusterState(decodeState(text.slice(0, end)))).toThrow();
+      expect(() => parseClusterState(parseJsonWithLsns(text.slice(0, end)))).toThrow();
   });
 });

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { compareWalPositions, findLastCommonLsn, isAncestor, type WalPosition } from '../../src/cluster/index.ts';
+import { compareWalPositions, findLastCommonLsn, isWalAncestor, type WalPosition } from '../../src/cluster/index.ts';
 
 /**
  * Builds a position from the ends of its ancestor timelines: `at(150n, [1, 100n])` is LSN 150 on timeline 2, which
@@ -34,8 +34,8 @@ describe.each(cases)('%s', (_name, a, b, common) => {
   });
 
   test('one position is an ancestor of the other exactly when all its WAL is common', () => {
-    expect(isAncestor(a, b)).toBe(common === a.lsn);
-    expect(isAncestor(b, a)).toBe(common === b.lsn);
+    expect(isWalAncestor(a, b)).toBe(common === a.lsn);
+    expect(isWalAncestor(b, a)).toBe(common === b.lsn);
   });
 });
 

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest';
 import type { ClusterState, MemberReport, ServerReport } from '../../src/cluster/index.ts';
-import { type AgentAction, decide } from '../../src/failover/index.ts';
+import { type AgentAction, decideNextActions } from '../../src/failover/index.ts';
 import {
   buildView,
   DEFAULT_HISTORY,
@@ -16,7 +16,7 @@ import {
 } from './view-builder.ts';
 
 const actions = (parts: ViewParts): readonly AgentAction[] =>
-  decide(buildView(parts), NOW_MS).map(({ action }) => action);
+  decideNextActions(buildView(parts), NOW_MS).map(({ action }) => action);
 const kinds = (parts: ViewParts): readonly string[] =>
   actions(parts).map(action => (action.kind === 'alarm' ? `alarm ${action.code}` : action.kind));
 
@@ -24,7 +24,7 @@ const kinds = (parts: ViewParts): readonly string[] =>
 function nextState(parts: ViewParts): ClusterState {
   const action = actions(parts)[0];
   if (action?.kind !== 'change-store') throw new Error(`expected change-store, got ${action?.kind}`);
-  return action.next;
+  return action.nextState;
 }
 
 const stopped = (crashed: boolean, timeline = 4): ServerReport => ({
@@ -52,22 +52,22 @@ describe('a healthy cluster', () => {
           reports: healthyReports(),
           silentMs,
           storeSyncedAtMs: NOW_MS - 20_000,
-          local: { leaseSentAtMs: NOW_MS - 20_000 },
+          local: { leaseRenewalSentAtMs: NOW_MS - 20_000 },
         }),
       ).toEqual([]);
     }
   });
 
   it('keeps a slot for each other member, and drops the slots of removed members', () => {
-    const local = { slots: ['understudy_n2', 'understudy_n9'] };
+    const local = { managedSlots: ['understudy_n2', 'understudy_n9'] };
     expect(actions({ self: 'n1', reports: healthyReports(), local })).toEqual([
       { kind: 'slots', ensure: ['understudy_n2', 'understudy_n3'], drop: ['understudy_n9'] },
     ]);
   });
 
   it('keeps a slot for the archive while one is configured', () => {
-    const asked = (to: string | null, slots: readonly string[]) =>
-      actions({ self: 'n2', reports: healthyReports(), local: { slots }, state: { archive: { id: 'a', to } } });
+    const asked = (to: string | null, managedSlots: readonly string[]) =>
+      actions({ self: 'n2', reports: healthyReports(), local: { managedSlots }, state: { archive: { id: 'a', to } } });
     const members = ['understudy_n1', 'understudy_n3'];
     expect(asked('/archive', members)).toEqual([
       { kind: 'slots', ensure: ['understudy__archive', ...members], drop: [] },
@@ -80,7 +80,7 @@ describe('a healthy cluster', () => {
 });
 
 describe('a logical failover slot left on a former primary', () => {
-  const local = { slots: ['understudy_n1', 'understudy_n3'], leftoverSlots: ['feed'] };
+  const local = { managedSlots: ['understudy_n1', 'understudy_n3'], leftoverFailoverSlots: ['feed'] };
   const drops = (failoverSlots: readonly string[], server = streaming('n2')) =>
     actions({ self: 'n2', reports: healthyReports({ n1: primary({ failoverSlots }), n2: server }), local }).flatMap(
       action => (action.kind === 'slots' ? action.drop : []),
@@ -172,7 +172,7 @@ describe('failure detection', () => {
         self: 'n1',
         reports,
         state: { history: [record] },
-        local: { seen: { proposalAtMs: 1, ruleAtMs: 1, intentAtMs: 1, leadingAtMs: NOW_MS } },
+        local: { observed: { proposalAtMs: 1, ruleAtMs: 1, intentAtMs: 1, primaryActiveAtMs: NOW_MS } },
       }),
     ).toEqual(['change-store']);
   });
@@ -200,7 +200,7 @@ describe('a full disk', () => {
   it('on all members leaves the primary running', () => {
     const reports = withFull('n1', 'n2', 'n3');
     expect(kinds({ self: 'n1', reports })).toEqual(['alarm primary-disk-full']);
-    expect(kinds({ self: 'n1', reports, local: { streamedAtMs: { n2: NOW_MS, n3: NOW_MS - 5001 } } })).toEqual([
+    expect(kinds({ self: 'n1', reports, local: { lastStreamedAtMs: { n2: NOW_MS, n3: NOW_MS - 5001 } } })).toEqual([
       'set-synchronous-names',
       'alarm primary-disk-full',
     ]);
@@ -211,7 +211,7 @@ describe('a full disk', () => {
     const reports = withFull('n1', 'n2', 'n3').map(each =>
       each.id === 'n1' ? { ...each, server: stopped(true) } : each,
     );
-    const repair = { attempts: 9, lastAtMs: 0, fault: 'environment' } as const;
+    const repair = { attempts: 9, lastAttemptAtMs: 0, failureCause: 'environment' } as const;
     expect(kinds({ self: 'n1', reports, local: { repair } })).toEqual(['start-primary', 'alarm primary-disk-full']);
   });
 
@@ -233,7 +233,7 @@ describe('an election', () => {
   });
 
   it('makes a replica promise, isolate itself, and then wait', () => {
-    const local = { seen: { proposalAtMs: NOW_MS - 10, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: 0 } };
+    const local = { observed: { proposalAtMs: NOW_MS - 10, ruleAtMs: 0, intentAtMs: 0, primaryActiveAtMs: 0 } };
     const at = (server: ServerReport, promisedTerm: number): readonly string[] =>
       kinds({
         self: 'n3',
@@ -397,10 +397,17 @@ describe('asynchronous durability', () => {
   it('fences a primary whose last renewal was sent more than a lease ago', () => {
     const reports = healthyReports({ n1: primary({ synchronousNames: '' }) });
     const own = { durability, rule };
-    expect(kinds({ self: 'n1', reports, state: own, local: { leaseSentAtMs: NOW_MS - 999 } })).toEqual([]);
-    expect(kinds({ self: 'n1', reports, state: own, local: { leaseSentAtMs: NOW_MS - 1001 } })).toEqual(['fence']);
+    expect(kinds({ self: 'n1', reports, state: own, local: { leaseRenewalSentAtMs: NOW_MS - 999 } })).toEqual([]);
+    expect(kinds({ self: 'n1', reports, state: own, local: { leaseRenewalSentAtMs: NOW_MS - 1001 } })).toEqual([
+      'fence',
+    ]);
     expect(
-      kinds({ self: 'n1', reports, state: { ...own, members: { n1: memberSpec('n1') } }, local: { leaseSentAtMs: 0 } }),
+      kinds({
+        self: 'n1',
+        reports,
+        state: { ...own, members: { n1: memberSpec('n1') } },
+        local: { leaseRenewalSentAtMs: 0 },
+      }),
     ).toEqual([]);
   });
 
@@ -462,8 +469,8 @@ describe('the winner', () => {
   });
 
   const opened = {
-    open: { term: 7, barrierLsn: 1100n, confirmed: false, atWallMs: 5 },
-    seen: { proposalAtMs: NOW_MS - 20, ruleAtMs: NOW_MS - 10, intentAtMs: 0, leadingAtMs: NOW_MS },
+    startupBarrier: { term: 7, barrierLsn: 1100n, confirmed: false, recordedAtWallMs: 5 },
+    observed: { proposalAtMs: NOW_MS - 20, ruleAtMs: NOW_MS - 10, intentAtMs: 0, primaryActiveAtMs: NOW_MS },
   };
   const primaryFlushedTo = (flushLsn: bigint): ServerReport =>
     primary({
@@ -474,9 +481,9 @@ describe('the winner', () => {
     });
 
   it('records its barrier, is established when the cohort has flushed it, and is confirmed after that', () => {
-    expect(kinds({ self, reports: withWinner(primaryFlushedTo(0n)), state: { rule }, local: { open: null } })).toEqual([
-      'begin-confirm',
-    ]);
+    expect(
+      kinds({ self, reports: withWinner(primaryFlushedTo(0n)), state: { rule }, local: { startupBarrier: null } }),
+    ).toEqual(['begin-confirm']);
     expect(kinds({ self, reports: withWinner(primaryFlushedTo(1099n)), state: { rule }, local: opened })).toEqual([]);
     expect(
       nextState({ self, reports: withWinner(primaryFlushedTo(1100n)), state: { rule }, local: opened }).rule,
@@ -572,7 +579,7 @@ describe('a replica', () => {
       kind: 'rejoin',
       primary: 'n1',
       fromLsn: 500n,
-      toLsn: 501n,
+      walEndLsn: 501n,
     });
   });
 
@@ -590,14 +597,14 @@ describe('a replica', () => {
       kinds({
         self,
         reports: own({ kind: 'absent' }),
-        local: { repair: { attempts: 2, lastAtMs: NOW_MS - 900, fault: 'unknown' } },
+        local: { repair: { attempts: 2, lastAttemptAtMs: NOW_MS - 900, failureCause: 'unknown' } },
       }),
     ).toEqual([]);
     expect(
       kinds({
         self,
         reports: own({ kind: 'absent' }),
-        local: { repair: { attempts: 5, lastAtMs: NOW_MS - 9000, fault: 'unknown' } },
+        local: { repair: { attempts: 5, lastAttemptAtMs: NOW_MS - 9000, failureCause: 'unknown' } },
       }),
     ).toEqual(['clone', 'alarm repair-failed']);
   });
@@ -616,7 +623,9 @@ describe('a replica', () => {
   });
 
   it('that fails to start is eventually cloned, unless the cause is in its environment', () => {
-    const tried = (fault: 'unknown' | 'environment') => ({ repair: { attempts: 3, lastAtMs: NOW_MS - 9000, fault } });
+    const tried = (failureCause: 'unknown' | 'environment') => ({
+      repair: { attempts: 3, lastAttemptAtMs: NOW_MS - 9000, failureCause },
+    });
     expect(kinds({ self, reports: own(stopped(true)), local: tried('unknown') })).toEqual(['clone']);
     expect(kinds({ self, reports: own(stopped(true)), local: tried('environment') })).toEqual(['start-isolated']);
   });
@@ -671,7 +680,7 @@ describe('operator requests', () => {
         self: 'n2',
         reports: startedAt(5),
         state,
-        local: { seen: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: NOW_MS, leadingAtMs: NOW_MS } },
+        local: { observed: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: NOW_MS, primaryActiveAtMs: NOW_MS } },
       }),
     ).toEqual([]);
     expect(kinds({ self: 'n2', reports: startedAt(5), state })).toEqual(['shutdown']);
@@ -707,14 +716,16 @@ describe('operator requests', () => {
 
   it('a primary restart drains, shuts down, starts in the same term, and then completes', () => {
     const state = { intent: restart('n1') };
-    const seen = { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: NOW_MS, leadingAtMs: NOW_MS };
-    expect(kinds({ self: 'n1', reports: startedAt(5), state, local: { seen } })).toEqual([]);
-    expect(kinds({ self: 'n1', reports: startedAt(5), state, local: { seen, routersDrained: true } })).toEqual([
+    const observed = { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: NOW_MS, primaryActiveAtMs: NOW_MS };
+    expect(kinds({ self: 'n1', reports: startedAt(5), state, local: { observed } })).toEqual([]);
+    expect(kinds({ self: 'n1', reports: startedAt(5), state, local: { observed, routersDrained: true } })).toEqual([
       'shutdown',
     ]);
     const down = startedAt(5).map(each => (each.id === 'n1' ? { ...each, server: stopped(false) } : each));
     expect(kinds({ self: 'n1', reports: down, state })).toEqual(['start-primary']);
-    expect(kinds({ self: 'n1', reports: startedAt(6), state, local: { open: null } })).toEqual(['begin-confirm']);
+    expect(kinds({ self: 'n1', reports: startedAt(6), state, local: { startupBarrier: null } })).toEqual([
+      'begin-confirm',
+    ]);
     expect(nextState({ self: 'n1', reports: startedAt(6), state }).intent).toBeNull();
     expect(nextState({ self: 'n1', reports: startedAt(5), state: { intent: restart('n9') } }).intent).toBeNull();
   });
@@ -727,7 +738,9 @@ describe('operator requests', () => {
         state: { intent: switchover('n2') },
         ...(local ? { local } : {}),
       });
-    expect(at({ seen: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: NOW_MS - 100, leadingAtMs: NOW_MS } })).toEqual([]);
+    expect(
+      at({ observed: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: NOW_MS - 100, primaryActiveAtMs: NOW_MS } }),
+    ).toEqual([]);
     expect(at({ routersDrained: true })).toEqual(['shutdown']);
     expect(at({})).toEqual(['shutdown']);
   });
@@ -738,7 +751,7 @@ describe('operator requests', () => {
       self: 'n2',
       reports: [report('n1', stopped(false), { promisedTerm: 8 }), vote('n2'), n3],
       state,
-      local: { seen: { proposalAtMs: NOW_MS - ms, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: 0 } },
+      local: { observed: { proposalAtMs: NOW_MS - ms, ruleAtMs: 0, intentAtMs: 0, primaryActiveAtMs: 0 } },
     });
     const late = report('n3', streaming('n3'));
     expect(kinds(after(1000, late))).toEqual([]);
@@ -806,12 +819,12 @@ describe('operator requests', () => {
 
 describe('the cohort', () => {
   it('loses an absent replica in PostgreSQL first, and in the store after a barrier', () => {
-    const local = { streamedAtMs: { n2: NOW_MS, n3: NOW_MS - 5001 } };
+    const local = { lastStreamedAtMs: { n2: NOW_MS, n3: NOW_MS - 5001 } };
     expect(actions({ self: 'n1', reports: healthyReports(), local })).toEqual([
       { kind: 'set-synchronous-names', synchronousNames: 'ANY 1 (n2_t7)' },
     ]);
     const set = (lsn: bigint) => ({
-      local: { ...local, namesInForceSince: { names: 'ANY 1 (n2_t7)', lsn } },
+      local: { ...local, appliedSynchronousNames: { names: 'ANY 1 (n2_t7)', lsn } },
       reports: healthyReports({ n1: primary({ synchronousNames: 'ANY 1 (n2_t7)' }) }),
     });
     expect(kinds({ self: 'n1', ...set(1001n) })).toEqual([]);
@@ -826,7 +839,7 @@ describe('the cohort', () => {
   });
 
   it('becomes empty or blocks writes when no replica is left, according to whenAlone', () => {
-    const local = { streamedAtMs: {} };
+    const local = { lastStreamedAtMs: {} };
     expect(
       nextState({ self: 'n1', reports: healthyReports({ n1: primary({ senders: [] }) }), local }).rule,
     ).toMatchObject({

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest';
-import { findIdleLsn, recordMemberReport } from '../../src/failover/index.ts';
+import { getLsnIfClusterIdle, updateObservedMember } from '../../src/failover/index.ts';
 import {
   buildView,
   DEFAULT_RULE,
@@ -12,7 +12,7 @@ import {
 } from './view-builder.ts';
 
 const idleLsn = (parts: Partial<ViewParts>): bigint | null =>
-  findIdleLsn(buildView({ self: 'n1', reports: healthyReports(), ...parts }), NOW_MS);
+  getLsnIfClusterIdle(buildView({ self: 'n1', reports: healthyReports(), ...parts }), NOW_MS);
 
 describe('idle detection', () => {
   it('reports idle when all members are healthy and have replayed all WAL', () => {
@@ -38,10 +38,10 @@ describe('idle detection', () => {
   });
 
   it('does not count an announced idle delay as silence', () => {
-    const member = recordMemberReport(undefined, { ...healthyReports()[0]!, restMs: 1000 }, NOW_MS, {
+    const member = updateObservedMember(undefined, { ...healthyReports()[0]!, restMs: 1000 }, NOW_MS, {
       leaseMs: 1000,
       storeReconnectedAtMs: 0,
     });
-    expect(member).toMatchObject({ lastSeenAtMs: NOW_MS + 1000, lastParticipatedAtMs: NOW_MS + 1000 });
+    expect(member).toMatchObject({ lastSeenAtMs: NOW_MS + 1000, lastTwoWayContactAtMs: NOW_MS + 1000 });
   });
 });

@@ -3,18 +3,18 @@ import type {
   ClusterState,
   MemberId,
   MemberReport,
-  ReplicaServer,
-  ReplicationRule,
+  QuorumRule,
+  ReplicaServerReport,
   ServerReport,
-  SourceReport,
+  SourceClusterReport,
 } from '../../src/cluster/index.ts';
-import { formatCascadeStreamName, formatStandbyStreamName } from '../../src/cluster/index.ts';
+import { formatCascadingApplicationName, formatStandbyLeaderApplicationName } from '../../src/cluster/index.ts';
 import {
-  checkPromotion,
+  checkClusterPromotion,
   chooseSourceServer,
   createDemotedState,
   createPromotedState,
-  decide,
+  decideNextActions,
   findForkPoint,
   hasObservedSourceSince,
   type ObservedSourceCluster,
@@ -40,7 +40,7 @@ const SOURCE = {
   tls: null,
 };
 const PLAIN_PROMOTION = { acceptDataLoss: false, split: false };
-const STANDBY_RULE: ReplicationRule = {
+const STANDBY_RULE: QuorumRule = {
   term: 7,
   primary: 'n1',
   cohort: [],
@@ -76,8 +76,9 @@ const UNREACHABLE = observation([], {
 });
 
 /** A replica that streams from the source, or from the leader of term 7. */
-const streamingAs = (as: 'leader' | MemberId, change: Partial<ReplicaServer> = {}): ReplicaServer => {
-  const applicationName = as === 'leader' ? formatStandbyStreamName('n1', 7) : formatCascadeStreamName(as, 7, 'n1');
+const streamingAs = (as: 'leader' | MemberId, change: Partial<ReplicaServerReport> = {}): ReplicaServerReport => {
+  const applicationName =
+    as === 'leader' ? formatStandbyLeaderApplicationName('n1', 7) : formatCascadingApplicationName(as, 7, 'n1');
   const receiver = { applicationName, streaming: true, lastMessageAgeMs: 100 };
   const followsAt = as === 'leader' ? { host: 'a.test', port: 5432 } : { host: 'n1.test', port: 5432 };
   return replica({ followsAs: applicationName, followsAt, receiver, ...change });
@@ -111,16 +112,16 @@ function decided({
   };
   const reports = Object.entries(all).map(([id, server]) => report(id, server, reported[id] ?? {}));
   const silentMs = Object.fromEntries(silent.map(id => [id, 2000]));
-  return decide(
-    buildView({ self, state: { ...STANDBY, ...state }, reports, silentMs, local: { source, ...local } }),
+  return decideNextActions(
+    buildView({ self, state: { ...STANDBY, ...state }, reports, silentMs, local: { sourceCluster: source, ...local } }),
     NOW_MS,
   );
 }
 const kinds = (situation: Situation): readonly string[] =>
   decided(situation).map(({ action }) => (action.kind === 'alarm' ? action.code : action.kind));
-const nextRule = (situation: Situation): ReplicationRule | null => {
+const nextRule = (situation: Situation): QuorumRule | null => {
   const action = decided(situation)[0]?.action;
-  return action?.kind === 'change-store' ? action.next.rule : null;
+  return action?.kind === 'change-store' ? action.nextState.rule : null;
 };
 
 describe('choosing a source server', () => {
@@ -201,8 +202,8 @@ describe('the standby leader', () => {
   test('is cloned again for missing WAL only if its slot shows that the WAL was removed', () => {
     const notStreaming = streamingAs('leader', { receiver: null });
     const since = {
-      streamedAtMs: { n1: NOW_MS - 40_000 },
-      seen: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: NOW_MS },
+      lastStreamedAtMs: { n1: NOW_MS - 40_000 },
+      observed: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: 0, primaryActiveAtMs: NOW_MS },
     };
     const ahead = (slotLsn: bigint | null) => observation([seen({ lsn: 5000n, slotLsn })]);
     const situation = { self: 'n1', servers: { n1: notStreaming }, local: since };
@@ -210,7 +211,7 @@ describe('the standby leader', () => {
     expect(kinds({ ...situation, source: ahead(900n) })).toEqual(['source-silent']);
     expect(kinds({ ...situation, source: observation([seen()]) })).toEqual([]);
     expect(
-      kinds({ ...situation, source: ahead(1001n), local: { ...since, streamedAtMs: { n1: NOW_MS - 1000 } } }),
+      kinds({ ...situation, source: ahead(1001n), local: { ...since, lastStreamedAtMs: { n1: NOW_MS - 1000 } } }),
     ).toEqual([]);
   });
 
@@ -242,7 +243,7 @@ describe('the standby leader', () => {
     const intent = { kind: 'switchover', id: 'x', to: 'n2', fromTerm: 7, atMs: 0 } as const;
     expect(decided({ self: 'n1', state: { intent } })[0]?.action).toMatchObject({
       kind: 'change-store',
-      next: { intent: null },
+      nextState: { intent: null },
     });
   });
 });
@@ -285,12 +286,12 @@ describe('a follower in a standby cluster', () => {
     const nothing = { servers: [], faults: [], ageMs: 10, newest: null, primarySeenMs: null, endsWithShutdown: false };
     const situation = { self: 'n2', servers: { n1: replica() }, reported: { n1: { source: nothing } } };
     const local = {
-      streamedAtMs: { n1: NOW_MS - 20_000 },
-      seen: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: NOW_MS },
+      lastStreamedAtMs: { n1: NOW_MS - 20_000 },
+      observed: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: 0, primaryActiveAtMs: NOW_MS },
     };
     expect(nextRule({ ...situation, local })?.primary).toBe('n2');
     expect(nextRule({ ...situation, local, source: UNREACHABLE })).toBeNull();
-    expect(nextRule({ ...situation, local: { ...local, streamedAtMs: { n1: NOW_MS - 1000 } } })).toBeNull();
+    expect(nextRule({ ...situation, local: { ...local, lastStreamedAtMs: { n1: NOW_MS - 1000 } } })).toBeNull();
   });
 
   test('does nothing while the cluster is paused', () =>
@@ -307,11 +308,11 @@ describe('a new standby cluster', () => {
   test("lets one member clone the source, once the source's system identifier is known", () => {
     expect(decided({ ...situation, state: NEW })[0]?.action).toMatchObject({
       kind: 'change-store',
-      next: { proposal: { by: 'n1' }, rule: null },
+      nextState: { proposal: { by: 'n1' }, rule: null },
     });
     expect(decided({ ...situation, state: claimed })[0]?.action).toMatchObject({
       kind: 'change-store',
-      next: { systemId: '42' },
+      nextState: { systemId: '42' },
     });
     expect(kinds({ ...situation, state: { ...claimed, systemId: '42' } })).toEqual(['copy-source']);
     expect(kinds({ ...situation, state: claimed, source: UNREACHABLE })).toEqual(['source-unreachable']);
@@ -339,7 +340,7 @@ describe('a new standby cluster', () => {
 
 describe('a promotion', () => {
   const newest = { timeline: 4, lsn: 1500n, ageMs: 2000 };
-  const source = (change: Partial<SourceReport> = {}): SourceReport => ({
+  const source = (change: Partial<SourceClusterReport> = {}): SourceClusterReport => ({
     servers: [],
     faults: [],
     ageMs: 100,
@@ -348,17 +349,18 @@ describe('a promotion', () => {
     endsWithShutdown: null,
     ...change,
   });
-  const reportsWith = (of: SourceReport | null, server: ServerReport = replica({ replayedCommitAtMs: 77 })) =>
+  const reportsWith = (of: SourceClusterReport | null, server: ServerReport = replica({ replayedCommitAtMs: 77 })) =>
     new Map([
       ['n1', report('n1', server, { source: of })],
       ['n2', report('n2', streamingAs('n2'))],
     ]);
   const state = buildState(STANDBY);
-  const check = (of: SourceReport | null, options = PLAIN_PROMOTION) => checkPromotion(state, reportsWith(of), options);
+  const check = (of: SourceClusterReport | null, options = PLAIN_PROMOTION) =>
+    checkClusterPromotion(state, reportsWith(of), options);
   const writable = source({ servers: [{ host: 'a.test', port: 5432, role: 'primary', timeline: 4, lsn: 1500n }] });
 
   test('is refused while the source accepts writes, even if data loss is accepted', () => {
-    expect(check(writable)).toMatchObject({ kind: 'refused', why: expect.stringContaining('a.test:5432') });
+    expect(check(writable)).toMatchObject({ kind: 'refused', reason: expect.stringContaining('a.test:5432') });
     expect(check(writable, { ...PLAIN_PROMOTION, acceptDataLoss: true }).kind).toBe('refused');
     expect(check(writable, { ...PLAIN_PROMOTION, split: true })).toMatchObject({ kind: 'ready', loss: 'split' });
   });
@@ -384,15 +386,18 @@ describe('a promotion', () => {
   test('waits for proof of a clean shutdown, and for WAL that a replica of the source still has', () => {
     expect(check(source()).kind).toBe('wait');
     const left = source({ servers: [{ host: 'b.test', port: 5432, role: 'replica', timeline: 4, lsn: 1200n }] });
-    expect(check(left)).toMatchObject({ kind: 'wait', why: expect.stringContaining('b.test:5432') });
+    expect(check(left)).toMatchObject({ kind: 'wait', reason: expect.stringContaining('b.test:5432') });
     expect(check(source({ ageMs: null })).kind).toBe('wait');
     expect(check(source({ ageMs: 11_000, endsWithShutdown: true })).kind).toBe('wait');
     expect(check(null).kind).toBe('wait');
     // The current end of WAL was checked, and no more WAL is arriving.
     expect(check(source({ endsWithShutdown: false })).kind).toBe('refused');
     expect(
-      checkPromotion(state, reportsWith(source({ endsWithShutdown: false }), streamingAs('leader')), PLAIN_PROMOTION)
-        .kind,
+      checkClusterPromotion(
+        state,
+        reportsWith(source({ endsWithShutdown: false }), streamingAs('leader')),
+        PLAIN_PROMOTION,
+      ).kind,
     ).toBe('wait');
   });
 
@@ -401,15 +406,15 @@ describe('a promotion', () => {
     expect(verdict).toMatchObject({
       kind: 'ready',
       loss: 'unknown',
-      gap: { leader: 'n1', behindBytes: 500, knownMs: 2000, lastCommitAtMs: 77 },
+      lag: { leader: 'n1', behindBytes: 500, sourcePositionAgeMs: 2000, lastCommitAtMs: 77 },
     });
     expect(check(source({ newest: null }), { ...PLAIN_PROMOTION, acceptDataLoss: true })).toMatchObject({
-      gap: { behindBytes: null },
+      lag: { behindBytes: null },
     });
   });
 
   test('is refused for a cluster that is not a standby', () =>
-    expect(checkPromotion(buildState(), reportsWith(null), PLAIN_PROMOTION).kind).toBe('refused'));
+    expect(checkClusterPromotion(buildState(), reportsWith(null), PLAIN_PROMOTION).kind).toBe('refused'));
 
   test("starts an ordinary election, on a timeline well above the source's", () => {
     const next = createPromotedState(state, reportsWith(source({ newest: { ...newest, timeline: 6 } })), 5);
@@ -425,10 +430,10 @@ describe('a promotion', () => {
       const reports = [...(withLeader ? [isolated('n1')] : []), isolated('n2'), isolated('n3')];
       const local = {
         promisedTerm: 9,
-        seen: { proposalAtMs: NOW_MS - 1000, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: 0 },
+        observed: { proposalAtMs: NOW_MS - 1000, ruleAtMs: 0, intentAtMs: 0, primaryActiveAtMs: 0 },
       };
-      return decide(buildView({ self: 'n2', state: next, reports, local }), NOW_MS).flatMap(({ action }) =>
-        action.kind === 'change-store' ? [action.next.rule] : [],
+      return decideNextActions(buildView({ self: 'n2', state: next, reports, local }), NOW_MS).flatMap(({ action }) =>
+        action.kind === 'change-store' ? [action.nextState.rule] : [],
       );
     };
     expect(end(false)).toEqual([]);

@@ -2,8 +2,8 @@ import { describe, expect, test } from 'vitest';
 import { hasElectionQuorum } from '../../src/cluster/index.ts';
 import {
   createRecoveredState,
-  decide,
-  findStateContradiction,
+  decideNextActions,
+  findConflictWithPersistedState,
   mergeIntoRecoveredState,
 } from '../../src/failover/index.ts';
 import { parseClusterState } from '../../src/schemas/index.ts';
@@ -34,24 +34,29 @@ describe('recovery of a lost store', () => {
           promisedTerm: 1008,
         }),
       );
-      const [first] = decide(
+      const [first] = decideNextActions(
         buildView({ self: 'n1', state: parseClusterState(recovered), reports, local: { promisedTerm: 1008 } }),
         NOW_MS,
       );
-      return first?.action.kind === 'change-store' ? first.action.next.rule!.primary : null;
+      return first?.action.kind === 'change-store' ? first.action.nextState.rule!.primary : null;
     };
     expect([elected('n1'), elected('n1', 'n2'), elected('n1', 'n2', 'n3')]).toEqual([null, null, 'n3']);
   });
 
   test('merges in the newer members, terms, timelines and secrets that a member has stored', () => {
-    const { rule, proposal, secretsGeneration } = mergeIntoRecoveredState(recovered, { copy: newer, promisedTerm: 52 });
+    const { rule, proposal, secretsGeneration } = mergeIntoRecoveredState(recovered, {
+      savedState: newer,
+      promisedTerm: 52,
+    });
     expect(hasElectionQuorum(rule!, new Set(['n1', 'n2', 'n3']))).toBe(false);
     expect([proposal!.term, rule!.timeline, secretsGeneration]).toEqual([1008, 49, 2]);
   });
 
   test('ignores a member that has nothing newer, or belongs to another cluster', () => {
-    expect(mergeIntoRecoveredState(recovered, { copy: old, promisedTerm: 7 })).toBe(recovered);
-    expect(mergeIntoRecoveredState(recovered, { copy: { ...newer, systemId: '1' }, promisedTerm: 52 })).toBe(recovered);
+    expect(mergeIntoRecoveredState(recovered, { savedState: old, promisedTerm: 7 })).toBe(recovered);
+    expect(mergeIntoRecoveredState(recovered, { savedState: { ...newer, systemId: '1' }, promisedTerm: 52 })).toBe(
+      recovered,
+    );
   });
 
   const standby = { source: { hosts: [{ host: 'a.test', port: 5432 }], user: null, tls: null }, sinceMs: 0 };
@@ -64,8 +69,8 @@ describe('recovery of a lost store', () => {
     ['was begun anew with the same data', { ...old, id: 'another' }, old, expect.stringContaining('another cluster')],
     ['has forgotten a demotion', recovered, { ...newer, standby }, expect.stringContaining('demotion')],
     ['has forgotten a promotion', recoveredStandby, newer, expect.stringContaining('promotion')],
-  ])('checks for a contradiction in a state that %s', (_, state, copy, why) => {
-    const persisted = { copy, promisedTerm: copy.rule!.term };
-    expect(findStateContradiction(mergeIntoRecoveredState(state, persisted), persisted)).toEqual(why);
+  ])('checks for a contradiction in a state that %s', (_, state, savedState, why) => {
+    const persisted = { savedState, promisedTerm: savedState.rule!.term };
+    expect(findConflictWithPersistedState(mergeIntoRecoveredState(state, persisted), persisted)).toEqual(why);
   });
 });

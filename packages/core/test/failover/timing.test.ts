@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest';
 import type { ServerReport } from '../../src/cluster/index.ts';
-import { decide } from '../../src/failover/index.ts';
+import { decideNextActions } from '../../src/failover/index.ts';
 import {
   buildState,
   buildView,
@@ -23,14 +23,14 @@ const CRASHED: ServerReport = {
 const ELECTION = buildState({ proposal: { term: 8, by: 'n1', trigger: 'primary-exited', atMs: 0, noticedMs: 0 } });
 
 function kinds(parts: ViewParts, nowMs = NOW_MS): readonly string[] {
-  return decide(buildView(parts), nowMs).map(({ action }) => action.kind);
+  return decideNextActions(buildView(parts), nowMs).map(({ action }) => action.kind);
 }
 
 /** Local state of an agent that first saw the proposal and the rule `agoMs` ago. */
 function seen(agoMs: number): ViewParts['local'] {
   return {
     promisedTerm: 8,
-    seen: { proposalAtMs: NOW_MS - agoMs, ruleAtMs: NOW_MS - agoMs, intentAtMs: 0, leadingAtMs: 0 },
+    observed: { proposalAtMs: NOW_MS - agoMs, ruleAtMs: NOW_MS - agoMs, intentAtMs: 0, primaryActiveAtMs: 0 },
   };
 }
 
@@ -99,7 +99,7 @@ describe('a term that cannot be established', () => {
       self: 'n2',
       reports: [report('n1', n1, { promisedTerm: 8 }), leads, report('n3', replica(), { promisedTerm: 8 })],
       state: buildState({ rule: rule(terms) }),
-      local: { ...seen(ms), open: { term: 8, barrierLsn: 1100n, confirmed: false, atWallMs: 0 } },
+      local: { ...seen(ms), startupBarrier: { term: 8, barrierLsn: 1100n, confirmed: false, recordedAtWallMs: 0 } },
     });
 
   it('is replaced soon if a replica outside its cohort could acknowledge', () => {
@@ -122,11 +122,11 @@ describe('a term that cannot be established', () => {
     const electing = (n2: ServerReport, ms: number): string | undefined => {
       const reports = [...behind, report('n2', n2, { promisedTerm: 9 })];
       const state = buildState({ proposal, rule: rule(1) });
-      const [decision] = decide(
+      const [decision] = decideNextActions(
         buildView({ self: 'n1', reports, state, local: { ...seen(ms), promisedTerm: 9 } }),
         NOW_MS,
       );
-      return decision?.action.kind === 'change-store' ? decision.action.next.rule?.primary : undefined;
+      return decision?.action.kind === 'change-store' ? decision.action.nextState.rule?.primary : undefined;
     };
     const answered = replica({
       timeline: 5,
@@ -176,16 +176,24 @@ describe('cloning a replica again', () => {
   const cloning = report('n3', replica(), { operation: { kind: 'cloning', bytesDone: 1, bytesTotal: null } });
 
   it('ignores the time before the replica requested WAL', () => {
-    const asked = (sinceMs: number): readonly string[] =>
+    const asked = (followingSinceMs: number): readonly string[] =>
       kindsFor(
-        { streamedAtMs: { n2: NOW_MS - 60_000 }, cascade: { upstreamAtMs: NOW_MS, sinceMs } },
+        { lastStreamedAtMs: { n2: NOW_MS - 60_000 }, cascade: { upstreamStreamedAtMs: NOW_MS, followingSinceMs } },
         undefined,
         replica({ followsAs: 'n2_t7' }),
       );
     expect([asked(NOW_MS - 100), asked(NOW_MS - 60_000)]).toEqual([[], ['clone']]);
-    const cascade = { upstreamAtMs: NOW_MS, sinceMs: NOW_MS - 60_000 };
-    const seen = { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: NOW_MS, leadingSinceMs: NOW_MS - 100 };
-    expect(kindsFor({ streamedAtMs: {}, cascade, seen }, undefined, replica({ followsAs: 'n2_t7' }))).toEqual([]);
+    const cascade = { upstreamStreamedAtMs: NOW_MS, followingSinceMs: NOW_MS - 60_000 };
+    const observed = {
+      proposalAtMs: 0,
+      ruleAtMs: 0,
+      intentAtMs: 0,
+      primaryActiveAtMs: NOW_MS,
+      primaryActiveSinceMs: NOW_MS - 100,
+    };
+    expect(kindsFor({ lastStreamedAtMs: {}, cascade, observed }, undefined, replica({ followsAs: 'n2_t7' }))).toEqual(
+      [],
+    );
   });
 
   it('replaces corrupt data, unless another member is being cloned', () => {

@@ -6,18 +6,18 @@ import type {
   MemberId,
   MemberReport,
   MemberSpec,
-  PrimaryServer,
-  ReplicaServer,
-  ReplicationRule,
+  PrimaryServerReport,
+  QuorumRule,
+  ReplicaServerReport,
   ServerReport,
 } from '../../src/cluster/index.ts';
-import { DEFAULT_FAILOVER_CONFIG, formatStreamName } from '../../src/cluster/index.ts';
+import { DEFAULT_FAILOVER_CONFIG, formatReplicaApplicationName } from '../../src/cluster/index.ts';
 import type { AgentView, LocalAgentState } from '../../src/failover/index.ts';
-import { formatSynchronousNames } from '../../src/failover/index.ts';
+import { formatSynchronousStandbyNames } from '../../src/failover/index.ts';
 
 export const NOW_MS = 100_000;
 
-export const DEFAULT_RULE: ReplicationRule = {
+export const DEFAULT_RULE: QuorumRule = {
   term: 7,
   primary: 'n1',
   cohort: ['n2', 'n3'],
@@ -62,7 +62,7 @@ export function buildState(change: Partial<ClusterState> = {}): ClusterState {
   };
 }
 
-export function primary(change: Partial<PrimaryServer> = {}): PrimaryServer {
+export function primary(change: Partial<PrimaryServerReport> = {}): PrimaryServerReport {
   return {
     kind: 'primary',
     timeline: 4,
@@ -70,7 +70,7 @@ export function primary(change: Partial<PrimaryServer> = {}): PrimaryServer {
     insertLsn: 1000n,
     flushLsn: 1000n,
     senders: ['n2', 'n3'].map(id => ({
-      applicationName: formatStreamName(id, 7),
+      applicationName: formatReplicaApplicationName(id, 7),
       state: 'streaming',
       sentLsn: 1000n,
       writeLsn: 1000n,
@@ -78,13 +78,13 @@ export function primary(change: Partial<PrimaryServer> = {}): PrimaryServer {
       replayLsn: 1000n,
       syncPriority: 1,
     })),
-    synchronousNames: formatSynchronousNames(DEFAULT_RULE, 7),
+    synchronousNames: formatSynchronousStandbyNames(DEFAULT_RULE, 7),
     synchronousNamesInForce: true,
     ...change,
   };
 }
 
-export function replica(change: Partial<ReplicaServer> = {}): ReplicaServer {
+export function replica(change: Partial<ReplicaServerReport> = {}): ReplicaServerReport {
   return {
     kind: 'replica',
     timeline: 4,
@@ -99,8 +99,8 @@ export function replica(change: Partial<ReplicaServer> = {}): ReplicaServer {
   };
 }
 
-export function streaming(id: MemberId, change: Partial<ReplicaServer> = {}): ReplicaServer {
-  const applicationName = formatStreamName(id, 7);
+export function streaming(id: MemberId, change: Partial<ReplicaServerReport> = {}): ReplicaServerReport {
+  const applicationName = formatReplicaApplicationName(id, 7);
   return replica({
     followsAs: applicationName,
     receiver: { applicationName, streaming: true, lastMessageAgeMs: 100 },
@@ -127,18 +127,18 @@ export function report(id: MemberId, server: ServerReport, change: Partial<Membe
 const LOCAL: LocalAgentState = {
   promisedTerm: 7,
   busy: false,
-  repair: { attempts: 0, lastAtMs: 0, fault: 'unknown' },
+  repair: { attempts: 0, lastAttemptAtMs: 0, failureCause: 'unknown' },
   startedAtMs: 0,
-  leaseSentAtMs: NOW_MS,
-  open: { term: 7, barrierLsn: 900n, confirmed: true, atWallMs: 0 },
-  namesInForceSince: null,
-  seen: { proposalAtMs: 50_000, ruleAtMs: 50_000, intentAtMs: 50_000, leadingAtMs: NOW_MS },
-  streamedAtMs: { n2: NOW_MS, n3: NOW_MS },
-  cascade: { upstreamAtMs: NOW_MS, sinceMs: 50_000 },
+  leaseRenewalSentAtMs: NOW_MS,
+  startupBarrier: { term: 7, barrierLsn: 900n, confirmed: true, recordedAtWallMs: 0 },
+  appliedSynchronousNames: null,
+  observed: { proposalAtMs: 50_000, ruleAtMs: 50_000, intentAtMs: 50_000, primaryActiveAtMs: NOW_MS },
+  lastStreamedAtMs: { n2: NOW_MS, n3: NOW_MS },
+  cascade: { upstreamStreamedAtMs: NOW_MS, followingSinceMs: 50_000 },
   primaryFlush: null,
   routersDrained: false,
-  slots: null,
-  leftoverSlots: [],
+  managedSlots: null,
+  leftoverFailoverSlots: [],
   isReleased: false,
 };
 

@@ -1,32 +1,32 @@
 import { describe, expect, it } from 'vitest';
 import {
-  applyTokenFloor,
+  applyConsistencyToken,
   chooseServer,
-  describeRoute,
+  describeRouteReason,
   EVENTUAL_CONSISTENCY,
-  newRouterCausality,
-  newSessionCausality,
+  newPrimaryReadCandidate,
+  newRouterConsistencyState,
+  newSessionConsistencyState,
+  PRIMARY_ROUTE_SETTING_DESCRIPTION,
   type PrimaryState,
   parseRouteReason,
-  primaryAsCandidate,
-  ROUTE_PRIMARY_DESCRIPTION,
   type RouteDecision,
   type RouteRequest,
   type RouterView,
   reconcileReplicaStates,
   SESSION_CONSISTENCY,
-  type SessionCausality,
+  type SessionConsistencyState,
   STRONG_CONSISTENCY,
 } from '../../src/routing/index.ts';
 import { buildTestView, replicaAt, report, routerAt, seededRandom, server, topology } from './fixtures.ts';
 
 const NOW = 10_000;
-const READ: RouteRequest = { demand: 'replica', preference: 'auto', level: STRONG_CONSISTENCY, waitedMs: 0 };
+const READ: RouteRequest = { destination: 'replica', preference: 'auto', level: STRONG_CONSISTENCY, waitedMs: 0 };
 
 function route(
   view: RouterView,
   request: Partial<RouteRequest> = {},
-  session: SessionCausality = newSessionCausality(),
+  session: SessionConsistencyState = newSessionConsistencyState(),
   nowMs = NOW,
 ): RouteDecision {
   return chooseServer(view, { ...READ, ...request }, session, nowMs, seededRandom(1));
@@ -45,13 +45,13 @@ describe('a statement that needs the primary', () => {
     ['is held during a switchover', draining, { kind: 'hold', reason: 'primary-draining' }],
   ])('%s', (_, primary, expected) => {
     const view = buildTestView([replicaAt('n2', 50n, NOW)], primary ? { primary } : {});
-    expect(route(view, { demand: 'primary' })).toMatchObject(expected);
+    expect(route(view, { destination: 'primary' })).toMatchObject(expected);
   });
 
   it('ignores a preference for a replica', () => {
-    expect(route(buildTestView([replicaAt('n2', 50n, NOW)]), { demand: 'primary', preference: 'replica' }).kind).toBe(
-      'primary',
-    );
+    expect(
+      route(buildTestView([replicaAt('n2', 50n, NOW)]), { destination: 'primary', preference: 'replica' }).kind,
+    ).toBe('primary');
   });
 });
 
@@ -89,7 +89,7 @@ describe('a read', () => {
   });
 
   it('waits for a probe while the floor is unknown, then falls back to the primary', () => {
-    const view = buildTestView([replicaAt('n2', 50n, NOW)], { causality: newRouterCausality() });
+    const view = buildTestView([replicaAt('n2', 50n, NOW)], { causality: newRouterConsistencyState() });
     expect(route(view, { waitedMs: 5 })).toEqual({
       kind: 'wait-probe',
       probeId: 1,
@@ -100,7 +100,7 @@ describe('a read', () => {
   });
 
   it('is held while the floor is unknown and there is no primary to probe', () => {
-    const causality = newRouterCausality();
+    const causality = newRouterConsistencyState();
     expect(route(buildTestView([replicaAt('n2', 50n, NOW)], { causality, primary: absent }))).toEqual({
       kind: 'hold',
       reason: 'primary-absent',
@@ -134,9 +134,9 @@ describe('a read', () => {
 
   it('requires only the floor of its token at the session level', () => {
     const view = buildTestView([replicaAt('n2', 50n, NOW)], { causality: at(60n) });
-    const session = newSessionCausality();
+    const session = newSessionConsistencyState();
     expect(route(view, { level: SESSION_CONSISTENCY }, session).kind).toBe('replica');
-    applyTokenFloor(session, { timeline: 1, lsn: 55n }, view.topology);
+    applyConsistencyToken(session, { timeline: 1, lsn: 55n }, view.topology);
     expect(route(view, { level: SESSION_CONSISTENCY }, session)).toMatchObject({
       kind: 'wait-replay',
       floor: { lsn: 55n },
@@ -158,7 +158,7 @@ describe('a read', () => {
   it('falls back to the primary when no replica may serve', () => {
     expect(route(buildTestView([]))).toMatchObject({ kind: 'primary', reason: 'no-replica' });
     // The primary has every commit, so no probe is needed first.
-    expect(route(buildTestView([], { causality: newRouterCausality() }))).toMatchObject({
+    expect(route(buildTestView([], { causality: newRouterConsistencyState() }))).toMatchObject({
       kind: 'primary',
       reason: 'no-replica',
     });
@@ -175,7 +175,7 @@ describe('a read', () => {
       (replica: ReturnType<typeof replicaAt>) => report(replica, 50n, NOW, undefined, { paused: true }),
       (replica: ReturnType<typeof replicaAt>) => (replica.observedAtMs = NOW - 5_001),
       (replica: ReturnType<typeof replicaAt>) => (replica.ejectedUntilMs = NOW + 1),
-      (replica: ReturnType<typeof replicaAt>) => (replica.lagging = true),
+      (replica: ReturnType<typeof replicaAt>) => (replica.exceedsLagLimit = true),
       (replica: ReturnType<typeof replicaAt>) => (replica.server = server('n2', { weight: 0 })),
     ];
     for (const disqualify of disqualifiers) {
@@ -198,14 +198,17 @@ describe('a read', () => {
 
   it('can be load-balanced to the primary, taking its load into account', () => {
     const replica = replicaAt('n2', 50n, NOW);
-    const candidate = primaryAsCandidate(server('n1'), topology([]), NOW);
+    const candidate = newPrimaryReadCandidate(server('n1'), topology([]), NOW);
     const view = buildTestView([replica], {
       causality: at(50n),
       policy: { readsOnPrimary: 'share' },
       primaryCandidate: candidate,
     });
     const random = seededRandom(3);
-    const kinds = Array.from({ length: 200 }, () => chooseServer(view, READ, newSessionCausality(), NOW, random).kind);
+    const kinds = Array.from(
+      { length: 200 },
+      () => chooseServer(view, READ, newSessionConsistencyState(), NOW, random).kind,
+    );
     expect(kinds.filter(kind => kind === 'primary').length).toBeGreaterThan(60);
     expect(kinds.filter(kind => kind === 'replica').length).toBeGreaterThan(60);
     candidate.inFlight = 50;
@@ -215,9 +218,9 @@ describe('a read', () => {
   });
 
   it('has a description for every reason', () => {
-    expect(describeRoute('replicas-stale')).toMatch(/replayed/);
-    expect(parseRouteReason(describeRoute('replicas-stale'))).toBe('replicas-stale');
-    expect(parseRouteReason(ROUTE_PRIMARY_DESCRIPTION)).toBe('asked-for-primary');
+    expect(describeRouteReason('replicas-stale')).toMatch(/replayed/);
+    expect(parseRouteReason(describeRouteReason('replicas-stale'))).toBe('replicas-stale');
+    expect(parseRouteReason(PRIMARY_ROUTE_SETTING_DESCRIPTION)).toBe('asked-for-primary');
     expect(parseRouteReason('in a transaction')).toBe('write');
   });
 });
@@ -281,7 +284,7 @@ describe('in a standby cluster', () => {
   const standby = (...replicas: Parameters<typeof buildTestView>[0]) => buildTestView(replicas, { primary: elsewhere });
 
   it('a statement that needs the primary fails at once instead of waiting', () => {
-    expect(route(standby(), { demand: 'primary' })).toEqual({ kind: 'error', reason: 'standby-cluster' });
+    expect(route(standby(), { destination: 'primary' })).toEqual({ kind: 'error', reason: 'standby-cluster' });
     expect(route(standby(replicaAt('n2', 50n, NOW)), { preference: 'primary', level: EVENTUAL_CONSISTENCY })).toEqual({
       kind: 'error',
       reason: 'standby-cluster',

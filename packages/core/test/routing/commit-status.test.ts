@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { XidBoundaries } from '../../src/routing/index.ts';
+import { XidBoundaryHistory } from '../../src/routing/index.ts';
 import { topologyWithTimelines } from './timeline-fixtures.ts';
 
 /**
@@ -42,7 +42,7 @@ function findWrongStatuses(steps: readonly Step[], fault: Fault): readonly strin
   let transaction = 0;
   let open: WalRecord[] = [];
   const pending: LostCommit[] = [];
-  const boundaries = new XidBoundaries();
+  const boundaries = new XidBoundaryHistory();
   const nextXid = (): number => Math.max(0, ...wal.map(({ xid }) => xid)) + 1;
   const write = (): WalRecord => {
     const record: WalRecord = { xid: nextXid(), transaction: ++transaction, kind: 'write' };
@@ -79,9 +79,9 @@ function findWrongStatuses(steps: readonly Step[], fault: Fault): readonly strin
       const isCommitted = wal.some(record => record.kind === 'commit' && record.transaction === lost.transaction);
       const from = fault === 'boundary of the last failover only' ? (ended.at(-1) as number) : lost.timeline;
       const verdict =
-        fault === 'no boundary' ? 'ask' : boundaries.classifyAfterFailover(String(lost.xid), from, topology);
+        fault === 'no boundary' ? 'query-status' : boundaries.classifyAfterFailover(String(lost.xid), from, topology);
       const reportedCommitted =
-        verdict === 'ask' && wal.some(record => record.kind === 'commit' && record.xid === lost.xid);
+        verdict === 'query-status' && wal.some(record => record.kind === 'commit' && record.xid === lost.xid);
       return verdict === 'unknown' || reportedCommitted !== isCommitted
         ? [`${lost.xid} of timeline ${lost.timeline}: told ${reportedCommitted}, is ${isCommitted}`]
         : [];

@@ -4,16 +4,16 @@ import {
   buildRouterView,
   DEFAULT_READ_POLICY,
   newReplicaState,
-  newRouterCausality,
-  observeReplay,
+  newRouterConsistencyState,
   type PrimaryState,
   type ReadPolicy,
   type ReplicaState,
   type RoutableServer,
-  type RouterCausality,
+  type RouterConsistencyState,
   type RouterView,
   recordPrimaryPosition,
   recordProbeSent,
+  recordReplayObservation,
   type Topology,
 } from '../../src/routing/index.ts';
 
@@ -56,19 +56,19 @@ export function report(
     primaryLsn: part.primaryLsn ?? lsn,
     lagMs: part.lagMs ?? 0,
     replayPaused: part.paused ?? false,
-    probe: recordProbeSent(replica.probes),
+    probeId: recordProbeSent(replica.probes),
   };
-  observeReplay(replica, observation, nowMs, policy.balance);
+  recordReplayObservation(replica, observation, nowMs, policy.balance);
 }
 
 /** Simulates a probe of the primary that is answered immediately. */
-export function probePrimary(router: RouterCausality, lsn: bigint, of: Topology, timeline = 1): void {
+export function probePrimary(router: RouterConsistencyState, lsn: bigint, of: Topology, timeline = 1): void {
   recordPrimaryPosition(router, recordProbeSent(router.probes), { timeline, lsn }, of);
 }
 
 /** Creates the state of a router that has probed its primary once. */
-export function routerAt(lsn: bigint, of: Topology): RouterCausality {
-  const router = newRouterCausality();
+export function routerAt(lsn: bigint, of: Topology): RouterConsistencyState {
+  const router = newRouterConsistencyState();
   probePrimary(router, lsn, of);
   return router;
 }
@@ -77,7 +77,7 @@ export interface TestViewOptions {
   readonly policy?: Partial<ReadPolicy>;
   readonly primary?: PrimaryState;
   readonly isStale?: true;
-  readonly causality?: RouterCausality;
+  readonly causality?: RouterConsistencyState;
   readonly primaryCandidate?: ReplicaState;
 }
 
@@ -90,7 +90,7 @@ export function buildTestView(replicas: readonly ReplicaState[], parts: TestView
     topology: of,
     replicas,
     primary: parts.primaryCandidate ?? null,
-    causality: parts.causality ?? routerAt(0n, of),
+    consistencyState: parts.causality ?? routerAt(0n, of),
     policy: { ...DEFAULT_READ_POLICY, ...parts.policy },
   });
 }

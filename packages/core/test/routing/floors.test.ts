@@ -1,13 +1,13 @@
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import {
-  type Floor,
-  formatToken,
-  mapFloorToCurrentTimeline,
-  mergeFloors,
-  NO_FLOOR,
-  parseToken,
-  satisfiesFloor,
+  formatConsistencyToken,
+  hasReachedLsnFloor,
+  type LsnFloor,
+  mapLsnFloorToCurrentTimeline,
+  mergeLsnFloors,
+  NO_LSN_FLOOR,
+  parseConsistencyToken,
 } from '../../src/routing/index.ts';
 import { server, topology } from './fixtures.ts';
 
@@ -35,9 +35,9 @@ describe('a floor across failovers', () => {
     ['without a timeline is on the present one', { timeline: 0, lsn: 2100n }, { timeline: 3, lsn: 2100n }],
     ['of a timeline nobody knows asks for the newest fork', { timeline: -1, lsn: 5n }, { timeline: 3, lsn: 2000n }],
     ['of a newer timeline than is known stays', { timeline: 4, lsn: 5n }, { timeline: 4, lsn: 5n }],
-    ['that is none stays none', NO_FLOOR, NO_FLOOR],
+    ['that is none stays none', NO_LSN_FLOOR, NO_LSN_FLOOR],
   ])('%s', (_, floor, expected) => {
-    expect(mapFloorToCurrentTimeline(floor, THIRD_TIMELINE)).toEqual(expected);
+    expect(mapLsnFloorToCurrentTimeline(floor, THIRD_TIMELINE)).toEqual(expected);
   });
 
   it.each([
@@ -54,7 +54,7 @@ describe('a floor across failovers', () => {
     ['went past the fork on the old timeline: astray', { timeline: 2, lsn: 2001n }, { timeline: 3, lsn: 1900n }, false],
     ['follows a timeline of which nothing is known', { timeline: 9, lsn: 9999n }, { timeline: 3, lsn: 1n }, false],
     ['has not promoted with the floor', { timeline: 3, lsn: 9999n }, { timeline: 4, lsn: 1n }, false],
-    ['needs nothing', { timeline: 0, lsn: 0n }, NO_FLOOR, true],
+    ['needs nothing', { timeline: 0, lsn: 0n }, NO_LSN_FLOOR, true],
     [
       'and its old primary agree on the same old timeline',
       { timeline: 2, lsn: 1900n },
@@ -62,12 +62,12 @@ describe('a floor across failovers', () => {
       true,
     ],
   ])('a server that %s', (_, position, floor, expected) => {
-    expect(satisfiesFloor(position, floor, THIRD_TIMELINE)).toBe(expected);
+    expect(hasReachedLsnFloor(position, floor, THIRD_TIMELINE)).toBe(expected);
   });
 
   it('is still mapped when there is no primary', () => {
     const orphaned = { ...THIRD_TIMELINE, primary: { kind: 'absent', reason: 'election' } as const };
-    expect(mapFloorToCurrentTimeline({ timeline: 2, lsn: 2500n }, orphaned)).toEqual({ timeline: 3, lsn: 2000n });
+    expect(mapLsnFloorToCurrentTimeline({ timeline: 2, lsn: 2500n }, orphaned)).toEqual({ timeline: 3, lsn: 2000n });
   });
 
   const floors = fc.record({ timeline: fc.integer({ min: 1, max: 3 }), lsn: fc.bigInt({ min: 0n, max: 3000n }) });
@@ -75,11 +75,11 @@ describe('a floor across failovers', () => {
   it('merges to a floor that is satisfied exactly when both floors are', () => {
     fc.assert(
       fc.property(floors, floors, floors, (a, b, position) => {
-        const merged = mergeFloors(a, b, THIRD_TIMELINE);
+        const merged = mergeLsnFloors(a, b, THIRD_TIMELINE);
         const both =
-          satisfiesFloor(position, mapFloorToCurrentTimeline(a, THIRD_TIMELINE), THIRD_TIMELINE) &&
-          satisfiesFloor(position, mapFloorToCurrentTimeline(b, THIRD_TIMELINE), THIRD_TIMELINE);
-        expect(satisfiesFloor(position, merged, THIRD_TIMELINE)).toBe(both);
+          hasReachedLsnFloor(position, mapLsnFloorToCurrentTimeline(a, THIRD_TIMELINE), THIRD_TIMELINE) &&
+          hasReachedLsnFloor(position, mapLsnFloorToCurrentTimeline(b, THIRD_TIMELINE), THIRD_TIMELINE);
+        expect(hasReachedLsnFloor(position, merged, THIRD_TIMELINE)).toBe(both);
       }),
       { seed: SEED, numRuns: 5000 },
     );
@@ -88,9 +88,9 @@ describe('a floor across failovers', () => {
   it('is satisfied by any server that satisfies a higher floor', () => {
     fc.assert(
       fc.property(floors, floors, fc.bigInt({ min: 0n, max: 500n }), (floor, position, more) => {
-        const higher: Floor = { timeline: floor.timeline, lsn: floor.lsn + more };
-        if (floor.lsn > 0n && satisfiesFloor(position, higher, THIRD_TIMELINE))
-          expect(satisfiesFloor(position, floor, THIRD_TIMELINE)).toBe(true);
+        const higher: LsnFloor = { timeline: floor.timeline, lsn: floor.lsn + more };
+        if (floor.lsn > 0n && hasReachedLsnFloor(position, higher, THIRD_TIMELINE))
+          expect(hasReachedLsnFloor(position, floor, THIRD_TIMELINE)).toBe(true);
       }),
       { seed: SEED, numRuns: 5000 },
     );
@@ -99,9 +99,15 @@ describe('a floor across failovers', () => {
 
 describe('tokens', () => {
   it('survive a round trip through formatting and parsing', () => {
-    const token = formatToken({ systemIdentifier: '7512345678901234567', floor: { timeline: 3, lsn: 0x1_0000_00ffn } });
+    const token = formatConsistencyToken({
+      systemIdentifier: '7512345678901234567',
+      floor: { timeline: 3, lsn: 0x1_0000_00ffn },
+    });
     expect(token).toBe('u1:7512345678901234567:3:1/FF');
-    expect(parseToken(token, '7512345678901234567')).toEqual({ ok: true, floor: { timeline: 3, lsn: 0x1_0000_00ffn } });
+    expect(parseConsistencyToken(token, '7512345678901234567')).toEqual({
+      ok: true,
+      floor: { timeline: 3, lsn: 0x1_0000_00ffn },
+    });
   });
 
   it.each([
@@ -117,10 +123,10 @@ describe('tokens', () => {
     'u1:7:3:123456789/1',
     `u1:7:3:1/1${' '.repeat(200)}`,
   ])('are refused when malformed: %j', text => {
-    expect(parseToken(text, '7')).toMatchObject({ ok: false, problem: 'malformed' });
+    expect(parseConsistencyToken(text, '7')).toMatchObject({ ok: false, problem: 'malformed' });
   });
 
   it('are refused by another cluster', () => {
-    expect(parseToken('u1:7:3:1/1', '8')).toMatchObject({ ok: false, problem: 'other-cluster' });
+    expect(parseConsistencyToken('u1:7:3:1/1', '8')).toMatchObject({ ok: false, problem: 'other-cluster' });
   });
 });

@@ -3,7 +3,7 @@ import { LagTracker } from '../../src/routing/index.ts';
 
 const trackerWith = (...samples: readonly (readonly [lsn: bigint, atMs: number])[]): LagTracker => {
   const tracker = new LagTracker();
-  for (const [lsn, atMs] of samples) tracker.sample(lsn, atMs);
+  for (const [lsn, atMs] of samples) tracker.recordPrimaryLsn(lsn, atMs);
   return tracker;
 };
 
@@ -38,20 +38,20 @@ test('a lower position discards the earlier samples', () => {
 
 test('keeps a bounded number of samples, thinning out older ones', () => {
   const tracker = new LagTracker();
-  for (let i = 0; i < 100_000; i++) tracker.sample(BigInt(i), i);
+  for (let i = 0; i < 100_000; i++) tracker.recordPrimaryLsn(BigInt(i), i);
   expect(tracker.lagMs(99_998n, 100_000)).toBe(1);
   // The oldest sample is kept, so the estimates for old positions still err on the safe side.
   for (const at of [0, 1000, 50_000, 99_000]) {
     expect(tracker.lagMs(BigInt(at), 100_000)).toBeLessThanOrEqual(100_000 - at);
-    expect(tracker.ageMs(BigInt(at), 100_000)).toBeGreaterThanOrEqual(100_000 - at);
+    expect(tracker.maxStalenessMs(BigInt(at), 100_000)).toBeGreaterThanOrEqual(100_000 - at);
   }
-  expect(tracker.ageMs(99_000n, 100_000)).toBeLessThan(1500);
+  expect(tracker.maxStalenessMs(99_000n, 100_000)).toBeLessThan(1500);
 });
 
 test('the age counts from when the primary was last seen at the position of the replica', () => {
   const tracker = trackerWith([100n, 1000], [100n, 1500], [200n, 2000]);
-  expect(tracker.ageMs(200n, 2100)).toBe(100);
-  expect(tracker.ageMs(150n, 2100)).toBe(600);
-  expect(tracker.ageMs(99n, 2100)).toBe(Number.POSITIVE_INFINITY);
-  expect([tracker.newest, tracker.sampledAtMs]).toEqual([200n, 2000]);
+  expect(tracker.maxStalenessMs(200n, 2100)).toBe(100);
+  expect(tracker.maxStalenessMs(150n, 2100)).toBe(600);
+  expect(tracker.maxStalenessMs(99n, 2100)).toBe(Number.POSITIVE_INFINITY);
+  expect([tracker.latestPrimaryLsn, tracker.sampledAtMs]).toEqual([200n, 2000]);
 });

@@ -3,10 +3,10 @@ import {
   chooseServer,
   DEFAULT_READ_POLICY,
   EVENTUAL_CONSISTENCY,
-  ejectOutliers,
+  ejectLatencyOutliers,
   expectedLatencyMs,
   newReplicaState,
-  newSessionCausality,
+  newSessionConsistencyState,
   type ReadPolicy,
   type ReplicaState,
   type RoutableServer,
@@ -73,8 +73,8 @@ function simulate(machines: readonly SimulatedReplica[], load: Load): Simulation
     for (const one of machines) report(one.state, 1n, now);
     const choice = chooseServer(
       view,
-      { demand: 'replica', preference: 'auto', level: EVENTUAL_CONSISTENCY, waitedMs: 0 },
-      newSessionCausality(),
+      { destination: 'replica', preference: 'auto', level: EVENTUAL_CONSISTENCY, waitedMs: 0 },
+      newSessionConsistencyState(),
       now,
       random,
     );
@@ -252,11 +252,11 @@ describe('ejection', () => {
     const replicas = ['n2', 'n3', 'n4', 'n5'].map(id => newReplicaState(server(id), 0, 'warm'));
     const latencies = [2, 3, 500, 900];
     for (const [i, replica] of replicas.entries()) recordRequestFinish(replica, latencies[i] as number, 0);
-    ejectOutliers(replicas, 0, BALANCE);
+    ejectLatencyOutliers(replicas, 0, BALANCE);
     expect(replicas.map(replica => replica.ejectedUntilMs > 0)).toEqual([false, false, true, true]);
     const allSlow = ['n2', 'n3'].map(id => newReplicaState(server(id), 0, 'warm'));
     for (const replica of allSlow) recordRequestFinish(replica, 900, 0);
-    ejectOutliers(allSlow, 0, BALANCE);
+    ejectLatencyOutliers(allSlow, 0, BALANCE);
     expect(allSlow.some(replica => replica.ejectedUntilMs > 0)).toBe(false);
   });
 
@@ -264,7 +264,7 @@ describe('ejection', () => {
     const replicas = ['n2', 'n3'].map(id => newReplicaState(server(id), 0, 'warm'));
     recordRequestFinish(replicas[0] as ReplicaState, 0.2, 0);
     recordRequestFinish(replicas[1] as ReplicaState, 20, 0);
-    ejectOutliers(replicas, 0, BALANCE);
+    ejectLatencyOutliers(replicas, 0, BALANCE);
     expect(replicas.some(replica => replica.ejectedUntilMs > 0)).toBe(false);
   });
 });
@@ -276,7 +276,7 @@ describe('lag', () => {
     const replica = replicaAt('n2', 1n, 0);
     const after = (lagMs: number, nowMs: number): boolean => {
       report(replica, 1n, nowMs, policy, { lagMs });
-      return replica.lagging;
+      return replica.exceedsLagLimit;
     };
     expect([after(1000, 1), after(1001, 2), after(900, 3), after(501, 4), after(500, 5), after(900, 6)]).toEqual([
       false,
@@ -292,10 +292,10 @@ describe('lag', () => {
   it('is measured in bytes too', () => {
     const replica = replicaAt('n2', 1n, 0);
     report(replica, 1n, 1, policy, { primaryLsn: 1_000_002n });
-    expect(replica.lagging).toBe(true);
+    expect(replica.exceedsLagLimit).toBe(true);
     expect(replica.lagBytes).toBe(1_000_001);
     report(replica, 5n, 2, policy, { primaryLsn: 3n });
-    expect(replica.lagging).toBe(false);
+    expect(replica.exceedsLagLimit).toBe(false);
     expect(replica.lagBytes).toBe(0);
   });
 

@@ -1,15 +1,15 @@
-import { type ClockReading, clockBehindMs, ServerClock } from '@understudy/core/routing';
+import { ClockOffsetEstimator, type ClockReading, maxClockLagMs } from '@understudy/core/routing';
 import { expect, test } from 'vitest';
 
 /** Creates a reading from a server whose clock is `aheadMs` ahead, with the given network delay in each direction. */
 const reading = (atMs: number, aheadMs: number, requestMs: number, responseMs: number): ClockReading => ({
-  askedAtMs: atMs,
-  clockMs: atMs + requestMs + aheadMs,
-  answeredAtMs: atMs + requestMs + responseMs,
+  sentAtMs: atMs,
+  serverTimeMs: atMs + requestMs + aheadMs,
+  receivedAtMs: atMs + requestMs + responseMs,
 });
 
-function clockOf(...readings: readonly ClockReading[]): ServerClock {
-  const clock = new ServerClock();
+function clockOf(...readings: readonly ClockReading[]): ClockOffsetEstimator {
+  const clock = new ClockOffsetEstimator();
   for (const each of readings) clock.record(each);
   return clock;
 }
@@ -17,17 +17,17 @@ function clockOf(...readings: readonly ClockReading[]): ServerClock {
 test('never underestimates how far a clock is behind, and uses the fastest round trips', () => {
   const primary = clockOf(reading(0, 1000, 2, 3), reading(250, 1000, 0.2, 0.1));
   const replica = clockOf(reading(0, 970, 0.1, 0.3), reading(250, 970, 9, 20));
-  expect(clockBehindMs(replica, primary)).toBeCloseTo(30.5);
-  expect(clockBehindMs(primary, replica)).toBe(0);
+  expect(maxClockLagMs(replica, primary)).toBeCloseTo(30.5);
+  expect(maxClockLagMs(primary, replica)).toBe(0);
 });
 
 test('discards earlier readings after a clock is adjusted', () => {
   const primary = clockOf(reading(0, 1000, 0.2, 0.1));
   const replica = clockOf(reading(0, 1000, 0.1, 0.1), reading(250, 400, 1, 1));
-  expect(clockBehindMs(replica, primary)).toBeCloseTo(601.2);
+  expect(maxClockLagMs(replica, primary)).toBeCloseTo(601.2);
 });
 
 test('reports 0 while either clock has no readings', () => {
-  expect(clockBehindMs(clockOf(), clockOf(reading(0, 0, 1, 1)))).toBe(0);
-  expect(clockBehindMs(clockOf(reading(0, 0, 1, 1)), clockOf())).toBe(0);
+  expect(maxClockLagMs(clockOf(), clockOf(reading(0, 0, 1, 1)))).toBe(0);
+  expect(maxClockLagMs(clockOf(reading(0, 0, 1, 1)), clockOf())).toBe(0);
 });

@@ -9,12 +9,12 @@ describe('WaitQueue', () => {
     const list = new WaitQueue<bigint, string>(10);
     for (const one of [waiter(30n, 'c'), waiter(10n, 'a'), waiter(20n, 'b1'), waiter(20n, 'b2')])
       expect(list.add(one)).toBe(true);
-    expect(list.first).toBe(10n);
-    expect(list.advance(9n)).toEqual([]);
-    expect(list.advance(20n).map(one => one.value)).toEqual(['a', 'b1', 'b2']);
+    expect(list.smallestKey).toBe(10n);
+    expect(list.takeReached(9n)).toEqual([]);
+    expect(list.takeReached(20n).map(one => one.value)).toEqual(['a', 'b1', 'b2']);
     expect(list.size).toBe(1);
-    expect(list.drain().map(one => one.value)).toEqual(['c']);
-    expect(list.first).toBeNull();
+    expect(list.takeAll().map(one => one.value)).toEqual(['c']);
+    expect(list.smallestKey).toBeNull();
   });
 
   it('rejects waiters when it is full', () => {
@@ -30,7 +30,7 @@ describe('WaitQueue', () => {
     list.add(waiter(2n, 'b', 20));
     list.add(waiter(3n, 'c', 90));
     expect(list.nextDeadlineMs()).toBe(20);
-    expect(list.expire(50).map(one => one.value)).toEqual(['a', 'b']);
+    expect(list.takeExpired(50).map(one => one.value)).toEqual(['a', 'b']);
     expect(list.remove('c')).toBe(true);
     expect(list.remove('c')).toBe(false);
     expect(list.nextDeadlineMs()).toBeNull();
@@ -50,11 +50,11 @@ describe('WaitQueue', () => {
             );
           } else {
             const due = model.filter(one => one.key <= key).map(one => one.value);
-            expect(list.advance(key).map(one => one.value)).toEqual(due);
+            expect(list.takeReached(key).map(one => one.value)).toEqual(due);
             model = model.filter(one => one.key > key);
           }
         }
-        expect(list.drain().map(one => one.value)).toEqual(model.map(one => one.value));
+        expect(list.takeAll().map(one => one.value)).toEqual(model.map(one => one.value));
       }),
       { seed: 11, numRuns: 500 },
     );

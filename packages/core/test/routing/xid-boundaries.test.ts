@@ -1,23 +1,23 @@
 import { expect, test } from 'vitest';
-import { planCommitStatusCheck, XidBoundaries } from '../../src/routing/index.ts';
+import { planCommitStatusCheck, XidBoundaryHistory } from '../../src/routing/index.ts';
 import { topologyWithTimelines } from './timeline-fixtures.ts';
 
 test('a commit is classified by the boundary of the first failover after it', () => {
-  const boundaries = new XidBoundaries();
+  const boundaries = new XidBoundaryHistory();
   boundaries.record(topologyWithTimelines([1, 2], '700'));
   const third = topologyWithTimelines([1, 2, 3], '900');
   boundaries.record(third);
   const classify = (id: string) => [1, 2].map(timeline => boundaries.classifyAfterFailover(id, timeline, third));
   expect(['699', '700', '899', '900'].map(classify)).toEqual([
-    ['ask', 'ask'],
-    ['gone', 'ask'],
-    ['gone', 'ask'],
-    ['gone', 'gone'],
+    ['query-status', 'query-status'],
+    ['rolled-back', 'query-status'],
+    ['rolled-back', 'query-status'],
+    ['rolled-back', 'rolled-back'],
   ]);
 });
 
 test('the result is unknown for an abandoned timeline, the current one, or one without a recorded boundary', () => {
-  const boundaries = new XidBoundaries();
+  const boundaries = new XidBoundaryHistory();
   boundaries.record(topologyWithTimelines([1, 2], '700'));
   // Timeline 2 was abandoned: the next primary forked from the end of timeline 1.
   const next = topologyWithTimelines([1, 3]);
@@ -30,31 +30,35 @@ test('the result is unknown for an abandoned timeline, the current one, or one w
 });
 
 test('a restart between a commit and a failover takes precedence over the failover', () => {
-  const boundaries = new XidBoundaries();
+  const boundaries = new XidBoundaryHistory();
   boundaries.record({ ...topologyWithTimelines([1]), restart: { before: 20, xidBoundary: '600' } });
   const next = topologyWithTimelines([1, 2], '700');
   boundaries.record(next);
-  const statusOf = (id: string, startedAtMs: number) =>
+  const statusOf = (xid: string, startedAtMs: number) =>
     planCommitStatusCheck(
-      { id, term: 1, timeline: 1, incarnation: { startedAtMs, statsResetAtMs: 0 } },
+      { xid, term: 1, timeline: 1, serverRun: { startedAtMs, statsResetAtMs: 0 } },
       next,
       boundaries,
     ).kind;
-  expect([statusOf('599', 20), statusOf('600', 20)]).toEqual(['ask', 'rolled-back']);
+  expect([statusOf('599', 20), statusOf('600', 20)]).toEqual(['query-status', 'rolled-back']);
   // A commit sent after the restart, and one sent before an earlier, unrecorded restart.
-  expect([statusOf('600', 30), statusOf('599', 10)]).toEqual(['ask', 'unknown']);
+  expect([statusOf('600', 30), statusOf('599', 10)]).toEqual(['query-status', 'unknown']);
 });
 
 test('after a restart without a boundary, the status from the next primary is not trusted', () => {
-  const boundaries = new XidBoundaries();
+  const boundaries = new XidBoundaryHistory();
   boundaries.record({ ...topologyWithTimelines([1]), startedAtMs: 30 });
   const next = topologyWithTimelines([1, 2], '700');
   boundaries.record(next);
-  const statusOf = (id: string, startedAtMs: number) =>
+  const statusOf = (xid: string, startedAtMs: number) =>
     planCommitStatusCheck(
-      { id, term: 1, timeline: 1, incarnation: { startedAtMs, statsResetAtMs: 0 } },
+      { xid, term: 1, timeline: 1, serverRun: { startedAtMs, statsResetAtMs: 0 } },
       next,
       boundaries,
     ).kind;
-  expect([statusOf('600', 20), statusOf('700', 20), statusOf('600', 30)]).toEqual(['unknown', 'rolled-back', 'ask']);
+  expect([statusOf('600', 20), statusOf('700', 20), statusOf('600', 30)]).toEqual([
+    'unknown',
+    'rolled-back',
+    'query-status',
+  ]);
 });

@@ -1,10 +1,10 @@
 // The invariants that the simulator checks. S codes are safety properties, L liveness, V and U needless failovers, and
 // C the handling of commits in doubt.
 
-import type { ClusterState, MemberId, MemberReport, ReplicationRule } from '../../src/cluster/index.ts';
-import { lagBytes, parseReplicationName } from '../../src/cluster/index.ts';
-import type { AgentView, Decision } from '../../src/failover/index.ts';
-import { extractVote } from '../../src/failover/index.ts';
+import type { ClusterState, MemberId, MemberReport, QuorumRule } from '../../src/cluster/index.ts';
+import { lagBytes, parseAnyApplicationName } from '../../src/cluster/index.ts';
+import type { AgentDecision, AgentView } from '../../src/failover/index.ts';
+import { getVoteFromReport } from '../../src/failover/index.ts';
 import type { SimAgent } from './cluster/agent.ts';
 import { STORE_NODE } from './cluster/network.ts';
 import { isUnsatisfiable, type SimPostgres, toAckSet } from './cluster/postgres.ts';
@@ -81,7 +81,7 @@ export class InvariantChecker {
   }
 
   /** S5: after a change within a term, enough members of the new cohort have every acknowledged write. */
-  #checkSameTermChange(old: ReplicationRule, rule: ReplicationRule): void {
+  #checkSameTermChange(old: QuorumRule, rule: QuorumRule): void {
     const primary = this.#world.servers.get(rule.primary)!;
     this.checkQuorumIntersection(primary);
     const last = this.acknowledged.findLast(record => containsRecord(primary.wal, record));
@@ -99,7 +99,7 @@ export class InvariantChecker {
     this.#world.fireTrigger(rule.established === old.established ? 'cohort' : 'established');
   }
 
-  #checkElection(before: ClusterState, rule: ReplicationRule): void {
+  #checkElection(before: ClusterState, rule: QuorumRule): void {
     this.failovers++;
     this.#automaticFailoverAtMs = before.proposal?.trigger.startsWith('primary-')
       ? this.#world.now
@@ -132,7 +132,7 @@ export class InvariantChecker {
   }
 
   /** U: the successor of a partitioned primary is reachable by at least `acks` members. */
-  #checkWinnerReachable(old: ReplicationRule, { primary, term }: ReplicationRule): void {
+  #checkWinnerReachable(old: QuorumRule, { primary, term }: QuorumRule): void {
     const { agents, network } = this.#world;
     const reach = [...agents.keys()].filter(
       id =>
@@ -271,7 +271,7 @@ export class InvariantChecker {
 
   /** S7: a member that has voted acknowledges nothing for an older term. */
   replies(replica: SimPostgres, applicationName: string): void {
-    const term = parseReplicationName(applicationName)?.term ?? 0;
+    const term = parseAnyApplicationName(applicationName)?.term ?? 0;
     const { votedTerm } = this.#world.agents.get(replica.id)!;
     if (votedTerm > term) this.#fail('S7', `${applicationName} acknowledges after it answered term ${votedTerm}`);
   }
@@ -281,7 +281,7 @@ export class InvariantChecker {
     if (report.promisedTerm < agent.publishedPromise)
       this.#fail('S2', `${agent.id} promised ${agent.publishedPromise}, and now ${report.promisedTerm}`);
     agent.publishedPromise = report.promisedTerm;
-    if (extractVote(report, report.promisedTerm) !== null)
+    if (getVoteFromReport(report, report.promisedTerm) !== null)
       agent.votedTerm = Math.max(agent.votedTerm, report.promisedTerm);
     else if (report.server.kind === 'replica' && report.server.followsAs !== null)
       agent.votedTerm = Math.min(agent.votedTerm, report.promisedTerm);
@@ -302,14 +302,14 @@ export class InvariantChecker {
   }
 
   /** S11: a paused cluster takes no automatic action. */
-  decided(view: AgentView, decisions: readonly Decision[]): void {
+  decided(view: AgentView, decisions: readonly AgentDecision[]): void {
     if (view.state.paused === null) return;
     for (const { action } of decisions) {
       const refusal =
         action.kind === 'change-store' &&
-        action.next.intent === null &&
-        action.next.rule === view.state.rule &&
-        action.next.proposal === view.state.proposal;
+        action.nextState.intent === null &&
+        action.nextState.rule === view.state.rule &&
+        action.nextState.proposal === view.state.proposal;
       const second = action.kind === 'fence' && view.state.rule?.primary !== view.self;
       if (!refusal && !second && action.kind !== 'alarm')
         this.#fail('S11', `${view.self} does ${action.kind} while paused`);

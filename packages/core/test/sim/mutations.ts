@@ -8,8 +8,8 @@ import type {
   ServerReport,
   WalPosition,
 } from '../../src/cluster/index.ts';
-import { formatStreamName, parseReplicationName } from '../../src/cluster/index.ts';
-import type { AgentView, Decision } from '../../src/failover/index.ts';
+import { formatReplicaApplicationName, parseAnyApplicationName } from '../../src/cluster/index.ts';
+import type { AgentDecision, AgentView } from '../../src/failover/index.ts';
 import { isElectionInProgress } from '../../src/failover/index.ts';
 import type { CommitStatusStep } from '../../src/routing/index.ts';
 import type { SimAgent } from './cluster/agent.ts';
@@ -31,7 +31,7 @@ export class Mutation {
     return view;
   }
 
-  decisions(decisions: readonly Decision[], _view: AgentView, _agent: SimAgent): readonly Decision[] {
+  decisions(decisions: readonly AgentDecision[], _view: AgentView, _agent: SimAgent): readonly AgentDecision[] {
     return decisions;
   }
 
@@ -88,7 +88,7 @@ class NoJointRules extends Mutation {
 class NoBarrier extends Mutation {
   override view(view: AgentView, agent: SimAgent): AgentView {
     const names = agent.postgres.namesText;
-    return { ...view, local: { ...view.local, namesInForceSince: { names, lsn: 0n } } };
+    return { ...view, local: { ...view.local, appliedSynchronousNames: { names, lsn: 0n } } };
   }
 }
 
@@ -105,7 +105,7 @@ class OpensBeforeEstablished extends Mutation {
       rule === null ||
       member?.report.server.kind !== 'primary' ||
       isElectionInProgress(view.state) ||
-      view.local.open?.confirmed
+      view.local.startupBarrier?.confirmed
     )
       return view;
     const { server } = member.report;
@@ -117,7 +117,9 @@ class OpensBeforeEstablished extends Mutation {
       replayLsn: null,
       syncPriority: 1,
     };
-    const senders = rule.cohort.map(id => Object.assign({ applicationName: formatStreamName(id, rule.term) }, sender));
+    const senders = rule.cohort.map(id =>
+      Object.assign({ applicationName: formatReplicaApplicationName(id, rule.term) }, sender),
+    );
     return {
       ...view,
       members: {
@@ -143,7 +145,10 @@ class ReceiveLsnAfterRestart extends Mutation {
 class WallClockLease extends Mutation {
   override view(view: AgentView, agent: SimAgent): AgentView {
     const { wallJumpMs } = agent;
-    return { ...view, local: { ...view.local, leaseSentAtMs: view.local.leaseSentAtMs - Math.min(0, wallJumpMs) } };
+    return {
+      ...view,
+      local: { ...view.local, leaseRenewalSentAtMs: view.local.leaseRenewalSentAtMs - Math.min(0, wallJumpMs) },
+    };
   }
 }
 
@@ -241,13 +246,13 @@ class VotesBeforeIsolation extends Mutation {
       server.kind === 'replica' &&
       server.walEnd !== null &&
       server.followsAs !== null &&
-      (parseReplicationName(server.followsAs)?.term ?? 0) < report.promisedTerm
+      (parseAnyApplicationName(server.followsAs)?.term ?? 0) < report.promisedTerm
     )
       return { ...report, server: { ...server, followsAs: null, receiver: null } };
     return report;
   }
 
-  override decisions(decisions: readonly Decision[]): readonly Decision[] {
+  override decisions(decisions: readonly AgentDecision[]): readonly AgentDecision[] {
     return decisions.filter(({ action }) => action.kind !== 'isolate');
   }
 }
@@ -259,7 +264,7 @@ class CancelledWaitAcknowledged extends Mutation {
 
 /** A primary with acks 0 is not fenced when its lease expires. */
 class NoLeaseFence extends Mutation {
-  override decisions(decisions: readonly Decision[], view: AgentView): readonly Decision[] {
+  override decisions(decisions: readonly AgentDecision[], view: AgentView): readonly AgentDecision[] {
     return view.state.rule?.acks === 0 ? decisions.filter(({ action }) => action.kind !== 'fence') : decisions;
   }
 }
@@ -315,7 +320,7 @@ class NoXidBoundary extends Mutation {
   override readonly boundaryWhen = 'never';
 
   override commitLookup(commitLookup: CommitStatusStep): CommitStatusStep {
-    return commitLookup.kind === 'unknown' ? { kind: 'ask' } : commitLookup;
+    return commitLookup.kind === 'unknown' ? { kind: 'query-status' } : commitLookup;
   }
 }
 

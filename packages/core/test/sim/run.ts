@@ -1,7 +1,7 @@
 // Runs one simulation: derives a cluster and a fault schedule from a seed, injects the faults, ends them, and requires
 // the cluster to recover.
 
-import type { Durability, MemberSpec } from '../../src/cluster/index.ts';
+import type { DurabilitySettings, MemberSpec } from '../../src/cluster/index.ts';
 import { type Fault, generateFaults, healAllFaults, scheduleFaults } from './faults.ts';
 import { InvariantViolation } from './invariants.ts';
 import { type Mutation, NO_MUTATION } from './mutations.ts';
@@ -31,7 +31,7 @@ export function generateScenario(seed: number): SimScenario {
   const random = new SeededRandom(seed, 0);
   const members = random.pick([2, 3, 3, 3, 3, 4, 5, 7]);
   const async = random.chance(0.15);
-  const durability: Durability = {
+  const durability: DurabilitySettings = {
     mode: async ? 'async' : 'quorum',
     acks: members > 3 && random.chance(0.4) ? 2 : 1,
     whenAlone: random.chance(0.75) ? 'continue' : 'block',

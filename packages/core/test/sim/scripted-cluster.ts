@@ -1,13 +1,13 @@
 // A step-by-step interface to the simulator, for the hand-written scenarios.
 
 import { expect } from 'vitest';
-import type { ClusterState, Durability, MemberId } from '../../src/cluster/index.ts';
+import type { ClusterState, DurabilitySettings, MemberId } from '../../src/cluster/index.ts';
 import type { SimAgent } from './cluster/agent.ts';
 import type { SimPostgres } from './cluster/postgres.ts';
 import { type FaultKind, healAllFaults, injectFault } from './faults.ts';
 import { SimWorld, type SimWorldOptions } from './world.ts';
 
-const QUORUM: Durability = {
+const QUORUM: DurabilitySettings = {
   mode: 'quorum',
   acks: 1,
   whenAlone: 'continue',
@@ -19,7 +19,7 @@ const QUORUM: Durability = {
 export class ScriptedCluster {
   readonly world: SimWorld;
 
-  constructor(options: Partial<SimWorldOptions> & { readonly durability?: Durability } = {}) {
+  constructor(options: Partial<SimWorldOptions> & { readonly durability?: DurabilitySettings } = {}) {
     this.world = new SimWorld({ seed: 7, members: 3, durability: QUORUM, fromScratch: false, ...options });
     if (!options.fromScratch && !options.standby) this.waitUntilHealthy(5000);
   }

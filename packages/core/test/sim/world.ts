@@ -2,19 +2,19 @@
 
 import type {
   ClusterState,
-  Durability,
+  DurabilitySettings,
   FailoverConfig,
   MemberId,
   MemberSpec,
-  ReplicationRule,
+  QuorumRule,
 } from '../../src/cluster/index.ts';
 import { DEFAULT_FAILOVER_CONFIG, isSyncEligible } from '../../src/cluster/index.ts';
 import {
   createPromotedState,
-  decide,
-  filterByAckZone,
-  formatSynchronousNames,
-  resolveUpstream,
+  decideNextActions,
+  filterSyncStandbysByZone,
+  formatSynchronousStandbyNames,
+  resolveCascadeUpstream,
 } from '../../src/failover/index.ts';
 import { SimAgent } from './cluster/agent.ts';
 import { SimNetwork, STORE_NODE } from './cluster/network.ts';
@@ -32,7 +32,7 @@ import { SeededRandom } from './random.ts';
 export interface SimWorldOptions {
   readonly seed: number;
   readonly members: number;
-  readonly durability: Durability;
+  readonly durability: DurabilitySettings;
   readonly fromScratch: boolean;
   readonly config?: Partial<FailoverConfig>;
   readonly specs?: Readonly<Record<MemberId, Partial<MemberSpec>>>;
@@ -58,7 +58,7 @@ export class SimWorld {
   readonly agents = new Map<MemberId, SimAgent>();
   readonly checks: InvariantChecker;
   readonly writers: SimWriters;
-  readonly decide = decide;
+  readonly decide = decideNextActions;
   readonly lines: string[] = [];
   readonly #trace: boolean;
   routersDrained = false;
@@ -98,7 +98,7 @@ export class SimWorld {
   }
 
   /** Sets up a running cluster, in the state after bootstrap and the first cohort changes. */
-  #initRunningCluster(ids: readonly MemberId[], durability: Durability): void {
+  #initRunningCluster(ids: readonly MemberId[], durability: DurabilitySettings): void {
     const [primary, ...others] = ids as [MemberId, ...MemberId[]];
     const first = this.servers.get(primary)!;
     first.initialise('sys');
@@ -113,7 +113,7 @@ export class SimWorld {
     }
     const cohort =
       durability.mode === 'async' ? [] : others.filter(id => isSyncEligible(this.store.state.members[id]!));
-    const rule: ReplicationRule = {
+    const rule: QuorumRule = {
       term: 1,
       primary,
       cohort,
@@ -123,7 +123,7 @@ export class SimWorld {
       before: [],
     };
     for (const agent of this.agents.values()) agent.durablePromise = 1;
-    first.namesText = formatSynchronousNames(rule, 1);
+    first.namesText = formatSynchronousStandbyNames(rule, 1);
     const proposal = { term: 1, by: primary, trigger: 'bootstrap', atMs: 0, noticedMs: 0 } as const;
     this.store.state = { ...this.store.state, systemId: 'sys', rule, proposal };
   }
@@ -142,7 +142,7 @@ export class SimWorld {
       this.agents.get(id)!.durablePromise = 1;
     });
     this.checks.acknowledged = [...wal];
-    const rule: ReplicationRule = {
+    const rule: QuorumRule = {
       term: 1,
       primary: leader,
       cohort: [],
@@ -244,11 +244,11 @@ export class SimWorld {
     const eligible = Object.values(members).flatMap(spec =>
       isSyncEligible(spec) && spec.id !== activePrimary.id ? [spec.id] : [],
     );
-    const counted = filterByAckZone(this.store.state, activePrimary.id, eligible);
+    const counted = filterSyncStandbysByZone(this.store.state, activePrimary.id, eligible);
     for (const { id, lifecycle } of Object.values(members)) {
       if (id === activePrimary.id || this.agents.get(id)!.alarms.includes('foreign-data')) continue;
       if (lifecycle === 'leaving') return `${id} has not left`;
-      const from = this.servers.get(resolveUpstream(this.store.state, rule, id) ?? activePrimary.id)!;
+      const from = this.servers.get(resolveCascadeUpstream(this.store.state, rule, id) ?? activePrimary.id)!;
       if (from.connections.get(id) === undefined) return `${id} does not stream from ${from.id}`;
       if (durability.mode === 'quorum' && counted.includes(id) && !rule.cohort.includes(id))
         return `${id} is not in the cohort`;

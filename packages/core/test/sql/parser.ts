@@ -2,8 +2,8 @@
 
 import { createRequire } from 'node:module';
 import {
-  type DatabaseFacts,
-  NO_DATABASE_FACTS,
+  type CatalogFacts,
+  EMPTY_CATALOG_FACTS,
   type ParseTree,
   type SqlParser,
   type TransitiveEffects,
@@ -27,9 +27,9 @@ const writes = (name: string): TransitiveEffects => ({ primaryReason: name, side
 const HARMLESS = { primaryReason: null, sideEffects: 'nothing' } as const;
 
 /** The facts of a database with a few user-defined functions. */
-export const FACTS: DatabaseFacts = {
-  ...NO_DATABASE_FACTS,
-  function({ schema, name }) {
+export const FACTS: CatalogFacts = {
+  ...EMPTY_CATALOG_FACTS,
+  getFunctionEffects({ schema, name }) {
     if (name.startsWith('known_'))
       return name === 'known_volatile' ? writes(schema === null ? name : `${schema}.${name}`) : HARMLESS;
     if (name === 'crypt') return HARMLESS;

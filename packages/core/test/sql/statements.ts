@@ -1,9 +1,9 @@
 // A table of statements with their expected classification.
 
 /**
- * One statement per line, in the form `demand reason[:detail] kinds | SQL`. `kinds` lists the kinds of the statements
- * in the text, joined by `+`, and `¶` stands for a newline. Lines that start with `#` are group headings. Several
- * groups hold statements that other routers have sent to the wrong server.
+ * One statement per line, in the form `destination reason[:detail] kinds | SQL`. `kinds` lists the kinds of the
+ * statements in the text, joined by `+`, and `¶` stands for a newline. Lines that start with `#` are group headings.
+ * Several groups hold statements that other routers have sent to the wrong server.
  */
 export const STATEMENTS: string = String.raw`
 # Plain reads

@@ -3,15 +3,15 @@
 import type { ClusterEvent } from '@understudy/core/cluster';
 import type {
   ErrorResponse,
-  HistoryResponse,
-  LoadResponse,
   PlanResponse,
-  SamplesResponse,
+  ResourceUsageResponse,
   StatementSample,
   StatusDocument,
-  TourDocument,
+  StatusSamplesResponse,
+  TermHistoryResponse,
+  TourStatus,
 } from '../../../server/src/api/types.ts';
-import { type DashboardOperation, toApiRequest, toPlanPath } from './operation.ts';
+import { type DashboardOperation, toApiRequest, toDryRunPath } from './operation.ts';
 import { type SseMessage, SseParser } from './sse.ts';
 
 /** A failed request, with the code and message from the API's error catalogue. */
@@ -47,20 +47,20 @@ export async function fetchStatus(): Promise<StatusDocument> {
   return (await getJson('status')) as StatusDocument;
 }
 
-export async function fetchLoad(): Promise<LoadResponse> {
-  return (await getJson('load')) as LoadResponse;
+export async function fetchResourceUsage(): Promise<ResourceUsageResponse> {
+  return (await getJson('load')) as ResourceUsageResponse;
 }
 
-export async function fetchHistory(): Promise<HistoryResponse> {
-  return (await getJson('history')) as HistoryResponse;
+export async function fetchTermHistory(): Promise<TermHistoryResponse> {
+  return (await getJson('history')) as TermHistoryResponse;
 }
 
-export async function fetchSamples(): Promise<SamplesResponse> {
-  return (await getJson('samples')) as SamplesResponse;
+export async function fetchStatusSamples(): Promise<StatusSamplesResponse> {
+  return (await getJson('samples')) as StatusSamplesResponse;
 }
 
-export async function fetchPlan(operation: DashboardOperation): Promise<PlanResponse> {
-  return (await getJson(toPlanPath(operation))) as PlanResponse;
+export async function fetchOperationPlan(operation: DashboardOperation): Promise<PlanResponse> {
+  return (await getJson(toDryRunPath(operation))) as PlanResponse;
 }
 
 export async function performOperation(operation: DashboardOperation, token: string): Promise<OperationOutcome> {
@@ -99,8 +99,8 @@ export async function streamStatements(
   });
 }
 
-export async function fetchTour(): Promise<TourDocument> {
-  return (await getJson('tour')) as TourDocument;
+export async function fetchTour(): Promise<TourStatus> {
+  return (await getJson('tour')) as TourStatus;
 }
 
 /** Starts the tour, plays a chapter, or stops the tour. Resolves when that has finished. */

@@ -35,7 +35,7 @@ export function toApiRequest(operation: DashboardOperation): ApiRequest {
 }
 
 /** Returns the path of the dry run for an operation. */
-export function toPlanPath(operation: DashboardOperation): string {
+export function toDryRunPath(operation: DashboardOperation): string {
   switch (operation.kind) {
     case 'switchover':
       return `plan?kind=switchover&member=${encodeURIComponent(operation.to)}`;

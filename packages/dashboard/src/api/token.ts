@@ -1,15 +1,15 @@
 // Keeps the operator's API token in the tab's session storage.
 
-const KEY = 'understudy.token';
+const STORAGE_KEY = 'understudy.token';
 
 /** Returns the token, which lasts until the tab is closed. Null means that the page is read-only. */
 export function loadToken(): string | null {
-  return sessionStorage.getItem(KEY);
+  return sessionStorage.getItem(STORAGE_KEY);
 }
 
 export function storeToken(token: string | null): void {
-  if (token === null) sessionStorage.removeItem(KEY);
-  else sessionStorage.setItem(KEY, token);
+  if (token === null) sessionStorage.removeItem(STORAGE_KEY);
+  else sessionStorage.setItem(STORAGE_KEY, token);
 }
 
 /**

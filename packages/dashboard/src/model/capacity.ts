@@ -1,6 +1,6 @@
 // Summarizes the cluster's resource usage for the capacity panel.
 
-import type { LoadResponse, MemberLoad } from '../../../server/src/api/types.ts';
+import type { MemberResourceUsage, ResourceUsageResponse } from '../../../server/src/api/types.ts';
 import { formatBytes, formatDuration } from './format.ts';
 
 /** A resource that can run out or expire. */
@@ -8,21 +8,24 @@ export interface ResourceUsage {
   readonly name: string;
   readonly text: string;
   /** The used fraction from 0 to 1, or null if the resource has no fixed limit. */
-  readonly used: number | null;
+  readonly usedFraction: number | null;
 }
 
 /** PostgreSQL stops accepting writes shortly before this transaction ID age. */
 const XID_WRAPAROUND_LIMIT = 2 ** 31;
 const DAY_MS = 86_400_000;
 
-/** Returns one entry per resource. Per-member resources show the member with the highest usage, because that member reaches the limit first. Sessions that wait for a lock are summed over all members. */
+/**
+ * Returns one entry per resource. Per-member resources show the member with the highest usage, because that member
+ * reaches the limit first. Sessions that wait for a lock are summed over all members.
+ */
 export function summarizeResources(
-  { disk, members, certificates, etcd }: LoadResponse,
+  { disk, members, certificates, etcd }: ResourceUsageResponse,
   nowMs: number,
 ): readonly ResourceUsage[] {
   const resources: ResourceUsage[] = [];
-  const add = (name: string, text: string, used: number | null = null): void =>
-    void resources.push({ name, text, used });
+  const add = (name: string, text: string, usedFraction: number | null = null): void =>
+    void resources.push({ name, text, usedFraction });
   if (disk)
     add(
       'Disk',
@@ -34,31 +37,42 @@ export function summarizeResources(
     const { id, sessions, sessionsLimit } = busiest;
     add('Connections', `${sessions} of ${sessionsLimit} on ${id}`, sessions / sessionsLimit);
   }
-  const oldest = maxBy(members, ({ transactionIdAge }) => transactionIdAge);
-  if (oldest) {
-    const used = oldest.transactionIdAge / XID_WRAPAROUND_LIMIT;
+  const oldestXidMember = maxBy(members, ({ transactionIdAge }) => transactionIdAge);
+  if (oldestXidMember) {
+    const used = oldestXidMember.transactionIdAge / XID_WRAPAROUND_LIMIT;
     add('Transaction IDs', used < 0.01 ? 'less than 1 % used' : `${Math.round(used * 100)} % used`, used);
   }
-  const data = maxBy(members, ({ databaseBytes }) => databaseBytes);
-  const wal = maxBy(members, ({ walBytes }) => walBytes);
-  if (data && wal) add('Data and WAL', `${formatBytes(data.databaseBytes)} and ${formatBytes(wal.walBytes)}`);
-  const longest = maxBy(members, ({ longestTransactionMs }) => longestTransactionMs);
-  const blocked = members.reduce((sum, member) => sum + member.blocked, 0);
-  if (longest)
+  const largestDataMember = maxBy(members, ({ databaseBytes }) => databaseBytes);
+  const largestWalMember = maxBy(members, ({ walBytes }) => walBytes);
+  if (largestDataMember && largestWalMember)
+    add(
+      'Data and WAL',
+      `${formatBytes(largestDataMember.databaseBytes)} and ${formatBytes(largestWalMember.walBytes)}`,
+    );
+  const longestTransactionMember = maxBy(members, ({ longestTransactionMs }) => longestTransactionMs);
+  const blockedSessions = members.reduce((sum, member) => sum + member.blocked, 0);
+  if (longestTransactionMember)
     add(
       'Longest transaction',
-      longest.longestTransactionMs < 1000
+      longestTransactionMember.longestTransactionMs < 1000
         ? 'under 1 s'
-        : `${formatDuration(longest.longestTransactionMs)} on ${longest.id}`,
+        : `${formatDuration(longestTransactionMember.longestTransactionMs)} on ${longestTransactionMember.id}`,
     );
-  if (longest)
-    add('Waiting for a lock', blocked === 0 ? 'no session' : blocked === 1 ? '1 session' : `${blocked} sessions`);
-  const first = certificates.toSorted((a, b) => a.endsAtMs - b.endsAtMs)[0];
-  if (first) add('Certificates', `good for ${Math.max(0, Math.floor((first.endsAtMs - nowMs) / DAY_MS))} days`);
+  if (longestTransactionMember)
+    add(
+      'Waiting for a lock',
+      blockedSessions === 0 ? 'no session' : blockedSessions === 1 ? '1 session' : `${blockedSessions} sessions`,
+    );
+  const earliestExpiry = certificates.toSorted((a, b) => a.endsAtMs - b.endsAtMs)[0];
+  if (earliestExpiry)
+    add('Certificates', `good for ${Math.max(0, Math.floor((earliestExpiry.endsAtMs - nowMs) / DAY_MS))} days`);
   if (etcd.length > 0) add('etcd', `${etcd.filter(({ role }) => role !== 'none').length} of ${etcd.length} nodes work`);
   return resources;
 }
 
-function maxBy(members: readonly MemberLoad[], measure: (member: MemberLoad) => number): MemberLoad | undefined {
+function maxBy(
+  members: readonly MemberResourceUsage[],
+  measure: (member: MemberResourceUsage) => number,
+): MemberResourceUsage | undefined {
   return members.toSorted((a, b) => measure(b) - measure(a))[0];
 }

@@ -1,8 +1,13 @@
-// Reconstructs each change of primary, with the duration of its phases, from the event log and the history of terms (a term is the numbered period of one primary, as in Raft).
+// Reconstructs each change of primary, with the duration of its phases, from the event log and the history of terms (a
+// term is the numbered period of one primary, as in Raft).
 
 import type { ClusterEvent, EventKind, TermRecord } from '@understudy/core/cluster';
 
-/** The phases of a change of primary, in order. The failure is detected, the members promise to take no more WAL from the old primary (`recruit`), a new primary is chosen and promoted, enough standbys flush WAL up to the promotion point (`establish`), and the router switches to the new primary. */
+/**
+ * The phases of a change of primary, in order. The failure is detected, the members promise to take no more WAL from
+ * the old primary (`recruit`), a new primary is chosen and promoted, enough standbys flush WAL up to the promotion
+ * point (`establish`), and the router switches to the new primary.
+ */
 const PHASES = ['detect', 'recruit', 'choose', 'promote', 'establish', 'switch'] as const;
 export type ElectionPhaseName = (typeof PHASES)[number];
 
@@ -22,12 +27,12 @@ export interface Election {
   readonly startedAtMs: number;
   readonly endedAtMs: number;
   readonly phases: readonly ElectionPhase[];
-  /** The event messages that explain why the election started (`reason`) and why this member won (`choice`). */
+  /** The event messages that explain why the election started (`reason`) and why this member won (`winnerReason`). */
   readonly reason: string;
-  readonly choice: string | null;
+  readonly winnerReason: string | null;
   readonly lostBytes: number;
   /** The routers' messages about the client work that the change interrupted. */
-  readonly interrupted: readonly string[];
+  readonly interruptedWork: readonly string[];
 }
 
 /** The end time of each completed phase. */
@@ -47,7 +52,10 @@ const FAILURE_EVENTS: ReadonlySet<EventKind> = new Set([
 ]);
 const REQUEST_EVENTS: ReadonlySet<EventKind> = new Set(['switchover-requested', 'failover-requested']);
 
-/** Returns the known changes of primary, newest first, up to `ELECTIONS_MAX`. Both sources are used, because the events have more detail and the history reaches further back. */
+/**
+ * Returns the known changes of primary, newest first, up to `ELECTIONS_MAX`. Both sources are used, because the events
+ * have more detail and the history reaches further back.
+ */
 export function buildElections(
   events: readonly ClusterEvent[],
   history: readonly TermRecord[] = [],
@@ -78,12 +86,18 @@ function electionsFromEvents(
 ): ReadonlyMap<number, Election> {
   const elections = new Map<number, Election>();
   let primary: string | null = null;
-  const starts = events.filter(event => event.kind === 'term-raised');
-  const highest = Math.max(0, ...starts.map(start => start.term ?? 0));
-  for (const start of starts) {
+  const termStartEvents = events.filter(event => event.kind === 'term-raised');
+  const highestTerm = Math.max(0, ...termStartEvents.map(start => start.term ?? 0));
+  for (const start of termStartEvents) {
     if (start.term === null || elections.has(start.term)) continue;
-    const before = history.findLast(record => record.term < start.term!)?.primary ?? null;
-    const election = electionFromEvents(events, start, start.term, primary ?? before, start.term < highest);
+    const previousPrimary = history.findLast(record => record.term < start.term!)?.primary ?? null;
+    const election = electionFromEvents(
+      events,
+      start,
+      start.term,
+      primary ?? previousPrimary,
+      start.term < highestTerm,
+    );
     elections.set(start.term, election);
     if (election.to !== null) primary = election.to;
   }
@@ -97,27 +111,28 @@ function electionFromEvents(
   from: string | null,
   isSuperseded: boolean,
 ): Election {
-  const first = (kind: EventKind): ClusterEvent | undefined =>
+  const firstEventOfKind = (kind: EventKind): ClusterEvent | undefined =>
     events.find(event => event.kind === kind && eventTerm(event) === term);
-  const elected = first('primary-elected');
-  const established = first('primary-established');
-  const promised = events.findLast(
+  const elected = firstEventOfKind('primary-elected');
+  const established = firstEventOfKind('primary-established');
+  const lastPromise = events.findLast(
     e => e.kind === 'promised' && eventTerm(e) === term && elected !== undefined && e.id < elected.id,
   );
-  // A router that queued statements during the change logs `router-released`. A router that queued none logs only `router-switched`.
+  // A router that queued statements during the change logs `router-released`. A router that queued none logs only
+  // `router-switched`.
   const switched =
-    first('router-switched') ??
+    firstEventOfKind('router-switched') ??
     events.find(e => e.kind === 'router-released' && established !== undefined && e.id > established.id);
   const origin = findCause(events, start, from);
   const milestones = dropUndefined({
     detect: start.atMs,
-    recruit: promised?.atMs,
+    recruit: lastPromise?.atMs,
     choose: elected?.atMs,
-    promote: first('primary-promoted')?.atMs,
+    promote: firstEventOfKind('primary-promoted')?.atMs,
     establish: established?.atMs,
     switch: switched?.atMs,
   });
-  const lost = first('data-lost')?.inputs['lostBytes'];
+  const lostBytesInput = firstEventOfKind('data-lost')?.inputs['lostBytes'];
   return {
     term,
     cause: origin.cause,
@@ -126,15 +141,18 @@ function electionFromEvents(
     to: elected?.member ?? null,
     ...computePhases(origin.atMs, milestones),
     reason: start.message,
-    choice: elected?.message ?? null,
-    lostBytes: typeof lost === 'number' ? lost : 0,
-    interrupted: events
+    winnerReason: elected?.message ?? null,
+    lostBytes: typeof lostBytesInput === 'number' ? lostBytesInput : 0,
+    interruptedWork: events
       .filter(event => event.kind === 'work-interrupted' && event.term === term)
       .map(({ message }) => message),
   };
 }
 
-/** Returns the term that an event belongs to. A `promised` event is logged under the member's previous term, so the new term is taken from its `askedTerm` input. */
+/**
+ * Returns the term that an event belongs to. A `promised` event is logged under the member's previous term, so the new
+ * term is taken from its `askedTerm` input.
+ */
 function eventTerm(event: ClusterEvent): number | null {
   const { askedTerm } = event.inputs;
   return event.kind === 'promised' && typeof askedTerm === 'number' ? askedTerm : event.term;
@@ -184,9 +202,9 @@ function electionFromRecord(record: TermRecord, from: string | null): Election {
     to: record.primary,
     ...computePhases(record.raisedAtMs - (record.detectMs ?? 0), milestones),
     reason: record.reason,
-    choice: null,
+    winnerReason: null,
     lostBytes: record.lostBytes,
-    interrupted: [],
+    interruptedWork: [],
   };
 }
 

@@ -1,7 +1,7 @@
 // Stores, classifies and filters the cluster's events for the event list.
 
 import type { ClusterEvent, EventKind } from '@understudy/core/cluster';
-import type { NoticeTone } from './notices.ts';
+import type { NoticeSeverity } from './notices.ts';
 
 /** Maximum number of events that the page keeps. */
 export const EVENTS_MAX = 1000;
@@ -11,9 +11,9 @@ export function appendEvents(
   events: readonly ClusterEvent[],
   incoming: readonly ClusterEvent[],
 ): readonly ClusterEvent[] {
-  const last = events.at(-1)?.id ?? -1;
-  const fresh = incoming.filter(event => event.id > last);
-  return fresh.length === 0 ? events : [...events, ...fresh].slice(-EVENTS_MAX);
+  const lastId = events.at(-1)?.id ?? -1;
+  const newEvents = incoming.filter(event => event.id > lastId);
+  return newEvents.length === 0 ? events : [...events, ...newEvents].slice(-EVENTS_MAX);
 }
 
 /** The categories by which the event list can be filtered. */
@@ -21,7 +21,7 @@ export const EVENT_GROUPS = ['all', 'elections', 'members', 'router', 'operator'
 export type EventGroup = (typeof EVENT_GROUPS)[number];
 
 /** The category of each event kind. Unlisted kinds belong to `members`. */
-const GROUPS: Partial<Record<EventKind, Exclude<EventGroup, 'all'>>> = {
+const GROUP_BY_KIND: Partial<Record<EventKind, Exclude<EventGroup, 'all'>>> = {
   'term-raised': 'elections',
   promised: 'elections',
   'primary-elected': 'elections',
@@ -50,10 +50,10 @@ const GROUPS: Partial<Record<EventKind, Exclude<EventGroup, 'all'>>> = {
 };
 
 function eventGroup(kind: EventKind): Exclude<EventGroup, 'all'> {
-  return GROUPS[kind] ?? 'members';
+  return GROUP_BY_KIND[kind] ?? 'members';
 }
 
-const TONES: Partial<Record<EventKind, NoticeTone>> = {
+const SEVERITY_BY_KIND: Partial<Record<EventKind, NoticeSeverity>> = {
   'server-exited': 'danger',
   'server-unresponsive': 'danger',
   'server-failing': 'danger',
@@ -75,8 +75,8 @@ const TONES: Partial<Record<EventKind, NoticeTone>> = {
   'cluster-stopping': 'warning',
 };
 
-export function eventTone(kind: EventKind): NoticeTone {
-  return TONES[kind] ?? 'note';
+export function eventSeverity(kind: EventKind): NoticeSeverity {
+  return SEVERITY_BY_KIND[kind] ?? 'note';
 }
 
 /** The user's filter. Every word of `text` must occur in the event's kind, member, term or message, ignoring case. */

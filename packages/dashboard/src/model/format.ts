@@ -38,13 +38,13 @@ export function formatCount(count: number): string {
 }
 
 /** Formats a fraction between 0 and 1 as a percentage. A fraction below 1 is never rounded up to 100 %. */
-export function formatPercent(share: number): string {
-  if (share > 0.99 && share < 1) return `${(Math.floor(share * 1000) / 10).toFixed(1)} %`;
-  return `${Math.round(share * 100)} %`;
+export function formatPercent(fraction: number): string {
+  if (fraction > 0.99 && fraction < 1) return `${(Math.floor(fraction * 1000) / 10).toFixed(1)} %`;
+  return `${Math.round(fraction * 100)} %`;
 }
 
 /** Formats a time of day in the user's time zone: `14:03:07`, optionally with milliseconds. */
-export function formatClock(atMs: number, precision: 'seconds' | 'milliseconds' = 'seconds'): string {
+export function formatTimeOfDay(atMs: number, precision: 'seconds' | 'milliseconds' = 'seconds'): string {
   const at = new Date(atMs);
   const time = [at.getHours(), at.getMinutes(), at.getSeconds()].map(part => String(part).padStart(2, '0')).join(':');
   return precision === 'seconds' ? time : `${time}.${String(at.getMilliseconds()).padStart(3, '0')}`;

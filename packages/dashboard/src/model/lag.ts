@@ -33,16 +33,16 @@ export function computeStageLags(
   const { lagStages } = replica;
   if (lagStages)
     return STAGES.map(name => ({ name, bytes: lagStages[name]?.bytes ?? null, ms: lagStages[name]?.ms ?? null }));
-  const [head, received, replayed] = [
+  const [primaryLsn, received, replayed] = [
     parseOptionalLsn(primary?.receiveLsn ?? null),
     parseOptionalLsn(replica.receiveLsn),
     parseOptionalLsn(replica.replayLsn),
   ];
   const fromReplica = {
     sent: null,
-    written: distance(head, received),
+    written: bytesBetween(primaryLsn, received),
     flushed: null,
-    replayed: distance(head, replayed),
+    replayed: bytesBetween(primaryLsn, replayed),
   };
   return STAGES.map(name => ({ name, bytes: fromReplica[name], ms: null }));
 }
@@ -53,14 +53,15 @@ export function findSlowestStage(
   member: MemberStatus,
 ): ReplicationStageName | null {
   if (!isLagging(member)) return null;
-  let before = 0;
-  let slow: { name: ReplicationStageName; waiting: number } | null = null;
+  let previousStageBytes = 0;
+  let slowest: { name: ReplicationStageName; queuedBytes: number } | null = null;
   for (const { name, bytes } of stages) {
     if (bytes === null) continue;
-    if (bytes - before > (slow?.waiting ?? 0)) slow = { name, waiting: bytes - before };
-    before = bytes;
+    if (bytes - previousStageBytes > (slowest?.queuedBytes ?? 0))
+      slowest = { name, queuedBytes: bytes - previousStageBytes };
+    previousStageBytes = bytes;
   }
-  return slow?.name ?? null;
+  return slowest?.name ?? null;
 }
 
 /** True if the lag exceeds a threshold. For a delayed replica, only lag beyond its configured delay counts. */
@@ -69,7 +70,7 @@ export function isLagging({ lagBytes, lagMs, applyDelayMs }: MemberStatus): bool
   return (lagBytes ?? 0) > LAG_WARNING_BYTES || (lagMs ?? 0) > LAG_WARNING_MS;
 }
 
-function distance(ahead: bigint | null, behind: bigint | null): number | null {
-  if (ahead === null || behind === null) return null;
-  return ahead > behind ? Number(ahead - behind) : 0;
+function bytesBetween(laterLsn: bigint | null, earlierLsn: bigint | null): number | null {
+  if (laterLsn === null || earlierLsn === null) return null;
+  return laterLsn > earlierLsn ? Number(laterLsn - earlierLsn) : 0;
 }

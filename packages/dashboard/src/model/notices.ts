@@ -1,13 +1,13 @@
 // Derives the notices of the health banner from the cluster's status.
 
 import type { ResourceWarning, StatusDocument } from '../../../server/src/api/types.ts';
-import { formatClock, pluralize } from './format.ts';
+import { formatTimeOfDay, pluralize } from './format.ts';
 
-export type NoticeTone = 'good' | 'note' | 'warning' | 'danger';
+export type NoticeSeverity = 'good' | 'note' | 'warning' | 'danger';
 
 /** A message in the health banner. */
 export interface HealthNotice {
-  readonly tone: NoticeTone;
+  readonly severity: NoticeSeverity;
   readonly title: string;
   readonly text: string;
 }
@@ -16,32 +16,34 @@ export interface HealthNotice {
 export type ConnectionState =
   | { readonly kind: 'connecting' }
   | { readonly kind: 'live' }
-  | { readonly kind: 'lost'; readonly sinceMs: number; readonly why: string };
+  | { readonly kind: 'lost'; readonly sinceMs: number; readonly reason: string };
 
 /** Returns at least one notice, the most severe first. The first one is the headline. */
-export function buildNotices(
+export function buildHealthNotices(
   status: StatusDocument | null,
-  contact: ConnectionState,
+  connection: ConnectionState,
   warnings: readonly ResourceWarning[] = [],
 ): readonly [HealthNotice, ...HealthNotice[]] {
-  const lost = lostContactNotice(contact, status !== null);
+  const lost = lostContactNotice(connection, status !== null);
   if (status === null)
-    return [lost ?? { tone: 'note', title: 'Connecting', text: 'Asking the supervisor for the state of the cluster.' }];
-  const others = [
+    return [
+      lost ?? { severity: 'note', title: 'Connecting', text: 'Asking the supervisor for the state of the cluster.' },
+    ];
+  const candidates = [
     lost,
     noPrimaryNotice(status),
     ...alarmNotices(status),
-    unprotectedNotice(status),
+    durabilityNotice(status),
     archiveFailureNotice(status),
     pausedNotice(status),
     degradedNotice(status),
   ];
-  const [first, ...rest] = others.filter(notice => notice !== null);
+  const [first, ...rest] = candidates.filter(notice => notice !== null);
   // Warnings are about future problems, so they are never the headline.
-  return [first ?? { tone: 'good', title: 'Healthy', text: status.summary }, ...rest, ...warnings.map(toNotice)];
+  return [first ?? { severity: 'good', title: 'Healthy', text: status.summary }, ...rest, ...warnings.map(toNotice)];
 }
 
-const TITLES: Readonly<Record<ResourceWarning['code'], string>> = {
+const WARNING_TITLES: Readonly<Record<ResourceWarning['code'], string>> = {
   'disk-fills': 'The disk is almost full.',
   'sessions-near-limit': 'Few connections are left',
   'long-transaction': 'A long transaction',
@@ -55,26 +57,31 @@ const TITLES: Readonly<Record<ResourceWarning['code'], string>> = {
 };
 
 function toNotice({ code, member, message }: ResourceWarning): HealthNotice {
-  return { tone: 'warning', title: member === null ? TITLES[code] : `${TITLES[code]} on ${member}.`, text: message };
+  return {
+    severity: 'warning',
+    title: member === null ? WARNING_TITLES[code] : `${WARNING_TITLES[code]} on ${member}.`,
+    text: message,
+  };
 }
 
-function lostContactNotice(contact: ConnectionState, hasStatus: boolean): HealthNotice | null {
-  if (contact.kind !== 'lost') return null;
-  const last = hasStatus ? ' This is the last known state.' : '';
+function lostContactNotice(connection: ConnectionState, hasStatus: boolean): HealthNotice | null {
+  if (connection.kind !== 'lost') return null;
+  const staleStateNote = hasStatus ? ' This is the last known state.' : '';
   return {
-    tone: 'danger',
+    severity: 'danger',
     title: 'No contact',
-    text: `The supervisor has not answered since ${formatClock(contact.sinceMs)} (${contact.why}).${last}`,
+    text: `The supervisor has not answered since ${formatTimeOfDay(connection.sinceMs)} (${connection.reason}).${staleStateNote}`,
   };
 }
 
 function noPrimaryNotice(status: StatusDocument): HealthNotice | null {
   if (status.verdict !== 'no-primary') return null;
-  const held = status.router.held > 0 ? ` ${pluralize(status.router.held, 'statement')} held until there is one.` : '';
+  const queuedStatementsNote =
+    status.router.held > 0 ? ` ${pluralize(status.router.held, 'statement')} held until there is one.` : '';
   return {
-    tone: 'danger',
+    severity: 'danger',
     title: 'No primary',
-    text: `${capitalize(status.summary.replace(/^No primary: /, ''), status)}${held}`,
+    text: `${capitalize(status.summary.replace(/^No primary: /, ''), status)}${queuedStatementsNote}`,
   };
 }
 
@@ -85,30 +92,30 @@ function capitalize(text: string, { members }: StatusDocument): string {
 
 function alarmNotices(status: StatusDocument): readonly HealthNotice[] {
   return status.alarms.map(alarm => ({
-    tone: 'danger',
+    severity: 'danger',
     title: `${alarm.member} needs a decision`,
     text: alarm.message,
   }));
 }
 
-function unprotectedNotice(status: StatusDocument): HealthNotice | null {
+function durabilityNotice(status: StatusDocument): HealthNotice | null {
   if (status.durability.protected || status.verdict === 'no-primary') return null;
   if (status.durability.mode === 'async') {
     return {
-      tone: 'note',
+      severity: 'note',
       title: 'Async durability',
       text: 'Commits are acknowledged before a replica has them. A failover may lose the last ones.',
     };
   }
   if (status.members.length === 1) {
     return {
-      tone: 'warning',
+      severity: 'warning',
       title: 'Not protected',
       text: 'There is one member and nothing to fail over to. Add a replica.',
     };
   }
   return {
-    tone: 'danger',
+    severity: 'danger',
     title: 'Writes are not protected',
     text: 'No replica has to hold a commit before it is acknowledged. If the primary is lost now, so are its last writes.',
   };
@@ -117,7 +124,7 @@ function unprotectedNotice(status: StatusDocument): HealthNotice | null {
 function archiveFailureNotice({ archive }: StatusDocument): HealthNotice | null {
   if (archive?.state !== 'failing') return null;
   return {
-    tone: 'warning',
+    severity: 'warning',
     title: 'The archive fails',
     text: `Nothing reaches it: ${archive.why ?? 'it does not say why'}. The servers keep their WAL for it, but only up to a limit.`,
   };
@@ -126,12 +133,12 @@ function archiveFailureNotice({ archive }: StatusDocument): HealthNotice | null 
 function pausedNotice(status: StatusDocument): HealthNotice | null {
   if (!status.paused) return null;
   return {
-    tone: 'warning',
+    severity: 'warning',
     title: 'Paused',
     text: 'No automatic action is taken: a primary that is lost now is not replaced.',
   };
 }
 
 function degradedNotice(status: StatusDocument): HealthNotice | null {
-  return status.verdict === 'degraded' ? { tone: 'warning', title: 'Degraded', text: status.summary } : null;
+  return status.verdict === 'degraded' ? { severity: 'warning', title: 'Degraded', text: status.summary } : null;
 }

@@ -9,31 +9,37 @@ export interface OperationPreview {
   readonly steps: readonly string[];
   /** Why the operation would be refused, and what to do about it. Null if it is allowed. */
   readonly refusal: { readonly message: string; readonly action: string } | null;
-  readonly confirm: string;
-  readonly tone: 'plain' | 'danger';
+  readonly confirmLabel: string;
+  readonly buttonStyle: 'plain' | 'danger';
 }
 
-/** Combines the operation's labels with the result of the API's dry run. `plan` is null until that result has arrived. */
-export function buildPreview(operation: DashboardOperation, plan: PlanResponse | null): OperationPreview {
+/**
+ * Combines the operation's labels with the result of the API's dry run. `plan` is null until that result has arrived.
+ */
+export function buildOperationPreview(operation: DashboardOperation, plan: PlanResponse | null): OperationPreview {
   return { ...dialogLabels(operation), steps: plan?.steps ?? [], refusal: plan?.refusal ?? null };
 }
 
-function dialogLabels(operation: DashboardOperation): Pick<OperationPreview, 'title' | 'confirm' | 'tone'> {
+function dialogLabels(operation: DashboardOperation): Pick<OperationPreview, 'title' | 'confirmLabel' | 'buttonStyle'> {
   switch (operation.kind) {
     case 'switchover':
-      return { title: `Make ${operation.to} the primary`, confirm: 'Switch over', tone: 'plain' };
+      return { title: `Make ${operation.to} the primary`, confirmLabel: 'Switch over', buttonStyle: 'plain' };
     case 'failover':
       return operation.acceptDataLoss
-        ? { title: 'Fail over and accept the loss of writes', confirm: 'Fail over, losing writes', tone: 'danger' }
-        : { title: 'Fail over without the primary', confirm: 'Fail over', tone: 'danger' };
+        ? {
+            title: 'Fail over and accept the loss of writes',
+            confirmLabel: 'Fail over, losing writes',
+            buttonStyle: 'danger',
+          }
+        : { title: 'Fail over without the primary', confirmLabel: 'Fail over', buttonStyle: 'danger' };
     case 'add-replica':
-      return { title: 'Add a replica', confirm: 'Add replica', tone: 'plain' };
+      return { title: 'Add a replica', confirmLabel: 'Add replica', buttonStyle: 'plain' };
     case 'remove-replica':
-      return { title: `Remove ${operation.id}`, confirm: `Remove ${operation.id}`, tone: 'danger' };
+      return { title: `Remove ${operation.id}`, confirmLabel: `Remove ${operation.id}`, buttonStyle: 'danger' };
     case 'pause':
-      return { title: 'Pause automatic actions', confirm: 'Pause', tone: 'danger' };
+      return { title: 'Pause automatic actions', confirmLabel: 'Pause', buttonStyle: 'danger' };
     case 'resume':
-      return { title: 'Resume automatic actions', confirm: 'Resume', tone: 'plain' };
+      return { title: 'Resume automatic actions', confirmLabel: 'Resume', buttonStyle: 'plain' };
     default:
       return operation satisfies never;
   }

@@ -15,7 +15,7 @@ export interface StatementRates {
   /**
    * The fraction of reads that replicas served. Null if there were no reads or the primary changed during the interval.
    */
-  readonly onReplicas: number | null;
+  readonly replicaReadFraction: number | null;
 }
 
 /** How long samples are kept. */
@@ -23,9 +23,12 @@ export const SAMPLE_WINDOW_MS = 300_000;
 /** Caps the number of samples if the page polls faster than usual. */
 export const SAMPLES_MAX = 900;
 /** Minimum interval for computing a rate. Over a shorter one, polling jitter would dominate. */
-const RATE_SPAN_MS = 1900;
-/** Maximum interval for computing a rate. Longer gaps between samples occur when the tab was suspended or the supervisor was unreachable. */
-const RATE_GAP_MAX_MS = 10_000;
+const RATE_INTERVAL_MIN_MS = 1900;
+/**
+ * Maximum interval for computing a rate. Longer gaps between samples occur when the tab was suspended or the supervisor
+ * was unreachable.
+ */
+const RATE_INTERVAL_MAX_MS = 10_000;
 
 /** Appends a sample, and drops those that are too old or exceed the limit. */
 export function appendSample(
@@ -34,8 +37,8 @@ export function appendSample(
   atMs: number,
 ): readonly ChartSample[] {
   const next = toSample(samples, status, atMs);
-  const kept = samples.filter(sample => sample.atMs >= atMs - SAMPLE_WINDOW_MS && sample.atMs < atMs);
-  return [...kept.slice(-(SAMPLES_MAX - 1)), next];
+  const retained = samples.filter(sample => sample.atMs >= atMs - SAMPLE_WINDOW_MS && sample.atMs < atMs);
+  return [...retained.slice(-(SAMPLES_MAX - 1)), next];
 }
 
 function toSample(earlier: readonly ChartSample[], status: StatusDocument, atMs: number): ChartSample {
@@ -43,7 +46,7 @@ function toSample(earlier: readonly ChartSample[], status: StatusDocument, atMs:
   const lag = Object.fromEntries(
     status.members.filter(m => m.role === 'replica').map(m => [m.id, { bytes: m.lagBytes, ms: m.lagMs }]),
   );
-  const unrated: ChartSample = {
+  const sampleWithoutRates: ChartSample = {
     atMs,
     primary: status.primary,
     routerPid: router.pid,
@@ -52,20 +55,24 @@ function toSample(earlier: readonly ChartSample[], status: StatusDocument, atMs:
     lag,
     rates: null,
   };
-  return withRates(earlier, unrated);
+  return withRates(earlier, sampleWithoutRates);
 }
 
 /** Prepends the server's samples from before the page was opened. */
-export function prependHistory(samples: readonly ChartSample[], past: readonly StatusSample[]): readonly ChartSample[] {
-  const since = samples[0]?.atMs ?? Number.POSITIVE_INFINITY;
+export function prependPastSamples(
+  samples: readonly ChartSample[],
+  past: readonly StatusSample[],
+): readonly ChartSample[] {
+  const firstSampleAtMs = samples[0]?.atMs ?? Number.POSITIVE_INFINITY;
   const earlier: ChartSample[] = [];
-  for (const sample of past) if (sample.atMs < since) earlier.push(withRates(earlier, { ...sample, rates: null }));
+  for (const sample of past)
+    if (sample.atMs < firstSampleAtMs) earlier.push(withRates(earlier, { ...sample, rates: null }));
   return [...earlier, ...samples].slice(-SAMPLES_MAX);
 }
 
-function withRates(earlier: readonly ChartSample[], unrated: ChartSample): ChartSample {
-  const base = earlier.findLast(sample => sample.atMs <= unrated.atMs - RATE_SPAN_MS);
-  return base ? { ...unrated, rates: ratesBetween(base, unrated) } : unrated;
+function withRates(earlier: readonly ChartSample[], sampleWithoutRates: ChartSample): ChartSample {
+  const base = earlier.findLast(sample => sample.atMs <= sampleWithoutRates.atMs - RATE_INTERVAL_MIN_MS);
+  return base ? { ...sampleWithoutRates, rates: ratesBetween(base, sampleWithoutRates) } : sampleWithoutRates;
 }
 
 /**
@@ -75,13 +82,14 @@ function withRates(earlier: readonly ChartSample[], unrated: ChartSample): Chart
 function ratesBetween(from: ChartSample, to: ChartSample): StatementRates | null {
   const elapsedMs = to.atMs - from.atMs;
   const restarted = from.routerPid !== to.routerPid || to.writes < from.writes;
-  if (elapsedMs < RATE_SPAN_MS || elapsedMs > RATE_GAP_MAX_MS || restarted) return null;
-  const perSecond = (after: number, before: number): number => (Math.max(0, after - before) * 1000) / elapsedMs;
+  if (elapsedMs < RATE_INTERVAL_MIN_MS || elapsedMs > RATE_INTERVAL_MAX_MS || restarted) return null;
+  const perSecond = (endCount: number, startCount: number): number =>
+    (Math.max(0, endCount - startCount) * 1000) / elapsedMs;
   const reads = Object.fromEntries(
     Object.entries(to.reads).map(([id, count]) => [id, perSecond(count, from.reads[id] ?? 0)]),
   );
-  const onReplicas = from.primary === to.primary ? replicaShare(reads, to.primary) : null;
-  return { writes: perSecond(to.writes, from.writes), reads, readsTotal: sumValues(reads), onReplicas };
+  const replicaReadFraction = from.primary === to.primary ? replicaShare(reads, to.primary) : null;
+  return { writes: perSecond(to.writes, from.writes), reads, readsTotal: sumValues(reads), replicaReadFraction };
 }
 
 function replicaShare(reads: Readonly<Record<string, number>>, primary: string | null): number | null {

@@ -19,12 +19,12 @@ const MAX_STATEMENTS = 400;
 
 /** Adds a sample's statements to the list, which is ordered newest first. */
 export function prependStatements(
-  kept: readonly StatementListItem[],
+  existing: readonly StatementListItem[],
   { atMs, statements }: StatementSample,
 ): readonly StatementListItem[] {
-  const next = (kept[0]?.key ?? 0) + 1;
-  const incoming = statements.map((statement, i) => ({ ...statement, key: next + i, atMs }));
-  return [...incoming.reverse(), ...kept].slice(0, MAX_STATEMENTS);
+  const nextKey = (existing[0]?.key ?? 0) + 1;
+  const incoming = statements.map((statement, i) => ({ ...statement, key: nextKey + i, atMs }));
+  return [...incoming.reverse(), ...existing].slice(0, MAX_STATEMENTS);
 }
 
 /** Every word of the filter must occur in the statement's text, member or reason. */

@@ -35,61 +35,61 @@ const CARD_HEIGHT = 208;
 const COLUMN_GAP = 14;
 const ROUTER = { maxWidth: 620, height: 94, stackHeight: 152 } as const;
 /** Vertical space for the arrows from the router to the cards, and for the WAL arrows below the cards. */
-const FAN_HEIGHT = 72;
-const WAL_HEIGHT = 56;
-const WAL_DEPTH = 32;
+const ROUTER_ARROWS_HEIGHT = 72;
+const WAL_ARROWS_HEIGHT = 56;
+const WAL_ARROW_DEPTH = 32;
 /** Offset of a WAL arrow that is drawn beside the path that the other WAL arrows share, so that both stay visible. */
 const SEPARATE_PATH_OFFSET = 9;
-const STACK = { left: 26, right: 22, fan: 40, gap: 34, maxWidth: 560 } as const;
+const STACK = { left: 26, right: 22, routerGap: 40, gap: 34, maxWidth: 560 } as const;
 
 /** True if a card is too narrow for text labels on all its buttons. */
 export function isCompactCard(card: Rect): boolean {
   return card.width < CARD_WIDTH.compact;
 }
 
-export function computeLayout(width: number, count: number): DiagramLayout {
-  const columns = (width - COLUMN_GAP * (count - 1)) / Math.max(1, count);
-  return columns >= CARD_WIDTH.min && width >= 560
-    ? columnsLayout(width, count, Math.min(columns, CARD_WIDTH.max))
+export function computeDiagramLayout(width: number, count: number): DiagramLayout {
+  const columnWidth = (width - COLUMN_GAP * (count - 1)) / Math.max(1, count);
+  return columnWidth >= CARD_WIDTH.min && width >= 560
+    ? columnsLayout(width, count, Math.min(columnWidth, CARD_WIDTH.max))
     : stackLayout(width, count);
 }
 
 function columnsLayout(width: number, count: number, cardWidth: number): DiagramLayout {
-  const used = count * cardWidth + (count - 1) * COLUMN_GAP;
+  const usedWidth = count * cardWidth + (count - 1) * COLUMN_GAP;
   const routerWidth = Math.min(width, ROUTER.maxWidth);
-  const top = ROUTER.height + FAN_HEIGHT;
+  const top = ROUTER.height + ROUTER_ARROWS_HEIGHT;
   const cards = range(count).map(i => ({
-    x: (width - used) / 2 + i * (cardWidth + COLUMN_GAP),
+    x: (width - usedWidth) / 2 + i * (cardWidth + COLUMN_GAP),
     y: top,
     width: cardWidth,
     height: CARD_HEIGHT,
   }));
   const router = { x: (width - routerWidth) / 2, y: 0, width: routerWidth, height: ROUTER.height };
-  return { kind: 'columns', width, height: top + CARD_HEIGHT + WAL_HEIGHT, router, cards };
+  return { kind: 'columns', width, height: top + CARD_HEIGHT + WAL_ARROWS_HEIGHT, router, cards };
 }
 
 function stackLayout(width: number, count: number): DiagramLayout {
-  const used = Math.min(width, STACK.maxWidth);
-  const left = (width - used) / 2;
-  const top = ROUTER.stackHeight + STACK.fan;
-  const [x, cardWidth] = [left + STACK.left, used - STACK.left - STACK.right];
+  const usedWidth = Math.min(width, STACK.maxWidth);
+  const left = (width - usedWidth) / 2;
+  const top = ROUTER.stackHeight + STACK.routerGap;
+  const [x, cardWidth] = [left + STACK.left, usedWidth - STACK.left - STACK.right];
   const cards = range(count).map(i => ({
     x,
     y: top + i * (CARD_HEIGHT + STACK.gap),
     width: cardWidth,
     height: CARD_HEIGHT,
   }));
-  const router = { x: left, y: 0, width: used, height: ROUTER.stackHeight };
+  const router = { x: left, y: 0, width: usedWidth, height: ROUTER.stackHeight };
   return { kind: 'stack', width, height: top + count * (CARD_HEIGHT + STACK.gap) - STACK.gap + 4, router, cards };
 }
 
 /** Returns the arrow from the router to a member, for writes or reads. */
-export function statementArrow(layout: DiagramLayout, index: number, carries: 'writes' | 'reads'): Arrow {
+export function computeRouterArrow(layout: DiagramLayout, index: number, traffic: 'writes' | 'reads'): Arrow {
   const card = layout.cards[index]!;
   const { router } = layout;
   if (layout.kind === 'stack') {
-    const x = card.x - (carries === 'writes' ? 10 : 20);
-    const y = card.y + (carries === 'writes' ? 26 : 40);
+    const x = card.x - (traffic === 'writes' ? 10 : 20);
+    const y = card.y + (traffic === 'writes' ? 26 : 40);
     const bottom = router.y + router.height;
     return {
       path: `M${x} ${bottom}V${y - 8}q0 8 8 8H${card.x - 2}`,
@@ -104,27 +104,35 @@ export function statementArrow(layout: DiagramLayout, index: number, carries: 'w
   return { path, label: { x: round(to.x), y: to.y - 28 } };
 }
 
-/** Returns the arrow from a replica's upstream to the replica. `source` and `replica` are card indexes. Healthy streams from the primary use the `shared` route. Cascading, cloning and unhealthy streams use the `separate` route beside it. */
-export function walArrow(layout: DiagramLayout, source: number, replica: number, route: 'common' | 'apart'): Arrow {
+/**
+ * Returns the arrow from a replica's upstream to the replica. `source` and `replica` are card indexes. Healthy streams
+ * from the primary use the `shared` route. Cascading, cloning and unhealthy streams use the `separate` route beside it.
+ */
+export function computeReplicationArrow(
+  layout: DiagramLayout,
+  source: number,
+  replica: number,
+  route: 'shared' | 'separate',
+): Arrow {
   const from = layout.cards[source]!;
   const to = layout.cards[replica]!;
-  const offset = route === 'apart' ? SEPARATE_PATH_OFFSET : 0;
-  return layout.kind === 'stack' ? walInMargin(from, to, offset) : walBelow(from, to, offset);
+  const offset = route === 'separate' ? SEPARATE_PATH_OFFSET : 0;
+  return layout.kind === 'stack' ? walArrowInMargin(from, to, offset) : walArrowBelowCards(from, to, offset);
 }
 
-function walBelow(from: Rect, to: Rect, offset: number): Arrow {
+function walArrowBelowCards(from: Rect, to: Rect, offset: number): Arrow {
   const side = to.x > from.x ? 1 : -1;
   const [start, end, bottom] = [
     round(from.x + from.width / 2) - offset * side,
     round(to.x + to.width / 2),
     from.y + from.height,
   ];
-  const depth = bottom + WAL_DEPTH + offset;
+  const depth = bottom + WAL_ARROW_DEPTH + offset;
   const path = `M${start} ${bottom}V${depth - 12}q0 12 ${12 * side} 12H${end - 12 * side}q${12 * side} 0 ${12 * side} -12V${bottom + 3}`;
-  return { path, label: { x: end, y: bottom + WAL_DEPTH + 4 } };
+  return { path, label: { x: end, y: bottom + WAL_ARROW_DEPTH + 4 } };
 }
 
-function walInMargin(from: Rect, to: Rect, offset: number): Arrow {
+function walArrowInMargin(from: Rect, to: Rect, offset: number): Arrow {
   const [start, end, right] = [from.y + 60 + offset, to.y + 32, from.x + from.width];
   const [x, side] = [right + 11 + offset, end > start ? 1 : -1];
   return {

@@ -2,21 +2,31 @@
 
 import { batch } from '@preact/signals';
 import type { ClusterEvent, EventKind } from '@understudy/core/cluster';
-import { ApiError, fetchHistory, fetchLoad, fetchSamples, fetchStatus, streamEvents } from '../api/client.ts';
+import {
+  ApiError,
+  fetchResourceUsage,
+  fetchStatus,
+  fetchStatusSamples,
+  fetchTermHistory,
+  streamEvents,
+} from '../api/client.ts';
 import { appendEvents } from '../model/events.ts';
-import { appendSample, prependHistory } from '../model/samples.ts';
+import { appendSample, prependPastSamples } from '../model/samples.ts';
 import * as store from './store.ts';
 
 const POLL_MS = 1000;
 /** A hidden page polls less often. */
 const POLL_HIDDEN_MS = 5000;
-/** An event usually means that the status has changed, so a poll follows it. The poll waits this long, so that a burst of events causes only one request. */
+/**
+ * An event usually means that the status has changed, so a poll follows it. The poll waits this long, so that a burst
+ * of events causes only one request.
+ */
 const POLL_AFTER_EVENT_MS = 40;
 const RECONNECT_MS = { min: 250, max: 4000 } as const;
 
 /** Resource usage changes slowly, and each request costs the servers several queries. */
-const LOAD_INTERVAL_MS = 15_000;
-const LOAD_RETRY_MS = 2000;
+const RESOURCE_POLL_MS = 15_000;
+const RESOURCE_RETRY_MS = 2000;
 
 /** Events after which the history of terms (one record per elected primary) must be fetched again. */
 const HISTORY_EVENTS: ReadonlySet<EventKind> = new Set([
@@ -31,13 +41,13 @@ export function startLiveUpdates(): void {
   const poller = new Poller();
   void poller.run();
   void followEvents(incoming => {
-    store.events.value = appendEvents(store.events.value, incoming);
+    store.clusterEvents.value = appendEvents(store.clusterEvents.value, incoming);
     poller.pollSoon();
     if (incoming.some(event => HISTORY_EVENTS.has(event.kind))) void refreshHistory();
   });
   void refreshHistory();
   void loadPastSamples();
-  void pollLoad();
+  void pollResourceUsage();
   document.addEventListener('visibilitychange', () => poller.pollSoon());
 }
 
@@ -76,8 +86,8 @@ async function refreshStatus(): Promise<void> {
   try {
     const next = await fetchStatus();
     batch(() => {
-      store.status.value = next;
-      store.samples.value = appendSample(store.samples.value, next, (requestedAtMs + Date.now()) / 2);
+      store.clusterStatus.value = next;
+      store.chartSamples.value = appendSample(store.chartSamples.value, next, (requestedAtMs + Date.now()) / 2);
       if (store.connectionState.value.kind !== 'live') store.connectionState.value = { kind: 'live' };
     });
   } catch (error) {
@@ -87,31 +97,32 @@ async function refreshStatus(): Promise<void> {
 
 function markDisconnected(error: unknown): void {
   const previous = store.connectionState.value;
-  const why = error instanceof ApiError ? error.message : String(error);
+  const reason = error instanceof ApiError ? error.message : String(error);
   store.connectionState.value = {
     kind: 'lost',
     sinceMs: previous.kind === 'lost' ? previous.sinceMs : Date.now(),
-    why,
+    reason,
   };
 }
 
 /** Failures are ignored, because the history only adds elections that are no longer in the event log. */
 async function refreshHistory(): Promise<void> {
-  const response = await fetchHistory().catch(() => null);
-  if (response) store.history.value = response.terms;
+  const response = await fetchTermHistory().catch(() => null);
+  if (response) store.termHistory.value = response.terms;
 }
 
 /** Fills the charts with samples from before the page was opened. On failure they start empty. */
 async function loadPastSamples(): Promise<void> {
-  const response = await fetchSamples().catch(() => null);
-  if (response) store.samples.value = prependHistory(store.samples.value, response.samples);
+  const response = await fetchStatusSamples().catch(() => null);
+  if (response) store.chartSamples.value = prependPastSamples(store.chartSamples.value, response.samples);
 }
 
-async function pollLoad(): Promise<never> {
+async function pollResourceUsage(): Promise<never> {
   for (;;) {
-    const previous = store.resourceLoad.value;
-    if (previous === null || !document.hidden) store.resourceLoad.value = await fetchLoad().catch(() => previous);
-    await sleep(store.resourceLoad.value === null ? LOAD_RETRY_MS : LOAD_INTERVAL_MS);
+    const previous = store.resourceUsage.value;
+    if (previous === null || !document.hidden)
+      store.resourceUsage.value = await fetchResourceUsage().catch(() => previous);
+    await sleep(store.resourceUsage.value === null ? RESOURCE_RETRY_MS : RESOURCE_POLL_MS);
   }
 }
 
@@ -123,7 +134,7 @@ async function followEvents(onEvents: (events: readonly ClusterEvent[]) => void)
   };
   for (;;) {
     // The poller reports a lost connection, so this loop only reconnects.
-    await streamEvents(store.events.value.at(-1)?.id ?? null, handleEvents).catch(() => null);
+    await streamEvents(store.clusterEvents.value.at(-1)?.id ?? null, handleEvents).catch(() => null);
     await sleep(waitMs);
     waitMs = Math.min(waitMs * 2, RECONNECT_MS.max);
   }

@@ -12,9 +12,15 @@ export const statementFilter: Signal<StatementFilter> = signal<StatementFilter>(
 export const statementStats: Signal<ReadonlyMap<string, StatementStats>> = signal<ReadonlyMap<string, StatementStats>>(
   new Map(),
 );
-export const statementView: Signal<'each' | StatementStatsOrder> = signal<'each' | StatementStatsOrder>('each');
-/** Null while the user is not watching. `totalCount` counts all statements since watching began, sampled or not. `errorMessage` describes the error that ended the stream, if any. */
-export const statementWatch: Signal<{ readonly seen: number; readonly why: string | null } | null> = signal(null);
+export const statementViewMode: Signal<'each' | StatementStatsOrder> = signal<'each' | StatementStatsOrder>('each');
+/**
+ * Null while the user is not watching. `totalCount` counts all statements since watching began, sampled or not.
+ * `errorMessage` describes the error that ended the stream, if any.
+ */
+export const statementStreamState: Signal<{
+  readonly totalCount: number;
+  readonly errorMessage: string | null;
+} | null> = signal(null);
 
 let activeStream: AbortController | null = null;
 
@@ -22,17 +28,20 @@ export function watchStatements(token: string): void {
   activeStream?.abort();
   const controller = new AbortController();
   activeStream = controller;
-  statementWatch.value = { seen: 0, why: null };
+  statementStreamState.value = { totalCount: 0, errorMessage: null };
   statementStats.value = new Map();
   streamStatements(token, controller.signal, sample => {
     recentStatements.value = prependStatements(recentStatements.value, sample);
     statementStats.value = aggregateStatements(statementStats.value, sample);
-    statementWatch.value = { seen: (statementWatch.value?.seen ?? 0) + sample.seen, why: null };
+    statementStreamState.value = {
+      totalCount: (statementStreamState.value?.totalCount ?? 0) + sample.seen,
+      errorMessage: null,
+    };
   }).catch((error: unknown) => {
     if (!controller.signal.aborted)
-      statementWatch.value = {
-        seen: statementWatch.value?.seen ?? 0,
-        why: error instanceof Error ? error.message : String(error),
+      statementStreamState.value = {
+        totalCount: statementStreamState.value?.totalCount ?? 0,
+        errorMessage: error instanceof Error ? error.message : String(error),
       };
   });
 }
@@ -40,5 +49,5 @@ export function watchStatements(token: string): void {
 export function unwatchStatements(): void {
   activeStream?.abort();
   activeStream = null;
-  statementWatch.value = null;
+  statementStreamState.value = null;
 }

@@ -1,17 +1,17 @@
 // The state of the guided tour, and the actions that control it.
 
 import { computed, type ReadonlySignal, type Signal, signal } from '@preact/signals';
-import type { TourChapter, TourDocument } from '../../../server/src/api/types.ts';
+import type { TourChapter, TourStatus } from '../../../server/src/api/types.ts';
 import { ApiError, fetchTour, sendTourRequest } from '../api/client.ts';
 
 /** Null while the tour is closed. */
-export const tour: Signal<TourDocument | null> = signal(null);
+export const tourState: Signal<TourStatus | null> = signal(null);
 /** The ID of the chapter that the user has selected. */
 export const selectedChapterId: Signal<string | null> = signal(null);
 /** The error message of the last request, if it failed. */
-export const tourFailure: Signal<string | null> = signal(null);
+export const tourErrorMessage: Signal<string | null> = signal(null);
 /** True while a request is running. Its response arrives only when the action has finished. */
-export const tourBusy: Signal<boolean> = signal(false);
+export const isTourBusy: Signal<boolean> = signal(false);
 
 /** The user's answers, by chapter ID. */
 export const quizAnswers: Signal<Readonly<Record<string, number>>> = signal({});
@@ -21,52 +21,58 @@ export function answerQuiz(id: string, choice: number): void {
 }
 
 export const currentChapter: ReadonlySignal<TourChapter | null> = computed(() => {
-  const chapters = tour.value?.chapters ?? [];
+  const chapters = tourState.value?.chapters ?? [];
   return chapters.find(each => each.id === selectedChapterId.value) ?? chapters[0] ?? null;
 });
 
 const POLL_MS = 400;
-/** Counts how often the tour was opened. A polling loop stops when the count changes, so reopening the tour does not leave two loops running. */
+/**
+ * Counts how often the tour was opened. A polling loop stops when the count changes, so reopening the tour does not
+ * leave two loops running.
+ */
 const openCount: Signal<number> = signal(0);
 
 /** Opens the tour and polls its state until it is closed. A late response does not reopen it. */
 export async function openTour(): Promise<void> {
   const generation = openCount.value + 1;
   openCount.value = generation;
-  tour.value = await fetchTour().catch(() => null);
-  while (tour.value !== null && openCount.value === generation) {
+  tourState.value = await fetchTour().catch(() => null);
+  while (tourState.value !== null && openCount.value === generation) {
     await new Promise(resolve => {
       setTimeout(resolve, POLL_MS);
     });
     const latest = await fetchTour().catch(() => null);
-    if (latest && tour.value !== null && openCount.value === generation) tour.value = latest;
+    if (latest && tourState.value !== null && openCount.value === generation) tourState.value = latest;
   }
 }
 
 export async function playChapter(id: string, token: string): Promise<void> {
   selectedChapterId.value = id;
-  const { [id]: _before, ...others } = quizAnswers.value;
+  const { [id]: _previousAnswer, ...others } = quizAnswers.value;
   quizAnswers.value = others;
   await runTourRequest('POST', `tour/chapters/${id}`, token);
 }
 
-/** Stops the tour's sample workload if it is running, and closes the tour. If the stop request fails, the tour stays open to show the error. */
+/**
+ * Stops the tour's sample workload if it is running, and closes the tour. If the stop request fails, the tour stays
+ * open to show the error.
+ */
 export async function closeTour(token: string | null): Promise<void> {
-  tourFailure.value = null;
-  if (tour.value?.state === 'on' && token !== null) await runTourRequest('DELETE', 'tour', token);
-  if (tourFailure.value === null) tour.value = null;
+  tourErrorMessage.value = null;
+  if (tourState.value?.state === 'on' && token !== null) await runTourRequest('DELETE', 'tour', token);
+  if (tourErrorMessage.value === null) tourState.value = null;
 }
 
 async function runTourRequest(method: 'POST' | 'DELETE', path: string, token: string): Promise<void> {
-  tourBusy.value = true;
-  tourFailure.value = null;
+  isTourBusy.value = true;
+  tourErrorMessage.value = null;
   try {
     await sendTourRequest(method, path, token);
   } catch (error) {
-    tourFailure.value = error instanceof ApiError ? `${error.message} ${error.action}` : String(error);
+    tourErrorMessage.value = error instanceof ApiError ? `${error.message} ${error.action}` : String(error);
   } finally {
     const latest = await fetchTour().catch(() => null);
-    if (latest && tour.value) tour.value = latest;
-    tourBusy.value = false;
+    if (latest && tourState.value) tourState.value = latest;
+    isTourBusy.value = false;
   }
 }

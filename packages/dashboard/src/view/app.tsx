@@ -1,29 +1,29 @@
 // The root component, which lays out the panels and shows the open dialog.
 
 import type { JSX } from 'preact';
-import { dialog, status } from '../state/store.ts';
+import { activeDialog, clusterStatus } from '../state/store.ts';
 import { CapacityPanel } from './capacity.tsx';
 import { LagChart, TrafficChart } from './charts.tsx';
 import { ConfirmDialog } from './confirm-dialog.tsx';
 import { ElectionsPanel } from './elections.tsx';
 import { EventsPanel } from './events.tsx';
 import { PageHeader } from './header.tsx';
+import { HealthBanner } from './health-banner.tsx';
 import { MemberDialog } from './member-dialog.tsx';
 import { StatementsPanel } from './statements.tsx';
 import { TopologyPanel } from './topology.tsx';
 import { TourPanel } from './tour.tsx';
 import { UnlockDialog } from './unlock-dialog.tsx';
-import { HealthBanner } from './verdict.tsx';
 
 /** Renders the open dialog, if any. */
-export function Dialogs(): JSX.Element | null {
-  const open = dialog.value;
-  const cluster = status.value;
+export function ActiveDialog(): JSX.Element | null {
+  const open = activeDialog.value;
+  const cluster = clusterStatus.value;
   switch (open.kind) {
     case 'none':
       return null;
     case 'unlock':
-      return <UnlockDialog next={open.next} why={open.why} />;
+      return <UnlockDialog pendingOperation={open.pendingOperation} reason={open.reason} />;
     case 'confirm':
       return (
         cluster && <ConfirmDialog key={JSON.stringify(open.operation)} operation={open.operation} status={cluster} />
@@ -45,7 +45,7 @@ export function App(): JSX.Element {
       <div class="wide">
         <TourPanel />
       </div>
-      <main class={(status.value?.members.length ?? 0) > MAX_MEMBERS_SIDE_BY_SIDE ? 'many' : undefined}>
+      <main class={(clusterStatus.value?.members.length ?? 0) > MAX_MEMBERS_SIDE_BY_SIDE ? 'many' : undefined}>
         <HealthBanner />
         <TopologyPanel />
         <LagChart />
@@ -59,7 +59,7 @@ export function App(): JSX.Element {
       <div class="wide">
         <StatementsPanel />
       </div>
-      <Dialogs />
+      <ActiveDialog />
     </>
   );
 }

@@ -4,10 +4,12 @@ import type { JSX } from 'preact';
 import { useMemo, useState } from 'preact/hooks';
 import { formatBytes, formatDuration, formatRate } from '../model/format.ts';
 import { type ChartSample, toChartColumns } from '../model/samples.ts';
-import { samples, status } from '../state/store.ts';
+import { chartSamples, clusterStatus } from '../state/store.ts';
 import { type ChartSeries, LineChart } from './line-chart.tsx';
 
-/** Chart heights in CSS pixels. Reads and writes have separate plots, because reads can outnumber writes a hundredfold. */
+/**
+ * Chart heights in CSS pixels. Reads and writes have separate plots, because reads can outnumber writes a hundredfold.
+ */
 const HEIGHTS = { lag: 176, reads: 88, writes: 66 } as const;
 
 /** Number of distinct member colours. The colours repeat if there are more members. */
@@ -16,15 +18,15 @@ const MEMBER_COLORS = 8;
 const LAG_UNITS = {
   time: {
     label: 'Time',
-    atLeast: 20,
+    minAxisRange: 20,
     format: formatDuration,
-    of: (sample: ChartSample, id: string) => sample.lag[id]?.ms ?? null,
+    getValue: (sample: ChartSample, id: string) => sample.lag[id]?.ms ?? null,
   },
   bytes: {
     label: 'Bytes',
-    atLeast: 64 * 1024,
+    minAxisRange: 64 * 1024,
     format: formatBytes,
-    of: (sample: ChartSample, id: string) => sample.lag[id]?.bytes ?? null,
+    getValue: (sample: ChartSample, id: string) => sample.lag[id]?.bytes ?? null,
   },
 } as const;
 type LagUnit = keyof typeof LAG_UNITS;
@@ -32,13 +34,16 @@ type LagUnit = keyof typeof LAG_UNITS;
 /** Plots each replica's lag over time. */
 export function LagChart(): JSX.Element {
   const [unit, setUnit] = useState<LagUnit>('time');
-  const { atLeast, format, of } = LAG_UNITS[unit];
+  const { minAxisRange, format, getValue } = LAG_UNITS[unit];
   const ids = memberIds();
   const lines = ids
     .map((id, i) => ({ name: id, color: `--member-${i % MEMBER_COLORS}` }))
     .filter(line => hasLag(line.name));
   const names = lines.map(line => line.name);
-  const columns = useMemo(() => toChartColumns(samples.value, names, of), [samples.value, names.join(), unit]);
+  const columns = useMemo(
+    () => toChartColumns(chartSamples.value, names, getValue),
+    [chartSamples.value, names.join(), unit],
+  );
   return (
     <section class="panel" aria-labelledby="lag-title">
       <header class="panel-head">
@@ -49,9 +54,9 @@ export function LagChart(): JSX.Element {
         title="Replication lag"
         lines={lines}
         columns={columns}
-        atLeast={atLeast}
+        minAxisRange={minAxisRange}
         format={format}
-        binary={unit === 'bytes'}
+        usesBinaryTicks={unit === 'bytes'}
         height={HEIGHTS.lag}
       />
     </section>
@@ -59,13 +64,13 @@ export function LagChart(): JSX.Element {
 }
 
 function memberIds(): readonly string[] {
-  return (status.value?.members ?? [])
+  return (clusterStatus.value?.members ?? [])
     .map(member => member.id)
     .sort((a, b) => a.localeCompare(b, 'en', { numeric: true }));
 }
 
 function hasLag(id: string): boolean {
-  return samples.value.some(sample => id in sample.lag);
+  return chartSamples.value.some(sample => id in sample.lag);
 }
 
 function UnitSwitch({
@@ -92,24 +97,31 @@ const WRITES: readonly ChartSeries[] = [{ name: 'writes/s', color: '--writes' }]
 /** Plots the statements per second that pass through the router. */
 export function TrafficChart(): JSX.Element {
   const reads = useMemo(
-    () => toChartColumns(samples.value, ['reads'], ({ rates }) => rates?.readsTotal ?? null),
-    [samples.value],
+    () => toChartColumns(chartSamples.value, ['reads'], ({ rates }) => rates?.readsTotal ?? null),
+    [chartSamples.value],
   );
   const writes = useMemo(
-    () => toChartColumns(samples.value, ['writes'], ({ rates }) => rates?.writes ?? null),
-    [samples.value],
+    () => toChartColumns(chartSamples.value, ['writes'], ({ rates }) => rates?.writes ?? null),
+    [chartSamples.value],
   );
   return (
     <section class="panel" aria-labelledby="traffic-title">
       <header class="panel-head">
         <h2 id="traffic-title">Reads and writes</h2>
       </header>
-      <LineChart title="Reads" lines={READS} columns={reads} atLeast={10} format={formatRate} height={HEIGHTS.reads} />
+      <LineChart
+        title="Reads"
+        lines={READS}
+        columns={reads}
+        minAxisRange={10}
+        format={formatRate}
+        height={HEIGHTS.reads}
+      />
       <LineChart
         title="Writes"
         lines={WRITES}
         columns={writes}
-        atLeast={10}
+        minAxisRange={10}
         format={formatRate}
         height={HEIGHTS.writes}
       />

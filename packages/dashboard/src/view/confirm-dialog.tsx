@@ -3,19 +3,19 @@
 import type { JSX } from 'preact';
 import { useEffect, useState } from 'preact/hooks';
 import type { PlanResponse, StatusDocument } from '../../../server/src/api/types.ts';
-import { ApiError, fetchPlan, performOperation } from '../api/client.ts';
+import { ApiError, fetchOperationPlan, performOperation } from '../api/client.ts';
 import type { DashboardOperation } from '../api/operation.ts';
 import { storeToken } from '../api/token.ts';
 import { formatDuration } from '../model/format.ts';
-import { buildPreview, type OperationPreview } from '../model/preview.ts';
-import { closeDialog, dialog, token } from '../state/store.ts';
+import { buildOperationPreview, type OperationPreview } from '../model/preview.ts';
+import { activeDialog, apiToken, closeDialog } from '../state/store.ts';
 import { Icon } from './icons.tsx';
+import { MessageText } from './message-text.tsx';
 import { Modal } from './modal.tsx';
-import { MessageText } from './prose.tsx';
 
 /** The progress of the operation. */
 type Progress =
-  | { readonly kind: 'asked' }
+  | { readonly kind: 'unconfirmed' }
   | { readonly kind: 'running' }
   | { readonly kind: 'done'; readonly message: string; readonly tookMs: number }
   | { readonly kind: 'failed'; readonly message: string; readonly action: string };
@@ -29,8 +29,8 @@ export function ConfirmDialog({
   readonly status: StatusDocument;
 }): JSX.Element {
   const plan = usePlan(operation, status);
-  const [progress, setProgress] = useState<Progress>({ kind: 'asked' });
-  const preview = buildPreview(operation, plan === 'unknown' ? null : plan);
+  const [progress, setProgress] = useState<Progress>({ kind: 'unconfirmed' });
+  const preview = buildOperationPreview(operation, plan === 'unknown' ? null : plan);
   const start = async (): Promise<void> => {
     setProgress({ kind: 'running' });
     const next = await runOperation(operation);
@@ -38,7 +38,7 @@ export function ConfirmDialog({
   };
   return (
     <Modal title={preview.title} onClose={closeDialog}>
-      {progress.kind === 'asked' || progress.kind === 'running' ? (
+      {progress.kind === 'unconfirmed' || progress.kind === 'running' ? (
         <PlanSteps preview={preview} />
       ) : (
         <OperationResultMessage progress={progress} />
@@ -46,19 +46,19 @@ export function ConfirmDialog({
       {preview.refusal &&
         plan !== 'unknown' &&
         plan.refusal?.code === 'would-lose-data' &&
-        progress.kind === 'asked' && <AcceptDataLossButton />}
+        progress.kind === 'unconfirmed' && <AcceptDataLossButton />}
       <div class="dialog-actions">
         <button type="button" class="button" onClick={closeDialog} autofocus>
-          {progress.kind === 'asked' ? 'Cancel' : 'Close'}
+          {progress.kind === 'unconfirmed' ? 'Cancel' : 'Close'}
         </button>
-        {(progress.kind === 'asked' || progress.kind === 'running') && (
+        {(progress.kind === 'unconfirmed' || progress.kind === 'running') && (
           <button
             type="button"
-            class={`button ${preview.tone === 'danger' ? 'button-danger' : 'button-primary'}`}
+            class={`button ${preview.buttonStyle === 'danger' ? 'button-danger' : 'button-primary'}`}
             disabled={progress.kind === 'running' || preview.refusal !== null}
             onClick={() => void start()}
           >
-            {progress.kind === 'running' ? 'Working…' : preview.confirm}
+            {progress.kind === 'running' ? 'Working…' : preview.confirmLabel}
           </button>
         )}
       </div>
@@ -67,11 +67,14 @@ export function ConfirmDialog({
   );
 }
 
-/** Fetches the operation's dry run, and fetches it again whenever the cluster changes. Returns `unknown` until the first response, and after a failed request. */
+/**
+ * Fetches the operation's dry run, and fetches it again whenever the cluster changes. Returns `unknown` until the first
+ * response, and after a failed request.
+ */
 function usePlan(operation: DashboardOperation, status: StatusDocument): PlanResponse | 'unknown' {
   const [plan, setPlan] = useState<PlanResponse | 'unknown'>('unknown');
   const { primary, term, verdict, paused, members } = status;
-  const state = JSON.stringify([
+  const clusterStateKey = JSON.stringify([
     primary,
     term,
     verdict,
@@ -80,14 +83,14 @@ function usePlan(operation: DashboardOperation, status: StatusDocument): PlanRes
   ]);
   useEffect(() => {
     const isActive = { current: true };
-    fetchPlan(operation)
+    fetchOperationPlan(operation)
       .catch(() => 'unknown' as const)
       .then(response => isActive.current && setPlan(response))
       .catch(() => null);
     return () => {
       isActive.current = false;
     };
-  }, [state]);
+  }, [clusterStateKey]);
   return plan;
 }
 
@@ -95,14 +98,14 @@ function usePlan(operation: DashboardOperation, status: StatusDocument): PlanRes
 async function runOperation(operation: DashboardOperation): Promise<Progress | null> {
   const startedAt = performance.now();
   try {
-    const { message } = await performOperation(operation, token.value ?? '');
+    const { message } = await performOperation(operation, apiToken.value ?? '');
     return { kind: 'done', message, tookMs: performance.now() - startedAt };
   } catch (error) {
     if (!(error instanceof ApiError)) throw error;
     if (error.status !== 401) return { kind: 'failed', message: error.message, action: error.action };
     storeToken(null);
-    token.value = null;
-    dialog.value = { kind: 'unlock', next: operation, why: error.message };
+    apiToken.value = null;
+    activeDialog.value = { kind: 'unlock', pendingOperation: operation, reason: error.message };
     return null;
   }
 }
@@ -159,7 +162,7 @@ function AcceptDataLossButton(): JSX.Element {
     <button
       type="button"
       class="button button-danger"
-      onClick={() => (dialog.value = { kind: 'confirm', operation: { kind: 'failover', acceptDataLoss: true } })}
+      onClick={() => (activeDialog.value = { kind: 'confirm', operation: { kind: 'failover', acceptDataLoss: true } })}
     >
       I accept that acknowledged writes may be lost…
     </button>

@@ -2,7 +2,7 @@
 
 import type { JSX } from 'preact';
 import { type Election, type ElectionPhase, type ElectionPhaseName, electionDurationMs } from '../model/elections.ts';
-import { formatBytes, formatClock, formatDuration } from '../model/format.ts';
+import { formatBytes, formatDuration, formatTimeOfDay } from '../model/format.ts';
 import { elections } from '../state/store.ts';
 
 /** The label and description of each phase. */
@@ -61,13 +61,13 @@ function ElectionEntry({ election, longestMs, isNewest }: ElectionEntryProps): J
               : election.outcome.replace('-', ' ')}
         </strong>
         <time dateTime={new Date(election.startedAtMs).toISOString()}>
-          {formatClock(election.startedAtMs, 'milliseconds')}
+          {formatTimeOfDay(election.startedAtMs, 'milliseconds')}
         </time>
       </div>
       {election.cause !== 'first' && <Phases election={election} longestMs={longestMs} isNewest={isNewest} />}
       <p class="reason">{election.reason}</p>
-      {isNewest && election.choice && <p class="reason">{election.choice}</p>}
-      {election.interrupted.map((sentence, i) => (
+      {isNewest && election.winnerReason && <p class="reason">{election.winnerReason}</p>}
+      {election.interruptedWork.map((sentence, i) => (
         <p key={`${i} ${sentence}`} class="reason">
           {sentence}
         </p>
@@ -115,7 +115,10 @@ function Phases({ election, longestMs, isNewest }: ElectionEntryProps): JSX.Elem
   );
 }
 
-/** Returns the label of a phase. A switchover has no failure to detect, so its first phase is labelled "Drain": sessions are drained and the primary shuts down. */
+/**
+ * Returns the label of a phase. A switchover has no failure to detect, so its first phase is labelled "Drain": sessions
+ * are drained and the primary shuts down.
+ */
 function phaseLabel(name: ElectionPhaseName, { cause }: Election): string {
   return name === 'detect' && cause === 'switchover' ? 'Drain' : PHASE_LABELS[name][0];
 }

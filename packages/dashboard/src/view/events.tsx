@@ -2,9 +2,9 @@
 
 import type { ClusterEvent } from '@understudy/core/cluster';
 import type { JSX } from 'preact';
-import { EVENT_GROUPS, type EventGroup, eventTone, filterEvents } from '../model/events.ts';
-import { formatClock, pluralize } from '../model/format.ts';
-import { eventFilter, events } from '../state/store.ts';
+import { EVENT_GROUPS, type EventGroup, eventSeverity, filterEvents } from '../model/events.ts';
+import { formatTimeOfDay, pluralize } from '../model/format.ts';
+import { clusterEvents, eventFilter } from '../state/store.ts';
 
 /** Maximum number of rows. The filter still searches all retained events. */
 const SHOWN_MAX = 250;
@@ -20,15 +20,15 @@ const GROUP_LABELS: Readonly<Record<EventGroup, string>> = {
 /** Lists the cluster's events, newest first. */
 export function EventsPanel(): JSX.Element {
   const filter = eventFilter.value;
-  const matching = filterEvents(events.value, filter);
+  const matching = filterEvents(clusterEvents.value, filter);
   return (
     <section class="panel events" aria-labelledby="events-title">
       <header class="panel-head">
         <h2 id="events-title">Events</h2>
         <span class="aside" role="status">
-          {matching.length === events.value.length
+          {matching.length === clusterEvents.value.length
             ? pluralize(matching.length, 'event')
-            : `${matching.length} of ${pluralize(events.value.length, 'event')}`}
+            : `${matching.length} of ${pluralize(clusterEvents.value.length, 'event')}`}
         </span>
       </header>
       <div class="filter">
@@ -58,7 +58,7 @@ export function EventsPanel(): JSX.Element {
         ))}
         {matching.length === 0 && (
           <li class="empty">
-            {events.value.length === 0 ? 'Nothing has happened yet.' : 'No events match the filter.'}
+            {clusterEvents.value.length === 0 ? 'Nothing has happened yet.' : 'No events match the filter.'}
           </li>
         )}
       </ol>
@@ -69,8 +69,8 @@ export function EventsPanel(): JSX.Element {
 export function EventEntry({ event }: { readonly event: ClusterEvent }): JSX.Element {
   const inputs = Object.entries(event.inputs);
   return (
-    <li class={`event tone-${eventTone(event.kind)}`}>
-      <time dateTime={new Date(event.atMs).toISOString()}>{formatClock(event.atMs, 'milliseconds')}</time>
+    <li class={`event tone-${eventSeverity(event.kind)}`}>
+      <time dateTime={new Date(event.atMs).toISOString()}>{formatTimeOfDay(event.atMs, 'milliseconds')}</time>
       <span class="kind">{event.kind}</span>
       <span class="who">
         {event.member}

@@ -2,7 +2,7 @@
 
 import type { JSX } from 'preact';
 import { storeToken } from '../api/token.ts';
-import { connectionState, dialog, requestOperation, status, token } from '../state/store.ts';
+import { activeDialog, apiToken, clusterStatus, connectionState, requestOperation } from '../state/store.ts';
 import { Icon } from './icons.tsx';
 import { TourButton } from './tour.tsx';
 
@@ -16,7 +16,7 @@ export function PageHeader(): JSX.Element {
           <circle class="mark-replica" cx="20.5" cy="19.5" r="6.5" />
         </svg>
         <h1>
-          Understudy <span class="cluster-name">{status.value?.cluster}</span>
+          Understudy <span class="cluster-name">{clusterStatus.value?.cluster}</span>
         </h1>
         <ConnectionIndicator />
       </div>
@@ -36,8 +36,8 @@ function ConnectionIndicator(): JSX.Element {
 }
 
 function ClusterActions(): JSX.Element {
-  const paused = status.value?.paused ?? false;
-  const hasNoStatus = status.value === null;
+  const paused = clusterStatus.value?.paused ?? false;
+  const hasNoStatus = clusterStatus.value === null;
   return (
     <div class="toolbar" role="toolbar" aria-label="Cluster">
       <TourButton />
@@ -71,12 +71,12 @@ function ClusterActions(): JSX.Element {
 }
 
 function LockButton(): JSX.Element {
-  if (token.value === null) {
+  if (apiToken.value === null) {
     return (
       <button
         type="button"
         class="button button-lock"
-        onClick={() => (dialog.value = { kind: 'unlock', next: null, why: null })}
+        onClick={() => (activeDialog.value = { kind: 'unlock', pendingOperation: null, reason: null })}
       >
         <Icon name="lock" /> Read-only
       </button>
@@ -84,7 +84,7 @@ function LockButton(): JSX.Element {
   }
   const lock = (): void => {
     storeToken(null);
-    token.value = null;
+    apiToken.value = null;
   };
   return (
     <button type="button" class="button button-lock" onClick={lock} title="Forget the token">

@@ -3,16 +3,16 @@
 import type { RefObject } from 'preact';
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 
-const DARK = '(prefers-color-scheme: dark)';
+const DARK_SCHEME_QUERY = '(prefers-color-scheme: dark)';
 
 /**
  * Returns the user's preferred colour scheme and follows changes. Canvases need this because style sheets do not apply
  * to their content.
  */
 export function useColorScheme(): 'dark' | 'light' {
-  const [dark, setDark] = useState(() => matchMedia(DARK).matches);
+  const [dark, setDark] = useState(() => matchMedia(DARK_SCHEME_QUERY).matches);
   useEffect(() => {
-    const query = matchMedia(DARK);
+    const query = matchMedia(DARK_SCHEME_QUERY);
     const update = (): void => setDark(query.matches);
     query.addEventListener('change', update);
     return () => query.removeEventListener('change', update);
@@ -21,7 +21,7 @@ export function useColorScheme(): 'dark' | 'light' {
 }
 
 /** Returns a ref and the current width of its element in CSS pixels. The width is 0 until the first layout. */
-export function useWidth<T extends HTMLElement>(): readonly [RefObject<T | null>, number] {
+export function useElementWidth<T extends HTMLElement>(): readonly [RefObject<T | null>, number] {
   const element = useRef<T>(null);
   const [width, setWidth] = useState(0);
   useLayoutEffect(() => {

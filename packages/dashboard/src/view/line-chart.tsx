@@ -4,9 +4,9 @@ import type { JSX } from 'preact';
 import { useEffect, useRef, useState } from 'preact/hooks';
 import UPlot from 'uplot';
 import 'uplot/dist/uPlot.min.css';
-import { formatClock } from '../model/format.ts';
+import { formatTimeOfDay } from '../model/format.ts';
 import { SAMPLE_WINDOW_MS } from '../model/samples.ts';
-import { useColorScheme, useWidth } from './hooks.ts';
+import { useColorScheme, useElementWidth } from './hooks.ts';
 
 /** One series of a chart. `color` names a CSS custom property, so that each colour scheme can define its own value. */
 export interface ChartSeries {
@@ -20,25 +20,25 @@ interface LineChartProps {
   /** The times in seconds, followed by the values of each series. */
   readonly columns: readonly (readonly (number | null)[])[];
   /** The y axis extends at least this far, so that noise near zero looks flat. */
-  readonly atLeast: number;
+  readonly minAxisRange: number;
   readonly format: (value: number) => string;
   /** Spaces the y axis ticks by a power of two, so that byte sizes are round numbers in kB and MB. */
-  readonly binary?: boolean;
+  readonly usesBinaryTicks?: boolean;
   /** The chart's height in CSS pixels, including the time axis. */
   readonly height: number;
 }
 
-const MINUTES: readonly number[] = [60, 120, 300];
-const BINARY_STEPS: readonly number[] = Array.from({ length: 45 }, (_, i) => 2 ** i);
+const TIME_TICK_STEPS_SECONDS: readonly number[] = [60, 120, 300];
+const BINARY_TICK_STEPS: readonly number[] = Array.from({ length: 45 }, (_, i) => 2 ** i);
 
 /** Plots the last five minutes, with the newest values on the right. */
 export function LineChart(props: LineChartProps): JSX.Element {
   const { title, lines, columns, format, height } = props;
-  const [element, width] = useWidth<HTMLDivElement>();
+  const [element, width] = useElementWidth<HTMLDivElement>();
   const chart = useRef<UPlot | null>(null);
   const [hoveredIndex, setHoveredIndex] = useState<number | null>(null);
   const scheme = useColorScheme();
-  const configKey = `${scheme} ${props.binary ?? false} ${props.atLeast} ${lines.map(line => `${line.name}:${line.color}`).join()}`;
+  const configKey = `${scheme} ${props.usesBinaryTicks ?? false} ${props.minAxisRange} ${lines.map(line => `${line.name}:${line.color}`).join()}`;
   useEffect(() => {
     if (width === 0) return undefined;
     const instance = new UPlot(
@@ -51,9 +51,9 @@ export function LineChart(props: LineChartProps): JSX.Element {
   }, [configKey, width > 0]);
   useEffect(() => chart.current?.setSize({ width, height }), [width]);
   useEffect(() => chart.current?.setData(columns as UPlot.AlignedData), [columns]);
-  const last = (columns[0]?.length ?? 0) - 1;
-  const shown = hoveredIndex !== null && hoveredIndex <= last ? hoveredIndex : last;
-  const values = lines.map(({ name, color }, i) => ({ name, color, value: columns[i + 1]?.[shown] ?? null }));
+  const lastIndex = (columns[0]?.length ?? 0) - 1;
+  const shownIndex = hoveredIndex !== null && hoveredIndex <= lastIndex ? hoveredIndex : lastIndex;
+  const values = lines.map(({ name, color }, i) => ({ name, color, value: columns[i + 1]?.[shownIndex] ?? null }));
   const summary = values.map(({ name, value }) => `${name} ${value === null ? 'not known' : format(value)}`).join(', ');
   return (
     <figure class="chart">
@@ -64,7 +64,7 @@ export function LineChart(props: LineChartProps): JSX.Element {
             {name} <b>{value === null ? '–' : format(value)}</b>
           </span>
         ))}
-        <time>{hoveredIndex === null ? 'now' : formatClock((columns[0]?.[shown] ?? 0) * 1000)}</time>
+        <time>{hoveredIndex === null ? 'now' : formatTimeOfDay((columns[0]?.[shownIndex] ?? 0) * 1000)}</time>
       </figcaption>
       <div
         ref={element}
@@ -104,21 +104,21 @@ function buildPlotOptions(
           Number.isFinite(max) ? max : Date.now() / 1000,
         ],
       },
-      y: { range: (_, __, max) => [0, Math.max(props.atLeast, (max ?? 0) * 1.1)] },
+      y: { range: (_, __, max) => [0, Math.max(props.minAxisRange, (max ?? 0) * 1.1)] },
     },
     axes: [
       {
         ...axis,
         size: 26,
         space: 48,
-        incrs: [...MINUTES],
-        values: (_, ticks) => ticks.map(tick => formatClock(tick * 1000).slice(0, 5)),
+        incrs: [...TIME_TICK_STEPS_SECONDS],
+        values: (_, ticks) => ticks.map(tick => formatTimeOfDay(tick * 1000).slice(0, 5)),
       },
       {
         ...axis,
         size: 62,
         space: 34,
-        ...(props.binary ? { incrs: [...BINARY_STEPS] } : {}),
+        ...(props.usesBinaryTicks ? { incrs: [...BINARY_TICK_STEPS] } : {}),
         values: (_, ticks) => ticks.map(props.format),
       },
     ],

@@ -7,8 +7,8 @@ import { formatBytes, formatDuration, formatList } from '../model/format.ts';
 import { computeStageLags, findSlowestStage, isLagging, type ReplicationStage } from '../model/lag.ts';
 import { describeReplicaConfig, findUpstream } from '../model/replica-config.ts';
 import { isCompactCard, type Rect } from '../model/topology.ts';
-import { dialog, requestOperation } from '../state/store.ts';
-import { GlossaryTerm } from './explained.tsx';
+import { activeDialog, requestOperation } from '../state/store.ts';
+import { GlossaryTerm } from './glossary-tooltip.tsx';
 import { Icon } from './icons.tsx';
 import { positionStyle } from './position.ts';
 
@@ -32,7 +32,7 @@ export function MemberCard({ rect, member, status }: MemberCardProps): JSX.Eleme
           <button
             type="button"
             class="member-name"
-            onClick={() => (dialog.value = { kind: 'member', id: member.id })}
+            onClick={() => (activeDialog.value = { kind: 'member', id: member.id })}
             title="Show details"
           >
             {member.id}
@@ -52,8 +52,8 @@ export function MemberCard({ rect, member, status }: MemberCardProps): JSX.Eleme
       <dl class="rows">
         {isPrimary ? <PrimaryRows member={member} status={status} /> : <ReplicaRows member={member} />}
       </dl>
-      {!isPrimary && <Stages member={member} status={status} />}
-      <CohortBadge member={member} status={status} isPrimary={isPrimary} />
+      {!isPrimary && <StageLags member={member} status={status} />}
+      <SyncStandbyBadge member={member} status={status} isPrimary={isPrimary} />
       <footer>{!isPrimary && <Actions id={member.id} isCompact={isCompactCard(rect)} />}</footer>
     </article>
   );
@@ -85,20 +85,22 @@ function PrimaryRows({
   readonly member: MemberStatus;
   readonly status: StatusDocument;
 }): JSX.Element {
-  const others = status.members.filter(other => other.id !== member.id && findUpstream(other, status) === member.id);
-  const streaming = others.filter(
+  const downstreamMembers = status.members.filter(
+    other => other.id !== member.id && findUpstream(other, status) === member.id,
+  );
+  const streaming = downstreamMembers.filter(
     other => other.role === 'replica' && other.state === 'running' && other.detail === null,
   );
   return (
     <>
-      <Row name="LSN" word="LSN">
-        <Position member={member} isExplained />
+      <Row name="LSN" glossaryKey="LSN">
+        <LsnWithTimeline member={member} showsGlossaryTooltip />
       </Row>
-      <Row name="Term" word="term">
+      <Row name="Term" glossaryKey="term">
         {status.term}
       </Row>
       <Row name="Port">{member.port}</Row>
-      <Row name="Followed by">{`${streaming.length} of ${others.length}`}</Row>
+      <Row name="Followed by">{`${streaming.length} of ${downstreamMembers.length}`}</Row>
     </>
   );
 }
@@ -107,14 +109,14 @@ function ReplicaRows({ member }: { readonly member: MemberStatus }): JSX.Element
   return (
     <>
       <Row name="LSN">
-        <Position member={member} />
+        <LsnWithTimeline member={member} />
       </Row>
       {member.detail === null ? (
-        <Row name="Lag" word="lag" tint={isLagging(member) ? 'lagging' : undefined}>
+        <Row name="Lag" glossaryKey="lag" highlight={isLagging(member) ? 'lagging' : undefined}>
           {member.lagBytes === null ? '–' : `${formatBytes(member.lagBytes)} · ${formatDuration(member.lagMs ?? 0)}`}
         </Row>
       ) : (
-        <Row name="Status" tint="lagging">
+        <Row name="Status" highlight="lagging">
           {member.detail}
         </Row>
       )}
@@ -123,14 +125,20 @@ function ReplicaRows({ member }: { readonly member: MemberStatus }): JSX.Element
 }
 
 /** Shows how far each replication stage is behind the primary, and highlights the bottleneck. */
-function Stages({ member, status }: { readonly member: MemberStatus; readonly status: StatusDocument }): JSX.Element {
+function StageLags({
+  member,
+  status,
+}: {
+  readonly member: MemberStatus;
+  readonly status: StatusDocument;
+}): JSX.Element {
   const primary = status.members.find(candidate => candidate.id === status.primary);
   const stages = computeStageLags(primary, member);
-  const slow = findSlowestStage(stages, member);
+  const slowestStage = findSlowestStage(stages, member);
   return (
     <dl class="stages" aria-label="Lag by stage">
       {stages.map(stage => (
-        <div key={stage.name} class={stage.name === slow ? 'slow' : undefined} title={describeStage(stage)}>
+        <div key={stage.name} class={stage.name === slowestStage ? 'slow' : undefined} title={describeStage(stage)}>
           <dt>{stage.name}</dt>
           <dd>{stage.bytes === null ? '–' : stage.bytes === 0 ? 'all' : `${formatBytes(stage.bytes)} behind`}</dd>
         </div>
@@ -145,12 +153,12 @@ function describeStage({ name, bytes, ms }: ReplicationStage): string {
 }
 
 /** An LSN with its timeline. */
-function Position({
+function LsnWithTimeline({
   member,
-  isExplained = false,
+  showsGlossaryTooltip = false,
 }: {
   readonly member: MemberStatus;
-  readonly isExplained?: boolean;
+  readonly showsGlossaryTooltip?: boolean;
 }): JSX.Element {
   return (
     <>
@@ -158,15 +166,18 @@ function Position({
       {member.timeline !== null && (
         <span class="timeline">
           {' '}
-          {isExplained ? <GlossaryTerm word="timeline">TL</GlossaryTerm> : 'TL'} {member.timeline}
+          {showsGlossaryTooltip ? <GlossaryTerm glossaryKey="timeline">TL</GlossaryTerm> : 'TL'} {member.timeline}
         </span>
       )}
     </>
   );
 }
 
-/** Shows whether the member is in the cohort (the synchronous standbys). On the primary's card, shows which standbys a commit waits for. */
-function CohortBadge({
+/**
+ * Shows whether the member is in the cohort (the synchronous standbys). On the primary's card, shows which standbys a
+ * commit waits for.
+ */
+function SyncStandbyBadge({
   member,
   status,
   isPrimary,
@@ -195,12 +206,12 @@ function CohortBadge({
   if (!member.inCohort)
     return (
       <p class="cohort cohort-out" title="Its acknowledgement does not count for commits">
-        Not in the <GlossaryTerm word="cohort">cohort</GlossaryTerm>
+        Not in the <GlossaryTerm glossaryKey="cohort">cohort</GlossaryTerm>
       </p>
     );
   return (
     <p class="cohort cohort-in" title="Its acknowledgement counts for commits">
-      <Icon name="check" /> In the <GlossaryTerm word="cohort">cohort</GlossaryTerm>
+      <Icon name="check" /> In the <GlossaryTerm glossaryKey="cohort">cohort</GlossaryTerm>
     </p>
   );
 }
@@ -208,15 +219,15 @@ function CohortBadge({
 interface RowProps {
   readonly name: string;
   /** Glossary term that explains the row's name. Omitted if the name needs no explanation. */
-  readonly word?: GlossaryKey;
-  readonly tint?: 'lagging' | undefined;
+  readonly glossaryKey?: GlossaryKey;
+  readonly highlight?: 'lagging' | undefined;
   readonly children: JSX.Element | string | number;
 }
 
-function Row({ name, word, tint, children }: RowProps): JSX.Element {
+function Row({ name, glossaryKey, highlight, children }: RowProps): JSX.Element {
   return (
-    <div class={tint}>
-      <dt>{word === undefined ? name : <GlossaryTerm word={word}>{name}</GlossaryTerm>}</dt>
+    <div class={highlight}>
+      <dt>{glossaryKey === undefined ? name : <GlossaryTerm glossaryKey={glossaryKey}>{name}</GlossaryTerm>}</dt>
       <dd>{children}</dd>
     </div>
   );

@@ -5,7 +5,7 @@ import type { MemberStatus, StatusDocument } from '../../../server/src/api/types
 import { formatBytes, formatCount, formatDuration } from '../model/format.ts';
 import { computeStageLags } from '../model/lag.ts';
 import { describeReplicaConfig } from '../model/replica-config.ts';
-import { closeDialog, events } from '../state/store.ts';
+import { closeDialog, clusterEvents } from '../state/store.ts';
 import { EventEntry } from './events.tsx';
 import { Modal } from './modal.tsx';
 
@@ -14,7 +14,7 @@ const EVENTS_SHOWN = 12;
 /** Shows all status details and the recent events of one member. */
 export function MemberDialog({ id, status }: { readonly id: string; readonly status: StatusDocument }): JSX.Element {
   const member = status.members.find(candidate => candidate.id === id);
-  const recent = events.value.filter(event => event.member === id).slice(-EVENTS_SHOWN);
+  const recent = clusterEvents.value.filter(event => event.member === id).slice(-EVENTS_SHOWN);
   return (
     <Modal title={`Member ${id}`} onClose={closeDialog}>
       {member ? <Details member={member} status={status} /> : <p>It is no longer part of the cluster.</p>}

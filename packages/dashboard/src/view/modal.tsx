@@ -17,15 +17,16 @@ export function Modal({ title, onClose, children }: ModalProps): JSX.Element {
     dialogElement.showModal();
     return () => dialogElement.close();
   }, []);
-  // The close event fires asynchronously, possibly after this dialog was unmounted and replaced. Calling `onClose` then would close the new dialog.
+  // The close event fires asynchronously, possibly after this dialog was unmounted and replaced. Calling `onClose` then
+  // would close the new dialog.
   const handleClose = (): void => {
     if (element.current) onClose();
   };
-  const closeOutside = (event: MouseEvent): void => {
+  const closeOnBackdropClick = (event: MouseEvent): void => {
     if (event.target === element.current) onClose();
   };
   return (
-    <dialog ref={element} aria-labelledby="dialog-title" onClose={handleClose} onClick={closeOutside}>
+    <dialog ref={element} aria-labelledby="dialog-title" onClose={handleClose} onClick={closeOnBackdropClick}>
       <div class="dialog-body">
         <h2 id="dialog-title">{title}</h2>
         {children}

@@ -9,7 +9,10 @@ import type { Rect } from '../model/topology.ts';
 import { Icon } from './icons.tsx';
 import { positionStyle } from './position.ts';
 
-/** Shows the router's address, its clients, its statement rates, and the number of statements that are "held" (queued until a primary or a fresh replica is available). */
+/**
+ * Shows the router's address, its clients, its statement rates, and the number of statements that are "held" (queued
+ * until a primary or a fresh replica is available).
+ */
 export function RouterCard({
   rect,
   status,
@@ -20,7 +23,7 @@ export function RouterCard({
   readonly rates: StatementRates | null;
 }): JSX.Element {
   const { router, endpoints } = status;
-  const share = rates?.onReplicas ?? null;
+  const replicaReadFraction = rates?.replicaReadFraction ?? null;
   return (
     <article class={`card router${router.held > 0 ? ' holding' : ''}`} style={positionStyle(rect)}>
       <header>
@@ -29,14 +32,14 @@ export function RouterCard({
       </header>
       <dl class="figures">
         <Figure name="Clients">{formatCount(router.clients)}</Figure>
-        <Figure name="Writes/s" tint="writes">
+        <Figure name="Writes/s" highlight="writes">
           {formatRate(rates?.writes ?? null)}
         </Figure>
-        <Figure name="Reads/s" tint="reads">
+        <Figure name="Reads/s" highlight="reads">
           {formatRate(rates?.readsTotal ?? null)}
         </Figure>
-        <Figure name="On replicas">{share === null ? '–' : formatPercent(share)}</Figure>
-        <Figure name="Held" tint={router.held > 0 ? 'held' : undefined}>
+        <Figure name="On replicas">{replicaReadFraction === null ? '–' : formatPercent(replicaReadFraction)}</Figure>
+        <Figure name="Held" highlight={router.held > 0 ? 'held' : undefined}>
           {formatCount(router.held)}
         </Figure>
       </dl>
@@ -46,13 +49,13 @@ export function RouterCard({
 
 interface FigureProps {
   readonly name: string;
-  readonly tint?: 'writes' | 'reads' | 'held' | undefined;
+  readonly highlight?: 'writes' | 'reads' | 'held' | undefined;
   readonly children: ComponentChildren;
 }
 
-function Figure({ name, tint, children }: FigureProps): JSX.Element {
+function Figure({ name, highlight, children }: FigureProps): JSX.Element {
   return (
-    <div class={tint ? `tint-${tint}` : undefined}>
+    <div class={highlight ? `tint-${highlight}` : undefined}>
       <dt>{name}</dt>
       <dd>{children}</dd>
     </div>

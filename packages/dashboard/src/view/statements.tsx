@@ -13,37 +13,39 @@ import {
   recentStatements,
   statementFilter,
   statementStats,
-  statementView,
-  statementWatch,
+  statementStreamState,
+  statementViewMode,
   unwatchStatements,
   watchStatements,
 } from '../state/statements.ts';
-import { dialog, token } from '../state/store.ts';
+import { activeDialog, apiToken } from '../state/store.ts';
 import { ExplainCommand } from './explain-command.tsx';
 import { Icon } from './icons.tsx';
 
 /** Maximum number of rows. */
 const SHOWN_MAX = 60;
-const KINDS: Readonly<Record<StatementFilter['kind'], string>> = {
+const KIND_LABELS: Readonly<Record<StatementFilter['kind'], string>> = {
   all: 'All',
   read: 'Reads',
   write: 'Writes',
   other: 'Other',
 };
 
-const VIEWS = { each: 'One by one', slowest: 'Slowest', busiest: 'Most frequent' } as const;
+const VIEW_LABELS = { each: 'One by one', slowest: 'Slowest', busiest: 'Most frequent' } as const;
 
 /** Shows which server ran each statement, and why. The router samples statements only while a client is watching. */
 export function StatementsPanel(): JSX.Element {
-  const state = statementWatch.value;
+  const state = statementStreamState.value;
   return (
     <section class="panel statements" aria-labelledby="statements-title">
       <header class="panel-head">
         <h2 id="statements-title">Routed statements</h2>
         <span class="aside" role="status">
-          {state ? (state.why ?? `${formatCount(state.seen)} seen so far`) : 'a live sample, without literals'}
+          {state
+            ? (state.errorMessage ?? `${formatCount(state.totalCount)} seen so far`)
+            : 'a live sample, without literals'}
         </span>
-        <button type="button" class="button" aria-pressed={state !== null} onClick={toggle}>
+        <button type="button" class="button" aria-pressed={state !== null} onClick={toggleWatching}>
           <Icon name={state ? 'pause' : 'play'} /> {state ? 'Stop' : 'Watch'}
         </button>
       </header>
@@ -52,10 +54,10 @@ export function StatementsPanel(): JSX.Element {
   );
 }
 
-function toggle(): void {
-  if (statementWatch.value) unwatchStatements();
-  else if (token.value === null) dialog.value = { kind: 'unlock', next: null, why: null };
-  else watchStatements(token.value);
+function toggleWatching(): void {
+  if (statementStreamState.value) unwatchStatements();
+  else if (apiToken.value === null) activeDialog.value = { kind: 'unlock', pendingOperation: null, reason: null };
+  else watchStatements(apiToken.value);
 }
 
 function LiveStatements(): JSX.Element {
@@ -64,14 +66,14 @@ function LiveStatements(): JSX.Element {
     <>
       <div class="filter">
         <div class="segments" role="group" aria-label="Shown">
-          {(Object.keys(VIEWS) as (keyof typeof VIEWS)[]).map(view => (
+          {(Object.keys(VIEW_LABELS) as (keyof typeof VIEW_LABELS)[]).map(view => (
             <button
               key={view}
               type="button"
-              aria-pressed={view === statementView.value}
-              onClick={() => (statementView.value = view)}
+              aria-pressed={view === statementViewMode.value}
+              onClick={() => (statementViewMode.value = view)}
             >
-              {VIEWS[view]}
+              {VIEW_LABELS[view]}
             </button>
           ))}
         </div>
@@ -83,19 +85,23 @@ function LiveStatements(): JSX.Element {
           onInput={event => (statementFilter.value = { ...filter, text: event.currentTarget.value })}
         />
         <div class="segments" role="group" aria-label="Statements that">
-          {(Object.keys(KINDS) as StatementFilter['kind'][]).map(kind => (
+          {(Object.keys(KIND_LABELS) as StatementFilter['kind'][]).map(kind => (
             <button
               key={kind}
               type="button"
               aria-pressed={kind === filter.kind}
               onClick={() => (statementFilter.value = { ...filter, kind })}
             >
-              {KINDS[kind]}
+              {KIND_LABELS[kind]}
             </button>
           ))}
         </div>
       </div>
-      {statementView.value === 'each' ? <RecentStatements /> : <StatementStatsTable order={statementView.value} />}
+      {statementViewMode.value === 'each' ? (
+        <RecentStatements />
+      ) : (
+        <StatementStatsTable order={statementViewMode.value} />
+      )}
     </>
   );
 }
@@ -123,7 +129,7 @@ function StatementStatsTable({ order }: { readonly order: StatementStatsOrder })
     .slice(0, SHOWN_MAX);
   return (
     <StatementTable
-      label={VIEWS[order]}
+      label={VIEW_LABELS[order]}
       columns={['Servers', 'Statement', 'Seen', 'Slowest', 'Mean']}
       isEmpty={matching.length === 0}
     >
@@ -152,14 +158,14 @@ function StatementStatsTable({ order }: { readonly order: StatementStatsOrder })
   );
 }
 
-interface ListProps {
+interface StatementTableProps {
   readonly label: string;
   readonly columns: readonly string[];
   readonly isEmpty: boolean;
   readonly children: readonly JSX.Element[];
 }
 
-function StatementTable({ label, columns, isEmpty, children }: ListProps): JSX.Element {
+function StatementTable({ label, columns, isEmpty, children }: StatementTableProps): JSX.Element {
   return (
     <div class="statement-list" tabIndex={0} role="region" aria-label={label}>
       <table>

@@ -6,9 +6,15 @@ import { formatBytes, formatDuration, formatRate, pluralize } from '../model/for
 import { isLagging } from '../model/lag.ts';
 import { findUpstream } from '../model/replica-config.ts';
 import type { StatementRates } from '../model/samples.ts';
-import { type Arrow, computeLayout, type DiagramLayout, statementArrow, walArrow } from '../model/topology.ts';
-import { connectionState, elections, latestSample, status } from '../state/store.ts';
-import { useWidth } from './hooks.ts';
+import {
+  type Arrow,
+  computeDiagramLayout,
+  computeReplicationArrow,
+  computeRouterArrow,
+  type DiagramLayout,
+} from '../model/topology.ts';
+import { clusterStatus, connectionState, elections, latestSample } from '../state/store.ts';
+import { useElementWidth } from './hooks.ts';
 import { MemberCard } from './member-card.tsx';
 import { positionStyle } from './position.ts';
 import { RouterCard } from './router-card.tsx';
@@ -28,10 +34,10 @@ const MEMBERS_EXPECTED = 3;
 
 /** Draws the router above the members. Members are sorted by name, so they keep their positions when roles change. */
 export function TopologyPanel(): JSX.Element {
-  const [element, width] = useWidth<HTMLDivElement>();
-  const cluster = status.value;
+  const [element, width] = useElementWidth<HTMLDivElement>();
+  const cluster = clusterStatus.value;
   const members = cluster ? cluster.members.toSorted((a, b) => a.id.localeCompare(b.id, 'en', { numeric: true })) : [];
-  const layout = computeLayout(width, members.length || MEMBERS_EXPECTED);
+  const layout = computeDiagramLayout(width, members.length || MEMBERS_EXPECTED);
   const flows = cluster ? buildFlows(cluster, members, layout, latestSample.value?.rates ?? null) : [];
   return (
     <section class="panel topology" aria-label="Topology">
@@ -65,7 +71,7 @@ function buildFlows(
   rates: StatementRates | null,
 ): readonly Flow[] {
   const primary = members.findIndex(member => member.id === cluster.primary);
-  const open = cluster.verdict !== 'no-primary';
+  const acceptsWrites = cluster.verdict !== 'no-primary';
   const lostPrimaryIndex =
     cluster.primary === null ? members.findIndex(member => member.id === elections.value[0]?.from) : -1;
   return members.flatMap((member, i) => {
@@ -73,7 +79,7 @@ function buildFlows(
     const isPrimary = i === primary;
     const reads = rates === null ? null : (rates.reads[member.id] ?? 0);
     const flows: Flow[] = [];
-    if (isPrimary) flows.push(writesFlow(layout, i, open, rates, reads));
+    if (isPrimary) flows.push(writesFlow(layout, i, acceptsWrites, rates, reads));
     else if (member.role === 'replica') flows.push(readsFlow(layout, i, member, reads));
     const source = members.findIndex(({ id }) => id === findUpstream(member, cluster));
     if (!isPrimary && source >= 0) flows.push(walFlow(layout, source, i, member));
@@ -84,7 +90,7 @@ function buildFlows(
 function writesFlow(
   layout: DiagramLayout,
   index: number,
-  open: boolean,
+  acceptsWrites: boolean,
   rates: StatementRates | null,
   reads: number | null,
 ): Flow {
@@ -92,16 +98,16 @@ function writesFlow(
   return {
     key: 'writes',
     kind: 'writes',
-    arrow: statementArrow(layout, index, 'writes'),
-    state: open ? ((rates?.writes ?? 0) > 0 ? 'flowing' : 'still') : 'broken',
-    label: open ? `${formatRate(rates?.writes ?? null)} writes/s${readsSuffix}` : 'not open yet',
+    arrow: computeRouterArrow(layout, index, 'writes'),
+    state: acceptsWrites ? ((rates?.writes ?? 0) > 0 ? 'flowing' : 'still') : 'broken',
+    label: acceptsWrites ? `${formatRate(rates?.writes ?? null)} writes/s${readsSuffix}` : 'not open yet',
   };
 }
 
 /** A broken arrow to the former primary, shown while the cluster has no primary. */
-function lostWritesFlow(layout: DiagramLayout, index: number, held: number): Flow {
-  const label = held > 0 ? `no writes · ${pluralize(held, 'statement')} held` : 'no writes';
-  return { key: 'writes', kind: 'writes', arrow: statementArrow(layout, index, 'writes'), state: 'broken', label };
+function lostWritesFlow(layout: DiagramLayout, index: number, queuedStatements: number): Flow {
+  const label = queuedStatements > 0 ? `no writes · ${pluralize(queuedStatements, 'statement')} held` : 'no writes';
+  return { key: 'writes', kind: 'writes', arrow: computeRouterArrow(layout, index, 'writes'), state: 'broken', label };
 }
 
 function readsFlow(layout: DiagramLayout, index: number, member: MemberStatus, reads: number | null): Flow {
@@ -109,7 +115,7 @@ function readsFlow(layout: DiagramLayout, index: number, member: MemberStatus, r
   return {
     key: `reads-${member.id}`,
     kind: 'reads',
-    arrow: statementArrow(layout, index, 'reads'),
+    arrow: computeRouterArrow(layout, index, 'reads'),
     state: running ? ((reads ?? 0) > 0 ? 'flowing' : 'still') : 'broken',
     label: running ? `${formatRate(reads)} reads/s` : null,
   };
@@ -118,8 +124,8 @@ function readsFlow(layout: DiagramLayout, index: number, member: MemberStatus, r
 function walFlow(layout: DiagramLayout, source: number, index: number, member: MemberStatus): Flow {
   const state = walState(member);
   const isCopying = member.state === 'cloning' || member.state === 'rewinding';
-  const isCommon = state === 'flowing' && !isCopying && member.cascade === undefined;
-  const arrow = walArrow(layout, source, index, isCommon ? 'common' : 'apart');
+  const usesSharedPath = state === 'flowing' && !isCopying && member.cascade === undefined;
+  const arrow = computeReplicationArrow(layout, source, index, usesSharedPath ? 'shared' : 'separate');
   // The stacked layout has no space for a label, and the card shows the same information.
   const label = layout.kind === 'columns' ? walLabel(member) : null;
   return { key: `wal-${member.id}`, kind: isCopying ? 'copy' : 'wal', arrow, state, label };

@@ -4,41 +4,46 @@ import type { JSX } from 'preact';
 import { useEffect, useRef } from 'preact/hooks';
 import type { TourChapter } from '../../../server/src/api/types.ts';
 import { formatCount, formatRate } from '../model/format.ts';
-import { dialog, token } from '../state/store.ts';
+import { activeDialog, apiToken } from '../state/store.ts';
 import {
   answerQuiz,
   closeTour,
   currentChapter,
+  isTourBusy,
   openTour,
   playChapter,
   quizAnswers,
   selectedChapterId,
-  tour,
-  tourBusy,
-  tourFailure,
+  tourErrorMessage,
+  tourState,
 } from '../state/tour.ts';
-import { TextWithGlossary } from './explained.tsx';
+import { TextWithGlossary } from './glossary-tooltip.tsx';
 import { Icon } from './icons.tsx';
-import { MessageText } from './prose.tsx';
+import { MessageText } from './message-text.tsx';
 
 /** Opens or closes the tour, which appears above the diagram that it explains. */
 export function TourButton(): JSX.Element {
   return (
-    <button type="button" class="button button-primary" aria-expanded={tour.value !== null} onClick={() => toggle()}>
-      <Icon name="play" /> {tour.value === null ? 'Guided tour' : 'End the tour'}
+    <button
+      type="button"
+      class="button button-primary"
+      aria-expanded={tourState.value !== null}
+      onClick={() => toggleTour()}
+    >
+      <Icon name="play" /> {tourState.value === null ? 'Guided tour' : 'End the tour'}
     </button>
   );
 }
 
-function toggle(): void {
-  void (tour.value === null ? openTour() : closeTour(token.value));
+function toggleTour(): void {
+  void (tourState.value === null ? openTour() : closeTour(apiToken.value));
 }
 
 /** Shows the chapters, which the user plays one after another. All figures are measured on this cluster. */
 export function TourPanel(): JSX.Element | null {
-  const tourDocument = tour.value;
-  const current = currentChapter.value;
-  if (!tourDocument || !current) return null;
+  const tourDocument = tourState.value;
+  const chapter = currentChapter.value;
+  if (!tourDocument || !chapter) return null;
   return (
     <section class="panel tour" aria-labelledby="tour-title">
       <header class="panel-head">
@@ -55,7 +60,7 @@ export function TourPanel(): JSX.Element | null {
             key={each.id}
             type="button"
             class={`chapter-${each.state}`}
-            aria-current={each.id === current.id ? 'step' : undefined}
+            aria-current={each.id === chapter.id ? 'step' : undefined}
             onClick={() => (selectedChapterId.value = each.id)}
           >
             {i + 1}. {each.title}
@@ -64,116 +69,116 @@ export function TourPanel(): JSX.Element | null {
         ))}
       </nav>
       <div class="chapter">
-        <ChapterIntro current={current} />
-        <Measurements current={current} />
+        <ChapterIntro chapter={chapter} />
+        <Measurements chapter={chapter} />
       </div>
     </section>
   );
 }
 
-function ChapterIntro({ current }: { readonly current: TourChapter }): JSX.Element {
+function ChapterIntro({ chapter }: { readonly chapter: TourChapter }): JSX.Element {
   const play = (): void => {
-    if (token.value === null) dialog.value = { kind: 'unlock', next: null, why: null };
-    else void playChapter(current.id, token.value);
+    if (apiToken.value === null) activeDialog.value = { kind: 'unlock', pendingOperation: null, reason: null };
+    else void playChapter(chapter.id, apiToken.value);
   };
   // Focus the play button, so that Enter plays the chapter that was just opened.
-  const first = useRef<HTMLButtonElement>(null);
-  useEffect(() => first.current?.focus({ preventScroll: true }), [current.id]);
+  const playButton = useRef<HTMLButtonElement>(null);
+  useEffect(() => playButton.current?.focus({ preventScroll: true }), [chapter.id]);
   return (
     <div>
-      <h3>{current.title}</h3>
+      <h3>{chapter.title}</h3>
       <p>
-        <TextWithGlossary text={current.idea} />
+        <TextWithGlossary text={chapter.idea} />
       </p>
       <p class="aside">
-        <strong>What is done:</strong> {current.doing}
+        <strong>What is done:</strong> {chapter.doing}
       </p>
       <div class="chapter-actions">
         <button
           type="button"
-          ref={first}
-          class={`button ${current.state === 'done' ? '' : 'button-primary'}`}
-          data-play={current.id}
-          disabled={tourBusy.value}
+          ref={playButton}
+          class={`button ${chapter.state === 'done' ? '' : 'button-primary'}`}
+          data-play={chapter.id}
+          disabled={isTourBusy.value}
           onClick={play}
         >
           <Icon name="play" />{' '}
-          {current.state === 'running' ? 'Playing…' : current.state === 'ready' ? 'Play' : 'Play again'}
+          {chapter.state === 'running' ? 'Playing…' : chapter.state === 'ready' ? 'Play' : 'Play again'}
         </button>
       </div>
-      {tourFailure.value && (
+      {tourErrorMessage.value && (
         <p class="callout tone-warning" role="alert">
-          {tourFailure.value}
+          {tourErrorMessage.value}
         </p>
       )}
     </div>
   );
 }
 
-function Measurements({ current }: { readonly current: TourChapter }): JSX.Element {
+function Measurements({ chapter }: { readonly chapter: TourChapter }): JSX.Element {
   return (
     <div>
-      <dl class="rows findings" aria-live="polite" data-state={current.state}>
-        {current.findings.map(({ label, value }, i) => (
+      <dl class="rows findings" aria-live="polite" data-state={chapter.state}>
+        {chapter.findings.map(({ label, value }, i) => (
           <div key={i}>
             <dt>{label}</dt>
             <dd>{value}</dd>
           </div>
         ))}
-        {current.findings.length === 0 && (
+        {chapter.findings.length === 0 && (
           <div>
-            <dt>{current.state === 'running' ? 'measuring…' : 'Nothing has been measured yet.'}</dt>
+            <dt>{chapter.state === 'running' ? 'measuring…' : 'Nothing has been measured yet.'}</dt>
             <dd />
           </div>
         )}
       </dl>
-      {current.state === 'done' && <Question key={current.id} current={current} />}
+      {chapter.state === 'done' && <Question key={chapter.id} chapter={chapter} />}
     </div>
   );
 }
 
 /** A multiple-choice question. After a choice it shows the correct answer with an explanation. */
-function Question({ current }: { readonly current: TourChapter }): JSX.Element {
-  const selected = quizAnswers.value[current.id];
-  const first = useRef<HTMLButtonElement>(null);
-  const next = useRef<HTMLButtonElement>(null);
+function Question({ chapter }: { readonly chapter: TourChapter }): JSX.Element {
+  const selected = quizAnswers.value[chapter.id];
+  const firstChoiceButton = useRef<HTMLButtonElement>(null);
+  const nextChapterButton = useRef<HTMLButtonElement>(null);
   useEffect(
-    () => (selected === undefined ? first : next).current?.focus({ preventScroll: true }),
-    [selected, tourBusy.value],
+    () => (selected === undefined ? firstChoiceButton : nextChapterButton).current?.focus({ preventScroll: true }),
+    [selected, isTourBusy.value],
   );
-  const chapters = tour.value?.chapters ?? [];
-  const nextChapter = chapters[chapters.findIndex(each => each.id === current.id) + 1];
+  const chapters = tourState.value?.chapters ?? [];
+  const nextChapter = chapters[chapters.findIndex(each => each.id === chapter.id) + 1];
   return (
     <fieldset class="question">
-      <legend>{current.question}</legend>
-      {current.choices.map((choice, i) => (
+      <legend>{chapter.question}</legend>
+      {chapter.choices.map((choice, i) => (
         <button
           key={choice}
           type="button"
-          ref={i === 0 ? first : null}
+          ref={i === 0 ? firstChoiceButton : null}
           class={
             selected === undefined
               ? 'choice'
-              : `choice ${i === current.right ? 'choice-right' : i === selected ? 'choice-wrong' : 'choice-other'}`
+              : `choice ${i === chapter.right ? 'choice-right' : i === selected ? 'choice-wrong' : 'choice-other'}`
           }
           aria-pressed={selected === i}
-          onClick={() => answerQuiz(current.id, i)}
+          onClick={() => answerQuiz(chapter.id, i)}
         >
-          {selected !== undefined && i === current.right && <Icon name="check" />}
+          {selected !== undefined && i === chapter.right && <Icon name="check" />}
           {choice}
         </button>
       ))}
       {selected !== undefined && (
         <p role="status">
-          <strong>{selected === current.right ? 'Right.' : 'Not quite.'}</strong> <MessageText text={current.answer} />
+          <strong>{selected === chapter.right ? 'Right.' : 'Not quite.'}</strong> <MessageText text={chapter.answer} />
         </p>
       )}
       {selected !== undefined && nextChapter && (
         <button
           type="button"
-          ref={next}
+          ref={nextChapterButton}
           class="button button-primary"
-          disabled={tourBusy.value}
+          disabled={isTourBusy.value}
           onClick={() => (selectedChapterId.value = nextChapter.id)}
         >
           Next: {nextChapter.title}
@@ -186,6 +191,6 @@ function Question({ current }: { readonly current: TourChapter }): JSX.Element {
 
 function Score({ chapters }: { readonly chapters: readonly TourChapter[] }): JSX.Element {
   const answered = chapters.filter(({ id }) => quizAnswers.value[id] !== undefined);
-  const right = answered.filter(each => quizAnswers.value[each.id] === each.right).length;
-  return <p>{`That was the last chapter. You answered ${right} of ${answered.length} questions right.`}</p>;
+  const correctCount = answered.filter(each => quizAnswers.value[each.id] === each.right).length;
+  return <p>{`That was the last chapter. You answered ${correctCount} of ${answered.length} questions right.`}</p>;
 }

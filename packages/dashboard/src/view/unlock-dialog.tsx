@@ -4,17 +4,17 @@ import type { JSX } from 'preact';
 import { useState } from 'preact/hooks';
 import type { DashboardOperation } from '../api/operation.ts';
 import { storeToken } from '../api/token.ts';
-import { closeDialog, dialog, token } from '../state/store.ts';
+import { activeDialog, apiToken, closeDialog } from '../state/store.ts';
 import { Icon } from './icons.tsx';
 import { Modal } from './modal.tsx';
 
 /** Asks for the operator's token. The token is not validated until the first operation uses it. */
 export function UnlockDialog({
-  next,
-  why,
+  pendingOperation,
+  reason,
 }: {
-  readonly next: DashboardOperation | null;
-  readonly why: string | null;
+  readonly pendingOperation: DashboardOperation | null;
+  readonly reason: string | null;
 }): JSX.Element {
   const [text, setText] = useState('');
   const unlock = (event: Event): void => {
@@ -22,14 +22,14 @@ export function UnlockDialog({
     const entered = text.trim();
     if (entered === '') return;
     storeToken(entered);
-    token.value = entered;
-    dialog.value = next ? { kind: 'confirm', operation: next } : { kind: 'none' };
+    apiToken.value = entered;
+    activeDialog.value = pendingOperation ? { kind: 'confirm', operation: pendingOperation } : { kind: 'none' };
   };
   return (
     <Modal title="Unlock this page" onClose={closeDialog}>
-      {why && (
+      {reason && (
         <p class="callout tone-danger" role="alert">
-          {why}
+          {reason}
         </p>
       )}
       <p>

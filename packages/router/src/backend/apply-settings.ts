@@ -4,7 +4,11 @@ import type { BackendConnection } from './connection.ts';
 import { StatementRefused } from './errors.ts';
 import { buildSettingsSql, SettingsSet } from './settings-set.ts';
 
-/** PL/pgSQL and SQL functions cache the plans of their statements, and a plan contains constants as they were parsed under the settings of that time. For example, '01/02/2020' is a different day under another DateStyle. The plans must therefore be discarded when such settings change. */
+/**
+ * PL/pgSQL and SQL functions cache the plans of their statements, and a plan contains constants as they were parsed
+ * under the settings of that time. For example, '01/02/2020' is a different day under another DateStyle. The plans must
+ * therefore be discarded when such settings change.
+ */
 const DISCARD_PLANS = 'DISCARD PLANS';
 
 const INSUFFICIENT_PRIVILEGE = '42501';
@@ -15,7 +19,10 @@ export async function discardPlans(connection: BackendConnection): Promise<void>
   connection.hasStalePlans = false;
 }
 
-/** Reapplies `wanted` after the client that holds the connection has reset its settings to the server's defaults. Cached plans are not discarded, just as they would not be on a direct connection. */
+/**
+ * Reapplies `wanted` after the client that holds the connection has reset its settings to the server's defaults. Cached
+ * plans are not discarded, just as they would not be on a direct connection.
+ */
 export async function restoreSettings(connection: BackendConnection, wanted: SettingsSet): Promise<void> {
   await connection.query(buildSettingsSql(connection.appliedSettings, wanted) ?? '');
   connection.appliedSettings = wanted;
@@ -23,14 +30,15 @@ export async function restoreSettings(connection: BackendConnection, wanted: Set
 
 /** Changes the connection's settings to `wanted`, and discards cached plans if they may depend on the old settings. */
 export async function applySettings(connection: BackendConnection, wanted: SettingsSet): Promise<void> {
-  const patch = buildSettingsSql(connection.appliedSettings, wanted);
-  if (patch === null) return connection.hasStalePlans ? discardPlans(connection) : undefined;
+  const settingsSql = buildSettingsSql(connection.appliedSettings, wanted);
+  if (settingsSql === null) return connection.hasStalePlans ? discardPlans(connection) : undefined;
   for (const name of wanted.values.keys()) if (name.includes('.')) connection.customSettingNames.add(name);
-  const mustDiscardPlans = connection.hasStalePlans || connection.appliedSettings.parseScope !== wanted.parseScope;
+  const mustDiscardPlans =
+    connection.hasStalePlans || connection.appliedSettings.parseSettingsKey !== wanted.parseSettingsKey;
   const run = (sql: string | null): Promise<unknown> =>
     connection.query(mustDiscardPlans ? `${sql}; ${DISCARD_PLANS}` : `${sql}`);
   try {
-    await run(patch);
+    await run(settingsSql);
   } catch (error) {
     if (
       !(error instanceof StatementRefused) ||
@@ -50,5 +58,5 @@ export async function resetSettings(connection: BackendConnection): Promise<void
   await connection.query(`RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; ${DISCARD_PLANS}`);
   connection.hasStalePlans = false;
   connection.appliedSettings = SettingsSet.EMPTY;
-  connection.dirty = false;
+  connection.mayHaveUntrackedSettings = false;
 }

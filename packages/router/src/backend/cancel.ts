@@ -1,9 +1,9 @@
 // Sends a CancelRequest to a server.
 
 import type { Socket } from 'node:net';
-import { type BackendKey, cancelRequest } from '@understudy/wire';
+import { type BackendCancelKey, cancelRequest } from '@understudy/wire';
 import { dialServer, type ServerAddress } from './socket.ts';
-import { type ServerTls, startBackendTls } from './tls.ts';
+import { type BackendTlsCredentials, startBackendTls } from './tls.ts';
 
 /**
  * Asks a server to cancel the statement of the backend with this key. Resolves when the server closes the cancel
@@ -11,25 +11,29 @@ import { type ServerTls, startBackendTls } from './tls.ts';
  * called first, because the server may still act on the request later.
  */
 export function sendCancelRequest(
-  server: { readonly address: ServerAddress; readonly tls: ServerTls | null; readonly key: BackendKey },
+  server: {
+    readonly address: ServerAddress;
+    readonly tls: BackendTlsCredentials | null;
+    readonly key: BackendCancelKey;
+  },
   timeoutMs: number,
   onTimeout: () => void,
 ): Promise<void> {
   return new Promise(resolve => {
-    const raw = dialServer(server.address);
-    raw.setTimeout(timeoutMs, () => {
+    const tcpSocket = dialServer(server.address);
+    tcpSocket.setTimeout(timeoutMs, () => {
       onTimeout();
-      raw.destroy();
+      tcpSocket.destroy();
     });
-    raw.on('error', () => raw.destroy());
-    raw.on('close', () => resolve());
+    tcpSocket.on('error', () => tcpSocket.destroy());
+    tcpSocket.on('close', () => resolve());
     const send = (socket: Socket): void => {
-      socket.on('error', () => raw.destroy());
-      socket.on('close', () => raw.destroy());
+      socket.on('error', () => tcpSocket.destroy());
+      socket.on('close', () => tcpSocket.destroy());
       socket.write(cancelRequest(server.key));
       socket.resume();
     };
-    if (server.tls === null) raw.on('connect', () => send(raw));
-    else startBackendTls(raw, server.tls).then(send, () => raw.destroy());
+    if (server.tls === null) tcpSocket.on('connect', () => send(tcpSocket));
+    else startBackendTls(tcpSocket, server.tls).then(send, () => tcpSocket.destroy());
   });
 }

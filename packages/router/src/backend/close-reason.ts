@@ -1,4 +1,5 @@
-// Records how a backend connection ended. After a connection is lost, the router uses this to decide whether a transaction may have committed, and whether only one session or the whole server went down.
+// Records how a backend connection ended. After a connection is lost, the router uses this to decide whether a
+// transaction may have committed, and whether only one session or the whole server went down.
 
 import type { Socket } from 'node:net';
 import { readErrorFields } from '@understudy/wire';
@@ -7,12 +8,15 @@ import { readErrorFields } from '@understudy/wire';
  * The path between the router and a backend. On a `relayed` path (a proxy or NAT in between), the connection can end
  * while the backend is still running and has sent more output.
  */
-export type NetworkPath = 'same-machine' | 'direct' | 'relayed';
+export type BackendNetworkPath = 'same-machine' | 'direct' | 'relayed';
 
-/** Records which side closed a connection, whether the server gave a reason, and whether all of its output was read. Together these can show that the backend did not commit; see {@link receivedAllOutput}. */
+/**
+ * Records which side closed a connection, whether the server gave a reason, and whether all of its output was read.
+ * Together these can show that the backend did not commit; see {@link receivedAllOutput}.
+ */
 export class CloseReason {
   /** The network path to the backend, or null if it has not been determined yet. */
-  networkPath: NetworkPath | null;
+  networkPath: BackendNetworkPath | null;
   /** The error that ended the connection, or null while it is open. */
   error: Error | null = null;
   /** The FATAL ErrorResponse with which the server ended the session, if any. */
@@ -21,39 +25,50 @@ export class CloseReason {
   receivedCrashNotice = false;
   /** True if the router destroyed the connection. */
   closedByRouter = false;
-  /** How the input ended, or null while unknown. `ended`: the peer closed the connection in an orderly way, and everything that it sent was read. `reset`: the peer reset the connection, and everything that had arrived before that was read. */
-  #readState: 'ended' | 'reset' | null = null;
+  /**
+   * How the input ended, or null while unknown. `ended`: the peer closed the connection in an orderly way, and
+   * everything that it sent was read. `reset`: the peer reset the connection, and everything that had arrived before
+   * that was read.
+   */
+  #endOfInput: 'ended' | 'reset' | null = null;
 
-  constructor(networkPath: NetworkPath | null) {
+  constructor(networkPath: BackendNetworkPath | null) {
     this.networkPath = networkPath;
   }
 
   /** True if the server closed the connection without sending a reason. */
-  get closedSilently(): boolean {
+  get closedWithoutMessage(): boolean {
     return this.error !== null && this.fatalError === null && !this.receivedCrashNotice && !this.closedByRouter;
   }
 
-  /** True if the backend has exited and all its output was read. The router queries a transaction's ID just before its COMMIT, and the backend sends the ID before it commits. So if this is true and no ID arrived, the transaction did not commit. */
+  /**
+   * True if the backend has exited and all its output was read. The router queries a transaction's ID just before its
+   * COMMIT, and the backend sends the ID before it commits. So if this is true and no ID arrived, the transaction did
+   * not commit.
+   */
   get receivedAllOutput(): boolean {
     if (this.error === null || this.closedByRouter) return false;
     // On the same machine no data is in transit, so everything that was sent has arrived.
-    if (this.networkPath === 'same-machine') return this.#readState !== null;
-    return this.networkPath === 'direct' && this.#readState === 'ended';
+    if (this.networkPath === 'same-machine') return this.#endOfInput !== null;
+    return this.networkPath === 'direct' && this.#endOfInput === 'ended';
   }
 
   /** Records that the peer closed the connection in an orderly way. */
   recordEof(): void {
-    this.#readState = 'ended';
+    this.#endOfInput = 'ended';
   }
 
   recordSocketError(error: NodeJS.ErrnoException, socket: Socket): void {
     // After a failed write, or while the socket is paused, received data may have been discarded unread.
-    if (error.syscall === 'read' && isReadBufferDrained(socket)) this.#readState ??= 'reset';
+    if (error.syscall === 'read' && isReadBufferDrained(socket)) this.#endOfInput ??= 'reset';
   }
 
-  /** Treats the output received so far as complete, as after a connection reset. Call this only if nothing that the server does from now on can take effect. */
+  /**
+   * Treats the output received so far as complete, as after a connection reset. Call this only if nothing that the
+   * server does from now on can take effect.
+   */
   ignoreFurtherOutput(): void {
-    this.#readState = 'reset';
+    this.#endOfInput = 'reset';
   }
 }
 
@@ -64,13 +79,23 @@ export const isReadBufferDrained = (socket: Socket): boolean => !socket.isPaused
 const SESSION_TIMEOUT_CODES: ReadonlySet<string> = new Set(['57P05', '25P03', '25P04']);
 /** Sent both for pg_terminate_backend and for a shutdown of the whole server. */
 const ADMIN_SHUTDOWN = '57P01';
-/** Matches the routine field of the error that a backend raises when it finds that the postmaster has died (be-secure.c). Unlike the message text, the routine name is not localized. */
+/**
+ * Matches the routine field of the error that a backend raises when it finds that the postmaster has died
+ * (be-secure.c). Unlike the message text, the routine name is not localized.
+ */
 const POSTMASTER_DEATH_ROUTINE = /Rsecure_(?:read|write)\0/;
 
-/** Classifies a FATAL ErrorResponse by what it terminates: only this `session`, the whole `server`, or `session-or-server` if the error does not show which. */
-export function classifyFatalError(fatalError: Buffer): 'session' | 'server' | 'either' {
+/**
+ * Classifies a FATAL ErrorResponse by what it terminates: only this `session`, the whole `server`, or
+ * `session-or-server` if the error does not show which.
+ */
+export function classifyFatalError(fatalError: Buffer): 'session' | 'server' | 'session-or-server' {
   const { code } = readErrorFields(fatalError);
   if (SESSION_TIMEOUT_CODES.has(code)) return 'session';
-  // For `session-or-server`, the caller pings the server to find out which. A ping would be misleading after the postmaster has died, because a restarted server may already accept connections at the same address. That case is therefore recognized from the error itself.
-  return code === ADMIN_SHUTDOWN && !POSTMASTER_DEATH_ROUTINE.test(fatalError.toString('latin1')) ? 'either' : 'server';
+  // For `session-or-server`, the caller pings the server to find out which. A ping would be misleading after the
+  // postmaster has died, because a restarted server may already accept connections at the same address. That case is
+  // therefore recognized from the error itself.
+  return code === ADMIN_SHUTDOWN && !POSTMASTER_DEATH_ROUTINE.test(fatalError.toString('latin1'))
+    ? 'session-or-server'
+    : 'server';
 }

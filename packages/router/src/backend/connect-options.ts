@@ -1,15 +1,15 @@
 // Options for opening a backend connection, including the hook through which the client library logs in with pg.
 
 import type { Socket } from 'node:net';
-import type { BackendKey, ScramCredential } from '@understudy/wire';
+import type { BackendCancelKey, ScramCredential } from '@understudy/wire';
 import type { ServerAddress } from './socket.ts';
-import type { ServerTls } from './tls.ts';
+import type { BackendTlsCredentials } from './tls.ts';
 
 /** A socket on which a login has completed, with the parameters and cancel key that the server sent. */
 export interface AuthenticatedSocket {
   readonly socket: Socket;
   readonly parameters: ReadonlyMap<string, string>;
-  readonly key: BackendKey | null;
+  readonly key: BackendCancelKey | null;
 }
 
 /**
@@ -31,7 +31,7 @@ export interface BackendConnectOptions {
   readonly parameters: ReadonlyMap<string, string>;
   readonly credential: ScramCredential;
   /** Null for an unencrypted connection. */
-  readonly tls: ServerTls | null;
+  readonly tls: BackendTlsCredentials | null;
   /** If set, replaces the built-in login, and `credential` and `tls` are ignored. */
   readonly connect?: BackendConnector | null;
   readonly timeoutMs: number;

@@ -1,17 +1,19 @@
-// One connection to a PostgreSQL backend. It logs in, splits the input into messages and matches each message to the request that it answers. Responses to internal queries are handled here. All others go to the connection's current owner: a session, the pool, or a lane (which multiplexes the reads of many clients on the connection).
+// One connection to a PostgreSQL backend. It logs in, splits the input into messages and matches each message to the
+// request that it answers. Responses to internal queries are handled here. All others go to the connection's current
+// owner: a session, the pool, or a lane (which multiplexes the reads of many clients on the connection).
 
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
-import type { ServerIncarnation } from '@understudy/core/routing';
+import type { ServerRunId } from '@understudy/core/routing';
 import {
-  Backend,
-  type BackendKey,
+  type BackendCancelKey,
+  BackendMessageType,
   backend,
   type ErrorFields,
+  FRAME_HEADER_BYTES,
   type FrameHandler,
   FrameScanner,
   frontend,
-  HEADER_BYTES,
   ProtocolError,
   readErrorFields,
   type ScramSalt,
@@ -21,27 +23,30 @@ import {
 import { sendCancelRequest } from './cancel.ts';
 import { CloseReason, classifyFatalError, isReadBufferDrained } from './close-reason.ts';
 import type { BackendConnectOptions } from './connect-options.ts';
-import { recordCrashNotice, recordSilentClose } from './crash-detection.ts';
+import { recordCloseWithoutError, recordCrashNotice } from './crash-detection.ts';
 import { SessionEnded, toQueryError } from './errors.ts';
 import { BackendLogin } from './login.ts';
-import { isNoticeForClient } from './notices.ts';
-import { type PendingResponse, PendingResponses, type ResponseProgress } from './pending-responses.ts';
-import { acceptsConnections } from './ping.ts';
+import { shouldForwardNotice } from './notices.ts';
+import { type PendingResponse, PendingResponses, type ResponseStatus } from './pending-responses.ts';
+import { serverAcceptsConnections } from './ping.ts';
 import { BackendStatementCache } from './prepared-statements.ts';
 import { NO_REPORTED_PARAMETERS, updateReportedParameters } from './reported-parameters.ts';
 import { SettingsSet } from './settings-set.ts';
 import { dialServer, type ServerAddress } from './socket.ts';
-import { type ServerTls, startBackendTls } from './tls.ts';
+import { type BackendTlsCredentials, startBackendTls } from './tls.ts';
 import { WriteBuffer } from './write-buffer.ts';
 
 /** The current user of a connection. Its methods are called synchronously, in the order of the backend's messages. */
 export interface BackendConnectionOwner {
-  /** True if the owner is a single client's session. If the server terminates the backend (for example by pg_terminate_backend), that session must end too. Other owners just take another connection. */
+  /**
+   * True if the owner is a single client's session. If the server terminates the backend (for example by
+   * pg_terminate_backend), that session must end too. Other owners just take another connection.
+   */
   readonly isSession?: true;
   /** Called for each response message to a client message, or for a part of a row that spans chunks. */
   onResponse(
     from: BackendConnection,
-    progress: ResponseProgress,
+    progress: ResponseStatus,
     type: number,
     chunk: Buffer,
     start: number,
@@ -58,28 +63,31 @@ export interface BackendConnectionOwner {
 }
 
 /** The pool that a connection belongs to. It is the owner while the connection is idle. */
-export interface OwningPool extends BackendConnectionOwner {
+export interface ConnectionOwningPool extends BackendConnectionOwner {
   readonly waitingCount: number;
   /** Number of checked-out connections. */
   readonly busyCount: number;
   /** True if lanes should give a connection back to the pool, because sessions are waiting for one. */
-  readonly lanesMustYield: boolean;
+  readonly lanesMustReleaseConnection: boolean;
   /** Records that a lane has started (1) or ended (-1) on a connection of this pool. */
   adjustLaneCount(change: 1 | -1): void;
   /** True if clients are waiting for a connection to this server. */
   readonly isExhausted: boolean;
   release(connection: BackendConnection): void;
-  /** Called when a client uses currval() or lastval(), since other clients of the pool will probably do so too. The pool then tries harder to give each session the connection that it used last. */
+  /**
+   * Called when a client uses currval() or lastval(), since other clients of the pool will probably do so too. The pool
+   * then tries harder to give each session the connection that it used last.
+   */
   enableSequenceAffinity(): void;
   readonly hasSequenceAffinity: boolean;
 }
 
 /** A session that may still call currval() or lastval(). */
-export interface SequenceOwner {
+export interface SequenceUsingSession {
   readonly hasEnded: boolean;
 }
 
-const STREAMED: ReadonlySet<number> = new Set([Backend.dataRow, Backend.copyData]);
+const STREAMED_MESSAGE_TYPES: ReadonlySet<number> = new Set([BackendMessageType.dataRow, BackendMessageType.copyData]);
 /** Smaller rows that span chunks are reassembled with one copy. Larger ones are forwarded in parts as they arrive. */
 const STREAMED_FROM_BYTES = 128 * 1024;
 /** Size limit for messages other than rows and COPY data. PostgreSQL never comes close to it. */
@@ -89,14 +97,14 @@ const MAX_INTERNAL_ROWS = 1000;
 
 /** As the first statement of a multi-statement query, this applies to the query's implicit transaction. */
 const READ_COMMITTED_SQL = 'SET TRANSACTION ISOLATION LEVEL READ COMMITTED';
-const NOT_IN_TRANSACTION = /^(?:$|ROLLBACK|DISCARD ALL)/;
+const NEEDS_NO_SNAPSHOT_PATTERN = /^(?:$|ROLLBACK|DISCARD ALL)/;
 
 /** Cache of the encoded messages of {@link BackendConnection.prependStatement}, by SQL text. */
 const prependedMessages = new Map<string, Buffer>();
 const PREPENDED_RESPONSES: readonly PendingResponse[] = (['parse', 'bind', 'execute', 'close'] as const).map(kind => ({
   kind,
-  hidden: true,
-  settle: null,
+  isInternal: true,
+  onDone: null,
   rows: null,
 }));
 
@@ -111,36 +119,47 @@ export class BackendConnection implements FrameHandler {
   readonly term: number;
   readonly address: ServerAddress;
   readonly pendingResponses: PendingResponses = new PendingResponses();
-  readonly prepared: BackendStatementCache = new BackendStatementCache();
+  readonly statementCache: BackendStatementCache = new BackendStatementCache();
   /** Settings that have been changed on this connection since its login. */
   appliedSettings: SettingsSet = SettingsSet.EMPTY;
   /** Names of the custom settings that have been set, and are therefore defined, on this backend. */
   readonly customSettingNames: Set<string> = new Set();
   /** Names of the settings whose default comes from the startup message, the role or the database. */
   readonly loginSettingNames: Set<string>;
-  readonly out: WriteBuffer;
+  readonly writeBuffer: WriteBuffer;
   readonly socket: Socket;
   /** Current values of the parameters that the server reports. */
   parameters: ReadonlyMap<string, string> = new Map();
   /** The pool that the connection belongs to, and the time at which it was last returned there. */
-  pool: OwningPool | null = null;
+  pool: ConnectionOwningPool | null = null;
   idleSinceMs = 0;
   /** True until the connection is first returned to its pool. */
   isNew = true;
   readonly openedAtMs: number = performance.now();
-  /** True from checkout until the session receives its first response on this connection. If the backend is terminated before that, the termination was aimed at a previous user of the connection. */
-  awaitsFirstResponse = true;
+  /**
+   * True from checkout until the session receives its first response on this connection. If the backend is terminated
+   * before that, the termination was aimed at a previous user of the connection.
+   */
+  isAwaitingFirstResponse = true;
   /** True if the connection has responded to a query since the current session checked it out. */
   isConfirmedAlive = false;
   /** The session that used this connection last. */
   lastSession: object | null = null;
   /** The session that may have used sequences here last. currval() and lastval() return its values. */
-  sequenceOwner: SequenceOwner | null = null;
-  /** True if user-defined code has run here. Such code may have changed settings that the router cannot discover by querying the backend (custom settings of extensions). Only RESET ALL reverts those. */
-  dirty = false;
+  sequenceOwner: SequenceUsingSession | null = null;
+  /**
+   * True if user-defined code has run here. Such code may have changed settings that the router cannot discover by
+   * querying the backend (custom settings of extensions). Only RESET ALL reverts those.
+   */
+  mayHaveUntrackedSettings = false;
   /** True if functions may have cached plans here under other settings than the current ones. */
   hasStalePlans = false;
-  /** The search path under which server-side functions may first have run here, or null if the connection is unused. A function keeps the table types that it resolved on its first run, so the connection may not suit a session with another search path. The value becomes `several`, which matches no session, if the connection has been used with different paths in a database where that matters. */
+  /**
+   * The search path under which server-side functions may first have run here, or null if the connection is unused. A
+   * function keeps the table types that it resolved on its first run, so the connection may not suit a session with
+   * another search path. The value becomes `several`, which matches no session, if the connection has been used with
+   * different paths in a database where that matters.
+   */
   functionSearchPath: string | null = null;
   /** The only session that has used this connection, or null if there were none or several. */
   onlySession: object | null = null;
@@ -153,11 +172,14 @@ export class BackendConnection implements FrameHandler {
   /** True if the server or the network closed the connection for a reason that is not specific to this session. */
   closedUnexpectedly = false;
   readonly closeReason: CloseReason;
-  /** Identifies the current run of the server, which changes with every restart or crash recovery. Null if it has not been queried yet. */
-  incarnation: ServerIncarnation | null = null;
+  /**
+   * Identifies the current run of the server, which changes with every restart or crash recovery. Null if it has not
+   * been queried yet.
+   */
+  serverIncarnation: ServerRunId | null = null;
   /** Called once when either side closes the connection. */
   onClosed: (() => void) | null = null;
-  key: BackendKey | null = null;
+  cancelKey: BackendCancelKey | null = null;
   /** The salt of the role's stored SCRAM verifier, or null if the server required no password. */
   salt: ScramSalt | null = null;
   /** Transaction status of the last ReadyForQuery. */
@@ -165,57 +187,63 @@ export class BackendConnection implements FrameHandler {
   owner: BackendConnectionOwner | null = null;
   readonly #scanner: FrameScanner;
   #login: { exchange: BackendLogin; done: (error: Error | null) => void } | null = null;
-  readonly #tls: ServerTls | null;
+  readonly #tls: BackendTlsCredentials | null;
   readonly #timeoutMs: number;
-  /** The serialized startup parameters. They are part of {@link nameResolutionKey}, because they determine the default settings and the user name, which the search path can refer to as `$user`. */
-  readonly #identity: string;
-  #resolutionScope: { readonly applied: SettingsSet; readonly name: string } | null = null;
+  /**
+   * The serialized startup parameters. They are part of {@link nameResolutionKey}, because they determine the default
+   * settings and the user name, which the search path can refer to as `$user`.
+   */
+  readonly #startupParametersKey: string;
+  #cachedResolutionKey: { readonly applied: SettingsSet; readonly name: string } | null = null;
   /** True while the socket is closed and a ping is determining whether the whole server is down. */
-  #isClassifyingClose = false;
+  #isPingingAfterClose = false;
   #isMidRow = false;
   #lastResponse: PendingResponse | undefined;
-  /** Set by {@link abandonWithin}. While it is set, any further data from the server is discarded and this function is called to close the connection. */
-  #onExpired: (() => void) | null = null;
+  /**
+   * Set by {@link abandonWithin}. While it is set, any further data from the server is discarded and this function is
+   * called to close the connection.
+   */
+  #abandonNow: (() => void) | null = null;
 
-  private constructor(request: BackendConnectOptions, socket: Socket) {
-    this.member = request.member;
-    this.role = request.role;
-    this.term = request.term;
-    this.address = request.address;
-    this.#tls = request.tls;
-    this.#timeoutMs = request.timeoutMs;
-    this.#identity = JSON.stringify([...request.parameters]);
-    this.loginSettingNames = new Set(request.parameters.keys());
+  private constructor(options: BackendConnectOptions, socket: Socket) {
+    this.member = options.member;
+    this.role = options.role;
+    this.term = options.term;
+    this.address = options.address;
+    this.#tls = options.tls;
+    this.#timeoutMs = options.timeoutMs;
+    this.#startupParametersKey = JSON.stringify([...options.parameters]);
+    this.loginSettingNames = new Set(options.parameters.keys());
     this.socket = socket;
-    this.out = new WriteBuffer(socket);
-    this.closeReason = new CloseReason(request.address.socket === undefined || request.connect ? null : 'same-machine');
+    this.writeBuffer = new WriteBuffer(socket);
+    this.closeReason = new CloseReason(options.address.socket === undefined || options.connect ? null : 'same-machine');
     this.#scanner = new FrameScanner(this, {
-      streamed: STREAMED,
-      streamedFromBytes: STREAMED_FROM_BYTES,
+      streamedTypes: STREAMED_MESSAGE_TYPES,
+      minStreamedBytes: STREAMED_FROM_BYTES,
       maxAssembledBytes: MAX_MESSAGE_BYTES,
     });
   }
 
   /** Connects and logs in. Rejects with LoginRefused, ProtocolError or the socket's error. */
-  static async open(request: BackendConnectOptions): Promise<BackendConnection> {
-    const { host, port, socket } = request.address;
-    if (socket === undefined) return BackendConnection.#open(request);
+  static async open(options: BackendConnectOptions): Promise<BackendConnection> {
+    const { host, port, socket } = options.address;
+    if (socket === undefined) return BackendConnection.#open(options);
     try {
-      return await BackendConnection.#open(request);
+      return await BackendConnection.#open(options);
     } catch (error) {
       // The server was started without a Unix socket, so fall back to TCP.
       if ((error as NodeJS.ErrnoException).code !== 'ENOENT') throw error;
-      return BackendConnection.#open({ ...request, address: { host, port } });
+      return BackendConnection.#open({ ...options, address: { host, port } });
     }
   }
 
-  static async #open(request: BackendConnectOptions): Promise<BackendConnection> {
-    if (!request.connect) return BackendConnection.#logIn(request);
-    const { socket, parameters, key } = await request.connect(request);
-    const connection = new BackendConnection(request, socket);
+  static async #open(options: BackendConnectOptions): Promise<BackendConnection> {
+    if (!options.connect) return BackendConnection.#logIn(options);
+    const { socket, parameters, key } = await options.connect(options);
+    const connection = new BackendConnection(options, socket);
     connection.#listen();
     connection.parameters = updateReportedParameters(NO_REPORTED_PARAMETERS, parameters);
-    connection.key = key;
+    connection.cancelKey = key;
     return connection;
   }
 
@@ -230,45 +258,47 @@ export class BackendConnection implements FrameHandler {
     this.socket.on('drain', () => this.owner?.onDrain(this));
   }
 
-  static async #logIn(request: BackendConnectOptions): Promise<BackendConnection> {
-    const raw = dialServer(request.address);
+  static async #logIn(options: BackendConnectOptions): Promise<BackendConnection> {
+    const plainSocket = dialServer(options.address);
     const timer = setTimeout(
-      () => raw.destroy(new Error('the server did not answer the login in time')),
-      request.timeoutMs,
+      () => plainSocket.destroy(new Error('the server did not answer the login in time')),
+      options.timeoutMs,
     );
-    const abandon = (): void => void raw.destroy(new Error('the topology has changed'));
-    request.signal?.addEventListener('abort', abandon);
+    const onAbort = (): void => void plainSocket.destroy(new Error('the topology has changed'));
+    options.signal?.addEventListener('abort', onAbort);
     try {
-      const socket = request.tls === null ? raw : await startBackendTls(raw, request.tls);
-      const connection = new BackendConnection(request, socket);
-      const exchange = new BackendLogin(request.credential);
+      const socket = options.tls === null ? plainSocket : await startBackendTls(plainSocket, options.tls);
+      const connection = new BackendConnection(options, socket);
+      const exchange = new BackendLogin(options.credential);
       await new Promise<void>((resolve, reject) => {
         connection.#login = { exchange, done: error => (error === null ? resolve() : reject(error)) };
         connection.#listen();
-        socket.write(startupMessage(request.parameters));
+        socket.write(startupMessage(options.parameters));
       });
       connection.parameters = updateReportedParameters(NO_REPORTED_PARAMETERS, exchange.parameters);
-      connection.key = exchange.key;
+      connection.cancelKey = exchange.key;
       connection.salt = exchange.salt;
       return connection;
     } catch (error) {
-      raw.destroy();
+      plainSocket.destroy();
       throw error;
     } finally {
       clearTimeout(timer);
-      request.signal?.removeEventListener('abort', abandon);
+      options.signal?.removeEventListener('abort', onAbort);
     }
   }
 
-  /** A key that is equal for two connections if they interpret the names and constants in an SQL text in the same way. */
-  get resolutionScope(): string {
+  /**
+   * A key that is equal for two connections if they interpret the names and constants in an SQL text in the same way.
+   */
+  get nameResolutionKey(): string {
     const { appliedSettings } = this;
-    if (this.#resolutionScope?.applied !== appliedSettings)
-      this.#resolutionScope = {
+    if (this.#cachedResolutionKey?.applied !== appliedSettings)
+      this.#cachedResolutionKey = {
         applied: appliedSettings,
-        name: `${this.#identity} ${appliedSettings.resolutionScope}`,
+        name: `${this.#startupParametersKey} ${appliedSettings.nameResolutionKey}`,
       };
-    return this.#resolutionScope.name;
+    return this.#cachedResolutionKey.name;
   }
 
   /** True if part of a row has been forwarded and the rest has not arrived. */
@@ -276,17 +306,17 @@ export class BackendConnection implements FrameHandler {
     return this.#isMidRow;
   }
 
-  get lost(): boolean {
+  get isLost(): boolean {
     return this.closeReason.error !== null;
   }
 
   /** True if no response is pending and no transaction is open, so that the connection can take any request. */
-  get idle(): boolean {
+  get isIdle(): boolean {
     return (
       this.pendingResponses.size === 0 &&
       this.status === 'I' &&
       this.closeReason.error === null &&
-      !this.#isClassifyingClose
+      !this.#isPingingAfterClose
     );
   }
 
@@ -301,14 +331,14 @@ export class BackendConnection implements FrameHandler {
     return new Promise((resolve, reject) => {
       let reason: Error | null = null;
       const onError = (fields: ErrorFields): void => void (reason = toQueryError(fields));
-      const settle = (ok: boolean): void =>
+      const onDone = (ok: boolean): void =>
         ok ? resolve(rows) : reject(this.closeReason.error ?? reason ?? new Error(`refused: ${sql}`));
       // Any simple Query destroys the unnamed statement.
-      this.prepared.dropUnnamed();
-      this.prepared.endGroup();
-      this.expect({ kind: 'query', hidden: true, settle, onError, rows });
-      this.out.add(frontend.query(mayWait ? `${READ_COMMITTED_SQL}; ${sql}` : sql));
-      this.out.flush();
+      this.statementCache.dropUnnamed();
+      this.statementCache.endSyncGroup();
+      this.expectResponse({ kind: 'query', isInternal: true, onDone, onError, rows });
+      this.writeBuffer.add(frontend.query(mayWait ? `${READ_COMMITTED_SQL}; ${sql}` : sql));
+      this.writeBuffer.flush();
     });
   }
 
@@ -317,11 +347,15 @@ export class BackendConnection implements FrameHandler {
    * the session's defaults might make an internal query wait like that.
    */
   #mayWaitForSafeSnapshot(sql: string): boolean {
-    if (this.status !== 'I' || this.pendingResponses.size > 0 || NOT_IN_TRANSACTION.test(sql)) return false;
+    if (this.status !== 'I' || this.pendingResponses.size > 0 || NEEDS_NO_SNAPSHOT_PATTERN.test(sql)) return false;
     return this.parameters.get('default_transaction_read_only') === 'on';
   }
 
-  /** Queues an internal statement ahead of the next messages, with no Sync in between. If the statement fails, the server skips those messages, and the owner receives the statement's error as their response. `sql` must be one of a few fixed texts, because its encoded messages are cached forever. */
+  /**
+   * Queues an internal statement ahead of the next messages, with no Sync in between. If the statement fails, the
+   * server skips those messages, and the owner receives the statement's error as their response. `sql` must be one of a
+   * few fixed texts, because its encoded messages are cached forever.
+   */
   prependStatement(sql: string): void {
     let messages = prependedMessages.get(sql);
     if (messages === undefined) {
@@ -329,21 +363,31 @@ export class BackendConnection implements FrameHandler {
       messages = Buffer.concat([frontend.parse('', sql), frontend.bind('', ''), frontend.execute(), portal]);
       prependedMessages.set(sql, messages);
     }
-    this.prepared.dropUnnamed();
-    this.out.add(messages);
-    for (const response of PREPENDED_RESPONSES) this.expect(response);
+    this.statementCache.dropUnnamed();
+    this.writeBuffer.add(messages);
+    for (const response of PREPENDED_RESPONSES) this.expectResponse(response);
   }
 
-  expect(item: PendingResponse): void {
-    this.pendingResponses.expect(item);
-    if (item.kind === 'synthetic') this.#sendSyntheticResponses();
+  expectResponse(response: PendingResponse): void {
+    this.pendingResponses.expectResponse(response);
+    if (response.kind === 'synthetic') this.#sendSyntheticResponses();
   }
 
-  /** Delivers synthetic responses (a ParseComplete that the router generates itself) once all earlier responses have arrived. In a failed transaction they are dropped, because the server will report an error instead. */
+  /**
+   * Delivers synthetic responses (a ParseComplete that the router generates itself) once all earlier responses have
+   * arrived. In a failed transaction they are dropped, because the server will report an error instead.
+   */
   #sendSyntheticResponses(): void {
     while (this.pendingResponses.takeSynthetic()) {
       if (this.status !== 'E')
-        this.owner?.onResponse(this, 'completes', Backend.parseComplete, backend.PARSE_COMPLETE, 0, HEADER_BYTES);
+        this.owner?.onResponse(
+          this,
+          'completed',
+          BackendMessageType.parseComplete,
+          backend.PARSE_COMPLETE,
+          0,
+          FRAME_HEADER_BYTES,
+        );
     }
   }
 
@@ -355,20 +399,23 @@ export class BackendConnection implements FrameHandler {
   }
 
   /**
-   * Abandons the connection as soon as the server closes it or sends more data, or after `withinMs`. Waiting gives the server a chance to close the connection first, in which case {@link CloseReason.receivedAllOutput} can show that unanswered statements did not commit.
+   * Abandons the connection as soon as the server closes it or sends more data, or after `withinMs`. Waiting gives the
+   * server a chance to close the connection first, in which case {@link CloseReason.receivedAllOutput} can show that
+   * unanswered statements did not commit.
    *
-   * @param isObsolete Returns true if nothing that the server does from now on can take effect. The output received so far then counts as complete.
+   * @param isObsolete Returns true if nothing that the server does from now on can take effect. The output received so
+   *   far then counts as complete.
    */
-  expire(reason: Error, withinMs: number, isObsolete: () => boolean): void {
-    if (this.closeReason.error !== null || this.#onExpired !== null) return;
-    const hasRead = isReadBufferDrained(this.socket);
+  abandonWithin(reason: Error, withinMs: number, isObsolete: () => boolean): void {
+    if (this.closeReason.error !== null || this.#abandonNow !== null) return;
+    const wasDrained = isReadBufferDrained(this.socket);
     const abandonConnection = (): void => {
-      if (this.closeReason.error !== null || !hasRead || !isObsolete()) return this.destroy(reason);
+      if (this.closeReason.error !== null || !wasDrained || !isObsolete()) return this.destroy(reason);
       this.closeReason.ignoreFurtherOutput();
       this.socket.destroy();
       this.#markLost(reason);
     };
-    this.#onExpired = abandonConnection;
+    this.#abandonNow = abandonConnection;
     const timer = setTimeout(abandonConnection, withinMs);
     this.socket.once('close', () => clearTimeout(timer));
   }
@@ -387,7 +434,7 @@ export class BackendConnection implements FrameHandler {
 
   /** Asks the server to cancel the running statement. Resolves when the server has processed the request. */
   cancel(timeoutMs: number): Promise<void> {
-    const key = this.key;
+    const key = this.cancelKey;
     if (key === null) return Promise.resolve();
     this.pendingCancels += 1;
     // After a timeout the server may still act on the request, so the connection must not be given to another client.
@@ -403,25 +450,26 @@ export class BackendConnection implements FrameHandler {
   onFrame(type: number, chunk: Buffer, start: number, end: number): void {
     if (this.#login !== null) return this.#onLoginFrame(type, chunk.subarray(start, end));
     switch (type) {
-      case Backend.parameterStatus: {
+      case BackendMessageType.parameterStatus: {
         const { name, value } = backend.readParameterStatus(chunk, start, end);
         this.parameters = updateReportedParameters(this.parameters, [[name, value]]);
-        // Do not forward a change caused by an internal RESET or SET. Those statements switch the connection from one client's settings to another's, and no client must see the intermediate values.
-        if (this.pendingResponses.head?.hidden !== true) this.owner?.onAsyncMessage(this, type, chunk, start, end);
+        // Do not forward a change caused by an internal RESET or SET. Those statements switch the connection from one
+        // client's settings to another's, and no client must see the intermediate values.
+        if (this.pendingResponses.head?.isInternal !== true) this.owner?.onAsyncMessage(this, type, chunk, start, end);
         return;
       }
-      case Backend.noticeResponse:
+      case BackendMessageType.noticeResponse:
         if (chunk.subarray(start, end).includes('C57P02\0')) {
           this.closeReason.receivedCrashNotice = true;
           recordCrashNotice(this.address);
         }
-        if (isNoticeForClient(chunk.subarray(start, end), this.pendingResponses.head, this.#lastResponse))
+        if (shouldForwardNotice(chunk.subarray(start, end), this.pendingResponses.head, this.#lastResponse))
           this.owner?.onAsyncMessage(this, type, chunk, start, end);
         return;
-      case Backend.notificationResponse:
+      case BackendMessageType.notificationResponse:
         this.owner?.onAsyncMessage(this, type, chunk, start, end);
         return;
-      case Backend.errorResponse:
+      case BackendMessageType.errorResponse:
         if (chunk.subarray(start, end).includes('VFATAL\0'))
           this.closeReason.fatalError = Buffer.from(chunk.subarray(start, end));
         // An error with no pending response explains why the server is about to close the connection.
@@ -430,14 +478,14 @@ export class BackendConnection implements FrameHandler {
           return;
         }
         break;
-      case Backend.readyForQuery:
+      case BackendMessageType.readyForQuery:
         this.status = backend.readReadyForQuery(chunk, start);
         break;
     }
     const head = this.pendingResponses.head;
     this.#lastResponse = head;
     const progress = this.pendingResponses.consume(type);
-    if (head?.hidden) this.#onInternalResponse(head, progress, type, chunk, start, end);
+    if (head?.isInternal) this.#onInternalResponse(head, progress, type, chunk, start, end);
     else if (head?.rewrite === undefined) this.owner?.onResponse(this, progress, type, chunk, start, end);
     else {
       const frame = head.rewrite(chunk.subarray(start, end));
@@ -446,32 +494,35 @@ export class BackendConnection implements FrameHandler {
     this.#sendSyntheticResponses();
   }
 
-  onPart(type: number, chunk: Buffer, start: number, end: number, last: boolean): void {
+  onFramePart(type: number, chunk: Buffer, start: number, end: number, last: boolean): void {
     // A large row arrives in several parts. It is one message, so the pending responses advance only on the last part.
     const head = this.pendingResponses.head;
     if (head === undefined) throw new ProtocolError('a row that nothing was sent for');
-    this.#isMidRow = !last && !head.hidden;
+    this.#isMidRow = !last && !head.isInternal;
     if (last) this.pendingResponses.consume(type);
-    if (!head.hidden) this.owner?.onResponse(this, 'within', type, chunk, start, end);
+    if (!head.isInternal) this.owner?.onResponse(this, 'partial', type, chunk, start, end);
   }
 
-  /** Handles the response to an internal message. An error goes to the message's own handler if it has one. Otherwise it goes to the client, because the error makes the server skip the client's statement. */
+  /**
+   * Handles the response to an internal message. An error goes to the message's own handler if it has one. Otherwise it
+   * goes to the client, because the error makes the server skip the client's statement.
+   */
   #onInternalResponse(
     head: PendingResponse,
-    progress: ResponseProgress,
+    progress: ResponseStatus,
     type: number,
     chunk: Buffer,
     start: number,
     end: number,
   ): void {
-    if (type === Backend.dataRow && head.rows !== null && head.rows.length < MAX_INTERNAL_ROWS) {
+    if (type === BackendMessageType.dataRow && head.rows !== null && head.rows.length < MAX_INTERNAL_ROWS) {
       head.rows.push(backend.readDataRow(chunk, start, end));
-    } else if (progress === 'fails') {
+    } else if (progress === 'failed') {
       if (head.onError !== undefined) head.onError(readErrorFields(chunk, start, end));
-      else if (head.failsWith && this.closeReason.fatalError === null)
-        this.owner?.onResponse(this, progress, type, head.failsWith, 0, head.failsWith.length);
+      else if (head.replacementError && this.closeReason.fatalError === null)
+        this.owner?.onResponse(this, progress, type, head.replacementError, 0, head.replacementError.length);
       else this.owner?.onResponse(this, progress, type, chunk, start, end);
-    } else head.read?.(type, chunk, start, end);
+    } else head.onMessage?.(type, chunk, start, end);
   }
 
   #onLoginFrame(type: number, frame: Buffer): void {
@@ -492,7 +543,7 @@ export class BackendConnection implements FrameHandler {
   }
 
   #onData(chunk: Buffer): void {
-    if (this.#onExpired !== null) return this.#onExpired();
+    if (this.#abandonNow !== null) return this.#abandonNow();
     try {
       this.#scanner.push(chunk);
     } catch (error) {
@@ -504,14 +555,14 @@ export class BackendConnection implements FrameHandler {
 
   #onClosed(error = new Error('the server closed the connection')): void {
     const fatalError = this.closeReason.fatalError;
-    if (this.#isClassifyingClose) return;
+    if (this.#isPingingAfterClose) return;
     if (this.closeReason.error !== null || fatalError === null || this.owner?.isSession !== true)
       return this.#onUnexpectedClose(error);
-    const scope = classifyFatalError(fatalError);
-    if (scope === 'session') return this.#markLost(new SessionEnded(fatalError));
-    if (scope === 'server') return this.#onUnexpectedClose(error);
-    this.#isClassifyingClose = true;
-    void acceptsConnections(this.address, this.#tls, this.#timeoutMs).then(isUp =>
+    const terminated = classifyFatalError(fatalError);
+    if (terminated === 'session') return this.#markLost(new SessionEnded(fatalError));
+    if (terminated === 'server') return this.#onUnexpectedClose(error);
+    this.#isPingingAfterClose = true;
+    void serverAcceptsConnections(this.address, this.#tls, this.#timeoutMs).then(isUp =>
       isUp ? this.#markLost(new SessionEnded(fatalError)) : this.#onUnexpectedClose(error),
     );
   }
@@ -524,11 +575,11 @@ export class BackendConnection implements FrameHandler {
   #markLost(reason: Error): void {
     if (this.closeReason.error !== null) return;
     this.closeReason.error = reason;
-    if (this.closeReason.closedSilently) recordSilentClose(this.address);
+    if (this.closeReason.closedWithoutMessage) recordCloseWithoutError(this.address);
     const login = this.#login;
     this.#login = null;
     login?.done(reason);
-    this.pendingResponses.abandon();
+    this.pendingResponses.failAll();
     this.owner?.onLost(this, reason);
     this.onClosed?.();
   }

@@ -9,7 +9,10 @@ import type { Address } from '@understudy/core/routing';
 
 /** Time of the last crash notice, by server address. */
 const crashNoticeTimes = new Map<string, number>();
-/** Times at which connections closed without an error message, by server address. If several close at once, the whole server went down, not a single backend. */
+/**
+ * Times at which connections closed without an error message, by server address. If several close at once, the whole
+ * server went down, not a single backend.
+ */
 const silentCloseTimes = new Map<string, number[]>();
 
 const MAX_ADDRESSES = 1_000;
@@ -30,26 +33,37 @@ export function recordCrashNotice(server: Address): void {
 }
 
 /** Records that a connection closed without an error message. */
-export function recordSilentClose(server: Address): void {
+export function recordCloseWithoutError(server: Address): void {
   const now = performance.now();
-  const before = silentCloseTimes.get(addressKey(server)) ?? [];
-  setBounded(silentCloseTimes, addressKey(server), [...before.filter(atMs => now - atMs < CRASH_WINDOW_MS), now]);
+  const earlierTimes = silentCloseTimes.get(addressKey(server)) ?? [];
+  setBounded(silentCloseTimes, addressKey(server), [
+    ...earlierTimes.filter(closedAtMs => now - closedAtMs < CRASH_WINDOW_MS),
+    now,
+  ]);
 }
 
 /**
- * Resolves to true if the connection that closed without an error message at `closedAtMs` (monotonic clock) belonged to a backend that crashed.
+ * Resolves to true if the connection that closed without an error message at `closedAtMs` (monotonic clock) belonged to
+ * a backend that crashed.
  *
- * @param hasNewPrimary Returns true if another server now accepts writes as the primary. A failover takes longer than the delivery of crash notices, so there is then no point in waiting for one.
+ * @param hasNewPrimary Returns true if another server now accepts writes as the primary. A failover takes longer than
+ *   the delivery of crash notices, so there is then no point in waiting for one.
  */
-export async function didBackendCrash(server: Address, atMs: number, isReplaced: () => boolean): Promise<boolean> {
+export async function didBackendCrash(
+  server: Address,
+  closedAtMs: number,
+  hasNewPrimary: () => boolean,
+): Promise<boolean> {
   const key = addressKey(server);
   for (let polls = 0; ; polls++) {
-    if ((crashNoticeTimes.get(key) ?? 0) > atMs - CRASH_WINDOW_MS) return true;
+    if ((crashNoticeTimes.get(key) ?? 0) > closedAtMs - CRASH_WINDOW_MS) return true;
     const silentCloses = (silentCloseTimes.get(key) ?? []).filter(
-      other => Math.abs(other - atMs) < CRASH_WINDOW_MS,
+      otherMs => Math.abs(otherMs - closedAtMs) < CRASH_WINDOW_MS,
     ).length;
-    // Ignore `hasNewPrimary` on the first two polls. If this process was stalled, crash notices may still be waiting unread on its other connections.
-    if (silentCloses > 1 || (polls > 1 && isReplaced()) || performance.now() - atMs > CRASH_WINDOW_MS) return false;
+    // Ignore `hasNewPrimary` on the first two polls. If this process was stalled, crash notices may still be waiting
+    // unread on its other connections.
+    if (silentCloses > 1 || (polls > 1 && hasNewPrimary()) || performance.now() - closedAtMs > CRASH_WINDOW_MS)
+      return false;
     await new Promise(resolve => setTimeout(resolve, POLL_INTERVAL_MS));
   }
 }

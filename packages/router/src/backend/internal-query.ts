@@ -12,10 +12,10 @@ let lastQueryId = 0;
  * A query that the router runs repeatedly on its internal connections. It is prepared on first use on each connection,
  * because parsing and planning would cost more than executing it.
  */
-export class InternalQuery {
+export class PreparedInternalQuery {
   readonly #parseMessage: Buffer;
   readonly #executeMessages: Buffer;
-  readonly #prepared = new WeakSet<BackendConnection>();
+  readonly #preparedConnections = new WeakSet<BackendConnection>();
 
   constructor(sql: string) {
     const name = `question_${++lastQueryId}`;
@@ -30,26 +30,26 @@ export class InternalQuery {
   run(connection: BackendConnection): Promise<Rows> {
     const { closeReason } = connection;
     if (closeReason.error !== null) return Promise.reject(closeReason.error);
-    const isPrepared = this.#prepared.has(connection);
+    const isPrepared = this.#preparedConnections.has(connection);
     const rows: Rows = [];
     return new Promise((resolve, reject) => {
       let error: Error | null = null;
       const onError = (fields: ErrorFields): void => void (error = toQueryError(fields));
       if (!isPrepared) {
-        connection.out.add(this.#parseMessage);
-        connection.expect({ kind: 'parse', hidden: true, settle: null, rows: null, onError });
+        connection.writeBuffer.add(this.#parseMessage);
+        connection.expectResponse({ kind: 'parse', isInternal: true, onDone: null, rows: null, onError });
       }
-      connection.out.add(this.#executeMessages);
-      connection.expect({ kind: 'bind', hidden: true, settle: null, rows: null, onError });
-      connection.expect({ kind: 'execute', hidden: true, settle: null, rows, onError });
-      const settle = (): void => {
+      connection.writeBuffer.add(this.#executeMessages);
+      connection.expectResponse({ kind: 'bind', isInternal: true, onDone: null, rows: null, onError });
+      connection.expectResponse({ kind: 'execute', isInternal: true, onDone: null, rows, onError });
+      const onDone = (): void => {
         error ??= closeReason.error;
         if (error !== null) return reject(error);
-        this.#prepared.add(connection);
+        this.#preparedConnections.add(connection);
         resolve(rows);
       };
-      connection.expect({ kind: 'sync', hidden: true, settle, rows: null, onError });
-      connection.out.flush();
+      connection.expectResponse({ kind: 'sync', isInternal: true, onDone, rows: null, onError });
+      connection.writeBuffer.flush();
     });
   }
 }

@@ -2,8 +2,8 @@
 
 import { randomBytes } from 'node:crypto';
 import {
-  Backend,
-  type BackendKey,
+  type BackendCancelKey,
+  BackendMessageType,
   backend,
   type ErrorFields,
   frontend,
@@ -39,9 +39,9 @@ const WAIT: LoginStep = { kind: 'wait' };
  */
 export class BackendLogin {
   readonly parameters: Map<string, string> = new Map();
-  key: BackendKey | null = null;
+  key: BackendCancelKey | null = null;
   readonly #scram: ScramClient;
-  #scramState: 'none' | 'proving' | 'proven' = 'none';
+  #scramState: 'none' | 'in-progress' | 'verified' = 'none';
 
   constructor(credential: ScramCredential) {
     this.#scram = new ScramClient(credential, randomBytes(18).toString('base64'));
@@ -56,43 +56,43 @@ export class BackendLogin {
 
   handleMessage(type: number, frame: Buffer): LoginStep {
     switch (type) {
-      case Backend.authentication:
-        return this.#authentication(frame);
-      case Backend.parameterStatus: {
+      case BackendMessageType.authentication:
+        return this.#handleAuthentication(frame);
+      case BackendMessageType.parameterStatus: {
         const { name, value } = backend.readParameterStatus(frame);
         this.parameters.set(name, value);
         return WAIT;
       }
-      case Backend.backendKeyData:
+      case BackendMessageType.backendKeyData:
         this.key = backend.readBackendKeyData(frame);
         return WAIT;
-      case Backend.negotiateProtocolVersion:
-      case Backend.noticeResponse:
+      case BackendMessageType.negotiateProtocolVersion:
+      case BackendMessageType.noticeResponse:
         return WAIT;
-      case Backend.errorResponse:
+      case BackendMessageType.errorResponse:
         throw new LoginRefused(readErrorFields(frame));
-      case Backend.readyForQuery:
+      case BackendMessageType.readyForQuery:
         return { kind: 'ready' };
       default:
         throw new ProtocolError(`message ${String.fromCharCode(type)} during the login`);
     }
   }
 
-  #authentication(frame: Buffer): LoginStep {
+  #handleAuthentication(frame: Buffer): LoginStep {
     const request = backend.readAuthentication(frame);
     switch (request.kind) {
       case 'ok':
-        if (this.#scramState === 'proving') throw new ProtocolError('the server skipped its proof');
+        if (this.#scramState === 'in-progress') throw new ProtocolError('the server skipped its proof');
         return WAIT;
       case 'sasl':
         if (!request.mechanisms.includes(SCRAM_SHA_256)) throw new ProtocolError('the server offers no SCRAM-SHA-256');
-        this.#scramState = 'proving';
-        return { kind: 'send', bytes: frontend.saslInitialResponse(SCRAM_SHA_256, this.#scram.first()) };
+        this.#scramState = 'in-progress';
+        return { kind: 'send', bytes: frontend.saslInitialResponse(SCRAM_SHA_256, this.#scram.clientFirstMessage()) };
       case 'saslContinue':
         return { kind: 'send', bytes: frontend.saslResponse(this.#scram.respond(request.data)) };
       case 'saslFinal':
         this.#scram.finish(request.data);
-        this.#scramState = 'proven';
+        this.#scramState = 'verified';
         return WAIT;
       case 'cleartext':
       case 'md5':

@@ -1,14 +1,16 @@
 // Matches a backend's messages to the messages that were sent to it. The router mixes internal messages with the
 // client's, so it must know which message each response belongs to.
 
-import { Backend, type ErrorFields, ProtocolError } from '@understudy/wire';
+import { BackendMessageType, type ErrorFields, ProtocolError } from '@understudy/wire';
 import { Deque } from './deque.ts';
 
 /**
  * The kind of message that a response belongs to.
  *
- * - `synthetic`: a response that the router generates itself and delivers in the right order, without contacting the server.
- * - `copy-end`: CopyDone or CopyFail. It has no response, and only separates the messages sent before it from those sent after it.
+ * - `synthetic`: a response that the router generates itself and delivers in the right order, without contacting the
+ *   server.
+ * - `copy-end`: CopyDone or CopyFail. It has no response, and only separates the messages sent before it from those
+ *   sent after it.
  */
 export type ResponseKind =
   | 'synthetic'
@@ -26,35 +28,41 @@ export type ResponseKind =
 export interface PendingResponse {
   readonly kind: ResponseKind;
   /** True for an internal message, whose response is not forwarded to the client. */
-  readonly hidden: boolean;
+  readonly isInternal: boolean;
   /**
    * True if the message directly follows a client message. Notices that arrive before its response then still belong to
    * the client's message.
    */
   readonly followsClientMessage?: true;
-  /** Called with true when the response is complete, or with false if the message failed, was skipped after an error, or the connection was lost. `completedStatements` counts the statements of a simple Query that succeeded. */
-  readonly settle: ((ok: boolean, done?: number) => void) | null;
-  /** Called before `onDone` if the server never processed the message because an earlier one failed, or if the connection was lost. */
+  /**
+   * Called with true when the response is complete, or with false if the message failed, was skipped after an error, or
+   * the connection was lost. `completedStatements` counts the statements of a simple Query that succeeded.
+   */
+  readonly onDone: ((ok: boolean, completedStatements?: number) => void) | null;
+  /**
+   * Called before `onDone` if the server never processed the message because an earlier one failed, or if the
+   * connection was lost.
+   */
   readonly onSkipped?: () => void;
   /** Collects the rows of an internal query. */
   readonly rows: (string | null)[][] | null;
   /** Receives the response messages of an internal message. */
-  readonly read?: (type: number, chunk: Buffer, start: number, end: number) => void;
+  readonly onMessage?: (type: number, chunk: Buffer, start: number, end: number) => void;
   /**
    * For a client message that the router modified: maps each response message to the one that the client receives, or
    * to null to drop it.
    */
   readonly rewrite?: (frame: Buffer) => Buffer | null;
   /** For an internal message that is meant to fail: the error that the client receives in place of the server's. */
-  readonly failsWith?: Buffer;
+  readonly replacementError?: Buffer;
   /** Receives the error of an internal message. If this is absent, the error goes to the client. */
-  readonly onError?: (why: ErrorFields) => void;
+  readonly onError?: (fields: ErrorFields) => void;
 }
 
-const clientResponse = (kind: ResponseKind): PendingResponse => ({ kind, hidden: false, settle: null, rows: null });
+const clientResponse = (kind: ResponseKind): PendingResponse => ({ kind, isInternal: false, onDone: null, rows: null });
 
 /** Pending responses for plain client messages. They hold no state, so all connections share them. */
-export const CLIENT_RESPONSES: Readonly<Record<ResponseKind, PendingResponse>> = {
+export const PENDING_RESPONSE_BY_KIND: Readonly<Record<ResponseKind, PendingResponse>> = {
   synthetic: clientResponse('synthetic'),
   'copy-end': clientResponse('copy-end'),
   parse: clientResponse('parse'),
@@ -68,16 +76,16 @@ export const CLIENT_RESPONSES: Readonly<Record<ResponseKind, PendingResponse>> =
 };
 
 /** Used when the statement is already prepared on the backend, so that the router sends ParseComplete itself. */
-export const SYNTHETIC_PARSE_COMPLETE: PendingResponse = CLIENT_RESPONSES.synthetic;
+export const SYNTHETIC_PARSE_COMPLETE: PendingResponse = PENDING_RESPONSE_BY_KIND.synthetic;
 
 /** The effect of one backend message on the queue of pending responses. */
-export type ResponseProgress =
+export type ResponseStatus =
   /** The message is part of the first pending response, which stays in the queue. */
-  | 'within'
+  | 'partial'
   /** The message completes the first pending response. */
-  | 'completes'
+  | 'completed'
   /** The first pending message failed, and everything up to the next Sync is skipped. */
-  | 'fails'
+  | 'failed'
   /** ReadyForQuery. */
   | 'ready';
 
@@ -90,20 +98,26 @@ export type ResponseProgress =
 export class PendingResponses {
   readonly #queue = new Deque<PendingResponse>();
   /** True while the server is in copy-in mode and no message that ends it has been sent. */
-  #copyingIn = false;
-  /** Number of Syncs that the server ignored because they arrived during a COPY. The requests that they ended are completed by the next ReadyForQuery instead. */
+  #isCopyingIn = false;
+  /**
+   * Number of Syncs that the server ignored because they arrived during a COPY. The requests that they ended are
+   * completed by the next ReadyForQuery instead.
+   */
   #ignoredSyncs = 0;
   /** True if the running simple Query or function call has failed and its ReadyForQuery is outstanding. */
-  #failed = false;
+  #hasQueryFailed = false;
   /** Number of completed statements of the running simple Query. */
   #completedStatements = 0;
-  /** True if an extended-protocol message has failed and the next Sync has not been sent yet. The server discards all messages until that Sync. */
-  #skipping = false;
-  #total = 0;
+  /**
+   * True if an extended-protocol message has failed and the next Sync has not been sent yet. The server discards all
+   * messages until that Sync.
+   */
+  #isSkippingUntilSync = false;
+  #totalExpected = 0;
 
   /** Total number of responses ever expected on this connection. */
-  get total(): number {
-    return this.#total;
+  get totalExpected(): number {
+    return this.#totalExpected;
   }
 
   get size(): number {
@@ -118,39 +132,42 @@ export class PendingResponses {
    * True from CopyInResponse until the end of the data is sent. The server then accepts only COPY messages, and ignores
    * Sync.
    */
-  get copyingIn(): boolean {
-    return this.#copyingIn;
+  get isCopyingIn(): boolean {
+    return this.#isCopyingIn;
   }
 
   /** True if the last pending message produces a ReadyForQuery: a Sync, a simple Query or a function call. */
-  get endsInReady(): boolean {
+  get endsWithReadyForQuery(): boolean {
     let last: PendingResponse | undefined;
-    for (const item of this.#queue) if (item.kind !== 'copy-end') last = item;
+    for (const response of this.#queue) if (response.kind !== 'copy-end') last = response;
     return last !== undefined && (last.kind === 'sync' || last.kind === 'query' || last.kind === 'function');
   }
 
-  /** True while a COPY FROM STDIN is unfinished: either its data has not ended, or the server ignored its Sync and no new one has been sent. The server sends no ReadyForQuery until it receives more messages. */
+  /**
+   * True while a COPY FROM STDIN is unfinished: either its data has not ended, or the server ignored its Sync and no
+   * new one has been sent. The server sends no ReadyForQuery until it receives more messages.
+   */
   get isMidCopy(): boolean {
-    return this.#copyingIn || (this.#ignoredSyncs > 0 && !this.endsInReady);
+    return this.#isCopyingIn || (this.#ignoredSyncs > 0 && !this.endsWithReadyForQuery);
   }
 
-  expect(item: PendingResponse): void {
-    this.#total += 1;
-    if (this.#copyingIn && item.kind !== 'synthetic') {
-      if (item.kind === 'sync') return item.settle?.(true);
+  expectResponse(response: PendingResponse): void {
+    this.#totalExpected += 1;
+    if (this.#isCopyingIn && response.kind !== 'synthetic') {
+      if (response.kind === 'sync') return response.onDone?.(true);
       // The server treats any other message as an error that ends the COPY.
-      this.#copyingIn = false;
-      return item.settle?.(false);
+      this.#isCopyingIn = false;
+      return response.onDone?.(false);
     }
-    if (item.kind === 'sync') this.#skipping = false;
-    if (this.#skipping) skip(item);
-    else this.#queue.push(item);
+    if (response.kind === 'sync') this.#isSkippingUntilSync = false;
+    if (this.#isSkippingUntilSync) skip(response);
+    else this.#queue.push(response);
   }
 
   /** Records that a new Sync was sent to make up for a Sync that the server ignored during a COPY. */
   expectIgnoredSync(): void {
-    if (!this.#copyingIn && this.#ignoredSyncs > 0) this.#ignoredSyncs -= 1;
-    this.expect(CLIENT_RESPONSES.sync);
+    if (!this.#isCopyingIn && this.#ignoredSyncs > 0) this.#ignoredSyncs -= 1;
+    this.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
   }
 
   /** Returns and resets the number of Syncs that got no response before the last ReadyForQuery. */
@@ -168,57 +185,58 @@ export class PendingResponses {
   }
 
   /** Records that CopyDone or CopyFail was sent. */
-  copyEnded(): void {
-    // Outside a COPY the server ignores this message. But a pending statement may still turn out to be a COPY, so mark the place in the queue where its data ends.
-    if (!this.#copyingIn && this.#queue.size > 0) this.#queue.push(CLIENT_RESPONSES['copy-end']);
-    this.#copyingIn = false;
+  recordCopyEnd(): void {
+    // Outside a COPY the server ignores this message. But a pending statement may still turn out to be a COPY, so mark
+    // the place in the queue where its data ends.
+    if (!this.#isCopyingIn && this.#queue.size > 0) this.#queue.push(PENDING_RESPONSE_BY_KIND['copy-end']);
+    this.#isCopyingIn = false;
   }
 
   /** Advances the queue by one backend message. Throws ProtocolError if the message is unexpected. */
-  consume(type: number): ResponseProgress {
+  consume(type: number): ResponseStatus {
     const head = this.#queue.peek();
     if (head === undefined) throw new ProtocolError(`message ${String.fromCharCode(type)} that nothing was sent for`);
     switch (type) {
-      case Backend.dataRow:
-      case Backend.copyData:
-      case Backend.copyDone:
-      case Backend.copyOutResponse:
-        return checkPartial(head, type, 'execute', 'query');
-      case Backend.copyInResponse:
-        checkPartial(head, type, 'execute', 'query');
+      case BackendMessageType.dataRow:
+      case BackendMessageType.copyData:
+      case BackendMessageType.copyDone:
+      case BackendMessageType.copyOutResponse:
+        return checkPartialResponse(head, type, 'execute', 'query');
+      case BackendMessageType.copyInResponse:
+        checkPartialResponse(head, type, 'execute', 'query');
         this.#beginCopy();
-        return 'within';
-      case Backend.parseComplete:
-        return this.#completes(head, type, 'parse');
-      case Backend.bindComplete:
-        return this.#completes(head, type, 'bind');
-      case Backend.closeComplete:
-        return this.#completes(head, type, 'close');
-      case Backend.parameterDescription:
-        return checkPartial(head, type, 'describe');
-      case Backend.rowDescription:
-        return head.kind === 'query' ? 'within' : this.#completes(head, type, 'describe');
-      case Backend.noData:
-        return this.#completes(head, type, 'describe');
-      case Backend.portalSuspended:
-        return this.#completes(head, type, 'execute');
-      case Backend.commandComplete:
-      case Backend.emptyQueryResponse:
-        if (head.kind !== 'query') return this.#completes(head, type, 'execute');
+        return 'partial';
+      case BackendMessageType.parseComplete:
+        return this.#completeHead(head, type, 'parse');
+      case BackendMessageType.bindComplete:
+        return this.#completeHead(head, type, 'bind');
+      case BackendMessageType.closeComplete:
+        return this.#completeHead(head, type, 'close');
+      case BackendMessageType.parameterDescription:
+        return checkPartialResponse(head, type, 'describe');
+      case BackendMessageType.rowDescription:
+        return head.kind === 'query' ? 'partial' : this.#completeHead(head, type, 'describe');
+      case BackendMessageType.noData:
+        return this.#completeHead(head, type, 'describe');
+      case BackendMessageType.portalSuspended:
+        return this.#completeHead(head, type, 'execute');
+      case BackendMessageType.commandComplete:
+      case BackendMessageType.emptyQueryResponse:
+        if (head.kind !== 'query') return this.#completeHead(head, type, 'execute');
         this.#completedStatements += 1;
-        return 'within';
-      case Backend.functionCallResponse:
-        return checkPartial(head, type, 'function');
-      case Backend.errorResponse:
-        return this.#fails(head);
-      case Backend.readyForQuery:
+        return 'partial';
+      case BackendMessageType.functionCallResponse:
+        return checkPartialResponse(head, type, 'function');
+      case BackendMessageType.errorResponse:
+        return this.#failHead(head);
+      case BackendMessageType.readyForQuery:
         if (head.kind !== 'sync' && head.kind !== 'query' && head.kind !== 'function')
           throw unexpectedMessage(type, head);
         this.#shift();
-        head.settle?.(!this.#failed, this.#completedStatements);
-        this.#failed = false;
+        head.onDone?.(!this.#hasQueryFailed, this.#completedStatements);
+        this.#hasQueryFailed = false;
         this.#completedStatements = 0;
-        this.#copyingIn = false;
+        this.#isCopyingIn = false;
         return 'ready';
       default:
         throw unexpectedMessage(type, head);
@@ -226,28 +244,31 @@ export class PendingResponses {
   }
 
   /** Fails all pending responses after the connection was lost. */
-  abandon(): void {
-    for (const item of this.#queue.clear()) skip(item);
-    this.#copyingIn = false;
+  failAll(): void {
+    for (const response of this.#queue.clear()) skip(response);
+    this.#isCopyingIn = false;
   }
 
-  /** Handles CopyInResponse. Messages that were already sent after the COPY statement reach the server in copy-in mode. It ignores Syncs among them, until the data ends or a message arrives that is invalid in that mode. */
+  /**
+   * Handles CopyInResponse. Messages that were already sent after the COPY statement reach the server in copy-in mode.
+   * It ignores Syncs among them, until the data ends or a message arrives that is invalid in that mode.
+   */
   #beginCopy(): void {
     const [head, ...rest] = this.#queue.clear() as [PendingResponse, ...PendingResponse[]];
     const end = rest.findIndex(({ kind }) => kind !== 'sync' && kind !== 'synthetic');
-    const during = end < 0 ? rest : rest.slice(0, end);
-    this.#copyingIn = end < 0;
+    const sentDuringCopy = end < 0 ? rest : rest.slice(0, end);
+    this.#isCopyingIn = end < 0;
     this.#queue.push(head);
-    for (const item of during) {
-      if (item.kind === 'synthetic') this.#queue.push(item);
+    for (const response of sentDuringCopy) {
+      if (response.kind === 'synthetic') this.#queue.push(response);
       else {
         this.#ignoredSyncs += 1;
-        item.settle?.(true);
+        response.onDone?.(true);
       }
     }
     if (end < 0) return;
-    rest[end]?.settle?.(false);
-    for (const item of rest.slice(end + 1)) this.#queue.push(item);
+    rest[end]?.onDone?.(false);
+    for (const response of rest.slice(end + 1)) this.#queue.push(response);
   }
 
   #shift(): void {
@@ -255,37 +276,41 @@ export class PendingResponses {
     while (this.#queue.peek()?.kind === 'copy-end');
   }
 
-  #completes(head: PendingResponse, type: number, kind: ResponseKind): ResponseProgress {
+  #completeHead(head: PendingResponse, type: number, kind: ResponseKind): ResponseStatus {
     if (head.kind !== kind) throw unexpectedMessage(type, head);
     this.#shift();
-    head.settle?.(true);
-    return 'completes';
+    head.onDone?.(true);
+    return 'completed';
   }
 
-  #fails(head: PendingResponse): ResponseProgress {
-    this.#copyingIn = false;
+  #failHead(head: PendingResponse): ResponseStatus {
+    this.#isCopyingIn = false;
     if (head.kind === 'query' || head.kind === 'function') {
-      this.#failed = true;
-      return 'fails';
+      this.#hasQueryFailed = true;
+      return 'failed';
     }
-    for (let item = this.#queue.peek(); item !== undefined && item.kind !== 'sync'; item = this.#queue.peek()) {
+    for (
+      let response = this.#queue.peek();
+      response !== undefined && response.kind !== 'sync';
+      response = this.#queue.peek()
+    ) {
       this.#queue.shift();
-      if (item === head) item.settle?.(false);
-      else skip(item);
+      if (response === head) response.onDone?.(false);
+      else skip(response);
     }
-    this.#skipping = this.#queue.peek() === undefined;
-    return 'fails';
+    this.#isSkippingUntilSync = this.#queue.peek() === undefined;
+    return 'failed';
   }
 }
 
-function skip(item: PendingResponse): void {
-  item.onSkipped?.();
-  item.settle?.(false);
+function skip(response: PendingResponse): void {
+  response.onSkipped?.();
+  response.onDone?.(false);
 }
 
-function checkPartial(head: PendingResponse, type: number, ...kinds: ResponseKind[]): ResponseProgress {
+function checkPartialResponse(head: PendingResponse, type: number, ...kinds: ResponseKind[]): ResponseStatus {
   if (!kinds.includes(head.kind)) throw unexpectedMessage(type, head);
-  return 'within';
+  return 'partial';
 }
 
 function unexpectedMessage(type: number, head: PendingResponse): ProtocolError {

@@ -1,9 +1,9 @@
 // Checks whether a server accepts connections without logging in, like libpq's PQping.
 
 import type { Socket } from 'node:net';
-import { Backend, readErrorFields, startupMessage } from '@understudy/wire';
-import { dialServer, readNextChunk, type ServerAddress } from './socket.ts';
-import { type ServerTls, startBackendTls } from './tls.ts';
+import { BackendMessageType, readErrorFields, startupMessage } from '@understudy/wire';
+import { dialServer, readNextSocketChunk, type ServerAddress } from './socket.ts';
+import { type BackendTlsCredentials, startBackendTls } from './tls.ts';
 
 /** SQLSTATEs with which a server rejects all connections while it is starting, stopping or recovering from a crash. */
 const NOT_ACCEPTING_CODES: ReadonlySet<string> = new Set(['57P01', '57P02', '57P03']);
@@ -11,34 +11,40 @@ const NOT_ACCEPTING_CODES: ReadonlySet<string> = new Set(['57P01', '57P02', '57P
 const pendingPings = new Map<string, Promise<boolean>>();
 
 /**
- * Resolves to true if the server accepts new sessions. Sends a startup message and disconnects at the first response. Concurrent calls for one address share a single attempt.
+ * Resolves to true if the server accepts new sessions. Sends a startup message and disconnects at the first response.
+ * Concurrent calls for one address share a single attempt.
  *
- * A server that is shutting down rejects new sessions before it terminates existing ones. A true result after a session was terminated therefore means that the server is not shutting down.
+ * A server that is shutting down rejects new sessions before it terminates existing ones. A true result after a session
+ * was terminated therefore means that the server is not shutting down.
  */
-export function acceptsConnections(address: ServerAddress, tls: ServerTls | null, timeoutMs: number): Promise<boolean> {
-  const name = `${address.host} ${address.port}`;
-  let result = pendingPings.get(name);
+export function serverAcceptsConnections(
+  address: ServerAddress,
+  tls: BackendTlsCredentials | null,
+  timeoutMs: number,
+): Promise<boolean> {
+  const addressKey = `${address.host} ${address.port}`;
+  let result = pendingPings.get(addressKey);
   if (result === undefined) {
     result = ping(address, tls, timeoutMs)
       .catch(() => false)
-      .finally(() => pendingPings.delete(name));
-    pendingPings.set(name, result);
+      .finally(() => pendingPings.delete(addressKey));
+    pendingPings.set(addressKey, result);
   }
   return result;
 }
 
-async function ping(address: ServerAddress, tls: ServerTls | null, timeoutMs: number): Promise<boolean> {
-  const raw = dialServer(address);
-  raw.on('error', () => raw.destroy());
-  raw.setTimeout(timeoutMs, () => raw.destroy());
+async function ping(address: ServerAddress, tls: BackendTlsCredentials | null, timeoutMs: number): Promise<boolean> {
+  const plainSocket = dialServer(address);
+  plainSocket.on('error', () => plainSocket.destroy());
+  plainSocket.setTimeout(timeoutMs, () => plainSocket.destroy());
   try {
-    const socket: Socket = tls === null ? raw : await startBackendTls(raw, tls);
-    socket.on('error', () => raw.destroy());
+    const socket: Socket = tls === null ? plainSocket : await startBackendTls(plainSocket, tls);
+    socket.on('error', () => plainSocket.destroy());
     socket.write(startupMessage(new Map([['user', 'nobody']])));
-    const response = await readNextChunk(socket);
+    const response = await readNextSocketChunk(socket);
     if (response === null) return false;
-    return response[0] !== Backend.errorResponse || !NOT_ACCEPTING_CODES.has(readErrorFields(response).code);
+    return response[0] !== BackendMessageType.errorResponse || !NOT_ACCEPTING_CODES.has(readErrorFields(response).code);
   } finally {
-    raw.destroy();
+    plainSocket.destroy();
   }
 }

@@ -1,10 +1,15 @@
-// Caches the query texts of Parse messages for one database. Each entry holds the text's classification and the prepared statements that backends created from it. This lets clients share prepared statements, and lets the router answer a repeated Parse without a round trip.
+// Caches the query texts of Parse messages for one database. Each entry holds the text's classification and the
+// prepared statements that backends created from it. This lets clients share prepared statements, and lets the router
+// answer a repeated Parse without a round trip.
 
 import type { CachedStatement, SqlClassifier } from '@understudy/core/sql';
 import { frontend } from '@understudy/wire';
 import { isSameDescription, type StatementDescription } from './statement-description.ts';
 
-/** Prefix of the statement names that the router uses on backends. A client cannot reach these statements: if it uses such a name, it gets the usual error for an unknown statement. */
+/**
+ * Prefix of the statement names that the router uses on backends. A client cannot reach these statements: if it uses
+ * such a name, it gets the usual error for an unknown statement.
+ */
 export const STATEMENT_NAME_PREFIX = 'understudy_';
 /** Limits of the cache: the number of texts, and the size of one. Longer texts are rarely sent twice. */
 const MAX_TEXTS = 10_000;
@@ -17,62 +22,67 @@ const MIN_USES_TO_PREPARE = 2;
  * Maximum number of shared statements per text. Different settings, tenants and schema versions produce different
  * statements.
  */
-const MAX_STATEMENTS = 8;
+const MAX_STATEMENTS_PER_TEXT = 8;
 /** Maximum number of parse results per text. There is one for each combination of user, search path and role. */
-const MAX_PARSE_RESULTS = 64;
+const MAX_PARSE_RESULTS_PER_TEXT = 64;
 /**
  * How long the result of parsing a text is assumed to stay valid. Schema changes that pass through this router
  * invalidate it immediately ({@link QueryTextCache.invalidateParseResults}); this limit covers changes made elsewhere.
  */
 export const PARSE_RESULT_TTL_MS = 100;
 
-/** A prepared statement as it exists on backends, under a name chosen by the router. All clients that received the same description (parameter types and result columns) for a text share one instance. It can be prepared again on any backend, where it either gets the same parameter types or fails. */
-export class BackendStatement {
+/**
+ * A prepared statement as it exists on backends, under a name chosen by the router. All clients that received the same
+ * description (parameter types and result columns) for a text share one instance. It can be prepared again on any
+ * backend, where it either gets the same parameter types or fails.
+ */
+export class BackendPreparedStatement {
   /** Unique within the process. */
   readonly id: number;
-  readonly serverName: string;
+  readonly backendStatementName: string;
   readonly text: CachedQueryText;
   /** A key for the settings that affect parsing. A statement is shared only between sessions with the same key. */
-  readonly scope: string;
+  readonly parseSettingsKey: string;
   /** Null if no backend has parsed it yet. */
   description: StatementDescription | null;
-  #parse: Buffer | null = null;
-  #describe: Buffer | null = null;
-  #close: Buffer | null = null;
+  #parseMessage: Buffer | null = null;
+  #describeMessage: Buffer | null = null;
+  #closeMessage: Buffer | null = null;
 
-  constructor(id: number, text: CachedQueryText, scope: string, description: StatementDescription | null) {
+  constructor(id: number, text: CachedQueryText, parseSettingsKey: string, description: StatementDescription | null) {
     this.id = id;
-    this.serverName = `${STATEMENT_NAME_PREFIX}${id}`;
+    this.backendStatementName = `${STATEMENT_NAME_PREFIX}${id}`;
     this.text = text;
-    this.scope = scope;
+    this.parseSettingsKey = parseSettingsKey;
     this.description = description;
   }
 
   /** The Parse message with the backend name, and the parameter types from the first time that the text was parsed. */
-  get parse(): Buffer {
-    if (this.description === null) return frontend.parseWithTail(this.serverName, this.text.tail);
-    const { tail, textBytes } = this.text;
-    this.#parse ??= frontend.parseWithTail(
-      this.serverName,
-      Buffer.concat([tail.subarray(0, textBytes), this.description.parameters]),
+  get parseMessage(): Buffer {
+    if (this.description === null)
+      return frontend.encodeParseWithName(this.backendStatementName, this.text.textAndParameterTypes);
+    const { textAndParameterTypes, textBytes } = this.text;
+    this.#parseMessage ??= frontend.encodeParseWithName(
+      this.backendStatementName,
+      Buffer.concat([textAndParameterTypes.subarray(0, textBytes), this.description.parameterTypes]),
     );
-    return this.#parse;
+    return this.#parseMessage;
   }
 
-  get describe(): Buffer {
-    this.#describe ??= frontend.describe({ kind: 'statement', name: this.serverName });
-    return this.#describe;
+  get describeMessage(): Buffer {
+    this.#describeMessage ??= frontend.describe({ kind: 'statement', name: this.backendStatementName });
+    return this.#describeMessage;
   }
 
-  get close(): Buffer {
-    this.#close ??= frontend.close({ kind: 'statement', name: this.serverName });
-    return this.#close;
+  get closeMessage(): Buffer {
+    this.#closeMessage ??= frontend.close({ kind: 'statement', name: this.backendStatementName });
+    return this.#closeMessage;
   }
 }
 
 /** The result of parsing a text on a backend, and when it was obtained. */
 interface ParseResult {
-  readonly statement: BackendStatement;
+  readonly statement: BackendPreparedStatement;
   readonly catalogVersion: number;
   readonly atMs: number;
 }
@@ -80,28 +90,37 @@ interface ParseResult {
 /** The text of a Parse message, with its classification and the prepared statements created from it. */
 export interface CachedQueryText {
   /** The part of the Parse message after the name: the text, then the parameter types that the client specified. */
-  readonly tail: Buffer;
+  readonly textAndParameterTypes: Buffer;
   /** Length of the text in `textAndParameterTypes`, including its terminating zero byte. */
   readonly textBytes: number;
   readonly hash: number;
-  sql: CachedStatement;
+  classification: CachedStatement;
   /** The classifier's generation when `classification` was computed. The text is classified again once that changes. */
-  generation: number;
+  classifierGeneration: number;
   /** True if the text has a constant that depends on the time of parsing, such as `'today'::date`. */
   readonly hasTimeLiteral: boolean;
-  /** True for FETCH and EXECUTE. Their result columns are those of the cursor or prepared statement that they name, and are fixed at parse time. That name may later refer to something else, so such a text cannot be reused. */
-  readonly borrowsColumns: boolean;
+  /**
+   * True for FETCH and EXECUTE. Their result columns are those of the cursor or prepared statement that they name, and
+   * are fixed at parse time. That name may later refer to something else, so such a text cannot be reused.
+   */
+  readonly usesCursorOrStatementColumns: boolean;
   /** Number of times that the text was received. */
-  uses: number;
-  /** The value of the cache's epoch counter when `statements` and `parseResults` were filled. Both are discarded when {@link QueryTextCache.invalidateStatements} has advanced the counter. */
+  useCount: number;
+  /**
+   * The value of the cache's epoch counter when `statements` and `parseResults` were filled. Both are discarded when
+   * {@link QueryTextCache.invalidateStatements} has advanced the counter.
+   */
   epoch: number;
-  readonly statements: BackendStatement[];
-  /** The latest parse result for each name resolution key (the user, search path, role and parser settings of a connection). */
+  readonly statements: BackendPreparedStatement[];
+  /**
+   * The latest parse result for each name resolution key (the user, search path, role and parser settings of a
+   * connection).
+   */
   readonly parseResults: Map<string, ParseResult>;
 }
 
 /** Counts of clients' Parse messages that were `sent` to a backend, or completed from the cache (`reused`). */
-export interface PreparedCounts {
+export interface ParseCacheCounts {
   sent: number;
   reused: number;
 }
@@ -112,19 +131,23 @@ export class QueryTextCache {
   readonly #nextId: () => number;
   readonly #isSharingDisabled: () => boolean;
   /** Shared by the caches of all databases. */
-  readonly counts: PreparedCounts;
-  #young = new Map<number, CachedQueryText>();
-  #old = new Map<number, CachedQueryText>();
-  #youngBytes = 0;
+  readonly counts: ParseCacheCounts;
+  #recentTexts = new Map<number, CachedQueryText>();
+  #olderTexts = new Map<number, CachedQueryText>();
+  #recentBytes = 0;
   /** Incremented whenever the database's schema may have changed. */
   #catalogVersion = 0;
   #epoch = 0;
 
-  /** @param isSharingDisabled Returns true if prepared statements must not be reused in this database. That is the case if a plan may embed session-specific values (see `CatalogSnapshot`), or if statements can differ in ways that their descriptions do not show. */
+  /**
+   * @param isSharingDisabled Returns true if prepared statements must not be reused in this database. That is the case
+   *   if a plan may embed session-specific values (see `CatalogSnapshot`), or if statements can differ in ways that
+   *   their descriptions do not show.
+   */
   constructor(
     classifier: SqlClassifier,
     nextId: () => number,
-    counts: PreparedCounts = { sent: 0, reused: 0 },
+    counts: ParseCacheCounts = { sent: 0, reused: 0 },
     isSharingDisabled: () => boolean = () => false,
   ) {
     this.#classifier = classifier;
@@ -133,28 +156,31 @@ export class QueryTextCache {
     this.counts = counts;
   }
 
-  /** Returns the entry for `chunk[start, end)`, which is the part of a Parse message after the statement name. The SQL text ends at `textEnd`. Creates the entry if necessary. */
-  find(chunk: Buffer, start: number, textEnd: number, end: number): CachedQueryText {
+  /**
+   * Returns the entry for `chunk[start, end)`, which is the part of a Parse message after the statement name. The SQL
+   * text ends at `textEnd`. Creates the entry if necessary.
+   */
+  getOrCreate(chunk: Buffer, start: number, textEnd: number, end: number): CachedQueryText {
     if (end - start > MAX_TEXT_BYTES) return this.#createEntry(chunk, start, textEnd, end, 0);
     const hash = fnv1a(chunk, start, end);
-    let entry = this.#young.get(hash);
+    let entry = this.#recentTexts.get(hash);
     if (entry === undefined) {
-      entry = this.#old.get(hash);
+      entry = this.#olderTexts.get(hash);
       if (entry !== undefined) this.#insert(entry);
     }
-    if (entry === undefined || !sameBytes(entry.tail, chunk, start, end)) {
+    if (entry === undefined || !sameBytes(entry.textAndParameterTypes, chunk, start, end)) {
       entry = this.#createEntry(chunk, start, textEnd, end, hash);
       this.#insert(entry);
-    } else if (entry.generation !== this.#classifier.generation) {
-      entry.sql = this.#classifier.classifyBytes(chunk, start, textEnd);
-      entry.generation = this.#classifier.generation;
+    } else if (entry.classifierGeneration !== this.#classifier.generation) {
+      entry.classification = this.#classifier.classifyBytes(chunk, start, textEnd);
+      entry.classifierGeneration = this.#classifier.generation;
     }
-    entry.uses += 1;
+    entry.useCount += 1;
     return entry;
   }
 
   /** Like {@link getOrCreate}, for a text that only the server can decode. The entry is neither cached nor shared. */
-  createOpaque(chunk: Buffer, start: number, textEnd: number, end: number): CachedQueryText {
+  createUndecodable(chunk: Buffer, start: number, textEnd: number, end: number): CachedQueryText {
     return this.#createEntry(
       chunk,
       start,
@@ -198,13 +224,16 @@ export class QueryTextCache {
   }
 
   /** True if an existing prepared statement for the text behaves the same as a newly parsed one. */
-  isReusable({ hasTimeLiteral, borrowsColumns }: CachedQueryText): boolean {
-    return !hasTimeLiteral && !borrowsColumns && !this.#isSharingDisabled();
+  isReusable({ hasTimeLiteral, usesCursorOrStatementColumns }: CachedQueryText): boolean {
+    return !hasTimeLiteral && !usesCursorOrStatementColumns && !this.#isSharingDisabled();
   }
 
-  /** Returns the statement that resulted when a backend recently parsed the text, or null if there is no such result or it is no longer valid. */
-  findRecentParse(text: CachedQueryText, resolutionScope: string, nowMs: number): BackendStatement | null {
-    const result = text.parseResults.get(resolutionScope);
+  /**
+   * Returns the statement that resulted when a backend recently parsed the text, or null if there is no such result or
+   * it is no longer valid.
+   */
+  findRecentParse(text: CachedQueryText, nameResolutionKey: string, nowMs: number): BackendPreparedStatement | null {
+    const result = text.parseResults.get(nameResolutionKey);
     return result !== undefined &&
       result.catalogVersion === this.#catalogVersion &&
       nowMs - result.atMs < PARSE_RESULT_TTL_MS
@@ -213,55 +242,77 @@ export class QueryTextCache {
   }
 
   /** Returns the statement that parsing the text will most likely produce. */
-  predictStatement(text: CachedQueryText, scope: string, resolutionScope: string): BackendStatement {
+  predictStatement(
+    text: CachedQueryText,
+    parseSettingsKey: string,
+    nameResolutionKey: string,
+  ): BackendPreparedStatement {
     this.#dropIfOutdated(text);
-    const last = text.parseResults.get(resolutionScope)?.statement;
-    if (last !== undefined && last.scope === scope) return last;
-    return text.statements.find(s => s.scope === scope) ?? this.#addShared(this.createPrivateStatement(text, scope));
+    const last = text.parseResults.get(nameResolutionKey)?.statement;
+    if (last !== undefined && last.parseSettingsKey === parseSettingsKey) return last;
+    return (
+      text.statements.find(s => s.parseSettingsKey === parseSettingsKey) ??
+      this.#addShared(this.createUnsharedStatement(text, parseSettingsKey))
+    );
   }
 
-  /** Records that a backend parsed the text with this description, and returns the matching statement. `stateWhenSent` describes the moment at which the Parse was sent. Pass null if the result must not be shared. */
+  /**
+   * Records that a backend parsed the text with this description, and returns the matching statement. `stateWhenSent`
+   * describes the moment at which the Parse was sent. Pass null if the result must not be shared.
+   */
   recordParse(
     text: CachedQueryText,
     description: StatementDescription,
-    scope: string,
-    sent: { readonly resolutionScope: string; readonly catalogVersion: number; readonly atMs: number } | null,
-  ): BackendStatement {
-    if (sent === null) return this.createPrivateStatement(text, scope, description);
+    parseSettingsKey: string,
+    stateWhenSent: {
+      readonly nameResolutionKey: string;
+      readonly catalogVersion: number;
+      readonly atMs: number;
+    } | null,
+  ): BackendPreparedStatement {
+    if (stateWhenSent === null) return this.createUnsharedStatement(text, parseSettingsKey, description);
     this.#dropIfOutdated(text);
-    const statement = this.#findOrCreateShared(text, scope, description);
-    if (text.parseResults.size >= MAX_PARSE_RESULTS && !text.parseResults.has(sent.resolutionScope))
+    const statement = this.#findOrCreateShared(text, parseSettingsKey, description);
+    if (text.parseResults.size >= MAX_PARSE_RESULTS_PER_TEXT && !text.parseResults.has(stateWhenSent.nameResolutionKey))
       text.parseResults.clear();
-    text.parseResults.set(sent.resolutionScope, { statement, catalogVersion: sent.catalogVersion, atMs: sent.atMs });
+    text.parseResults.set(stateWhenSent.nameResolutionKey, {
+      statement,
+      catalogVersion: stateWhenSent.catalogVersion,
+      atMs: stateWhenSent.atMs,
+    });
     return statement;
   }
 
-  #findOrCreateShared(text: CachedQueryText, scope: string, description: StatementDescription): BackendStatement {
-    let unparsed: BackendStatement | null = null;
+  #findOrCreateShared(
+    text: CachedQueryText,
+    parseSettingsKey: string,
+    description: StatementDescription,
+  ): BackendPreparedStatement {
+    let unparsed: BackendPreparedStatement | null = null;
     for (const statement of text.statements) {
-      if (statement.scope !== scope) continue;
+      if (statement.parseSettingsKey !== parseSettingsKey) continue;
       if (statement.description === null) unparsed = statement;
       else if (isSameDescription(statement.description, description)) return statement;
     }
-    if (unparsed === null) return this.#addShared(this.createPrivateStatement(text, scope, description));
+    if (unparsed === null) return this.#addShared(this.createUnsharedStatement(text, parseSettingsKey, description));
     unparsed.description = description;
     return unparsed;
   }
 
-  #addShared(statement: BackendStatement): BackendStatement {
+  #addShared(statement: BackendPreparedStatement): BackendPreparedStatement {
     const { statements } = statement.text;
-    if (statements.length >= MAX_STATEMENTS) statements.shift();
+    if (statements.length >= MAX_STATEMENTS_PER_TEXT) statements.shift();
     statements.push(statement);
     return statement;
   }
 
   /** Creates a statement that is not shared with other clients. */
-  createPrivateStatement(
+  createUnsharedStatement(
     text: CachedQueryText,
-    scope: string,
+    parseSettingsKey: string,
     description: StatementDescription | null = null,
-  ): BackendStatement {
-    return new BackendStatement(this.#nextId(), text, scope, description);
+  ): BackendPreparedStatement {
+    return new BackendPreparedStatement(this.#nextId(), text, parseSettingsKey, description);
   }
 
   #createEntry(
@@ -270,49 +321,61 @@ export class QueryTextCache {
     textEnd: number,
     end: number,
     hash: number,
-    sql: CachedStatement = this.#classifier.classifyBytes(chunk, start, textEnd),
+    classification: CachedStatement = this.#classifier.classifyBytes(chunk, start, textEnd),
   ): CachedQueryText {
-    const tail = Buffer.from(chunk.subarray(start, end));
+    const textAndParameterTypes = Buffer.from(chunk.subarray(start, end));
     const { generation } = this.#classifier;
-    const hasTimeLiteral = TIME_LITERAL_PATTERN.test(tail.toString('latin1', 0, textEnd - start));
+    const hasTimeLiteral = TIME_LITERAL_PATTERN.test(textAndParameterTypes.toString('latin1', 0, textEnd - start));
     return {
-      tail,
+      textAndParameterTypes,
       textBytes: textEnd + 1 - start,
       hash,
-      sql,
-      generation,
+      classification,
+      classifierGeneration: generation,
       hasTimeLiteral,
-      borrowsColumns: sql.parsed.effects.some(({ kind }) => kind === 'fetch-cursor' || kind === 'execute'),
-      uses: 0,
+      usesCursorOrStatementColumns: classification.parsed.effects.some(
+        ({ kind }) => kind === 'fetch-cursor' || kind === 'execute',
+      ),
+      useCount: 0,
       epoch: this.#epoch,
       statements: [],
       parseResults: new Map(),
     };
   }
 
-  /** Approximates LRU eviction with two maps. When `#recentTexts` is full, it replaces `#olderTexts`. That evicts the texts that have not been used since the previous replacement. */
+  /**
+   * Approximates LRU eviction with two maps. When `#recentTexts` is full, it replaces `#olderTexts`. That evicts the
+   * texts that have not been used since the previous replacement.
+   */
   #insert(text: CachedQueryText): void {
-    if (this.#young.size >= MAX_TEXTS / 2 || this.#youngBytes >= MAX_TOTAL_BYTES / 2) {
-      this.#old = this.#young;
-      this.#young = new Map();
-      this.#youngBytes = 0;
+    if (this.#recentTexts.size >= MAX_TEXTS / 2 || this.#recentBytes >= MAX_TOTAL_BYTES / 2) {
+      this.#olderTexts = this.#recentTexts;
+      this.#recentTexts = new Map();
+      this.#recentBytes = 0;
     }
-    this.#young.set(text.hash, text);
-    this.#youngBytes += text.tail.length;
+    this.#recentTexts.set(text.hash, text);
+    this.#recentBytes += text.textAndParameterTypes.length;
   }
 }
 
 /** True if an unnamed statement is worth preparing: its text recurs, and it is a single query or DML statement. */
 export function isWorthPreparing(text: CachedQueryText): boolean {
-  if (text.uses < MIN_USES_TO_PREPARE) return false;
-  const { statements } = text.sql.parsed;
-  const only = statements.length === 1 ? statements[0] : undefined;
-  if (only === undefined) return false;
-  if (only.kind === 'read') return only.reason.code !== 'explain-read';
-  return only.kind === 'write' && DATA_CHANGES.has(only.reason.code);
+  if (text.useCount < MIN_USES_TO_PREPARE) return false;
+  const { statements } = text.classification.parsed;
+  const statement = statements.length === 1 ? statements[0] : undefined;
+  if (statement === undefined) return false;
+  if (statement.kind === 'read') return statement.reason.code !== 'explain-read';
+  return statement.kind === 'write' && DML_REASON_CODES.has(statement.reason.code);
 }
 
-const DATA_CHANGES: ReadonlySet<string> = new Set(['insert', 'update', 'delete', 'merge', 'writing-cte', 'row-lock']);
+const DML_REASON_CODES: ReadonlySet<string> = new Set([
+  'insert',
+  'update',
+  'delete',
+  'merge',
+  'writing-cte',
+  'row-lock',
+]);
 
 /**
  * Matches now, today, tomorrow and yesterday anywhere except as a function call. They can appear inside a range, array

@@ -11,12 +11,16 @@ const interned = new Map<string, ReportedParameters>();
 
 export const NO_REPORTED_PARAMETERS: ReportedParameters = new Map();
 
-/** Returns `current` with the changes applied. The result is interned, so equal sets are normally the same object. `in_hot_standby` is always stored as `off`, because a client of the router can write even if its last statement ran on a replica. */
+/**
+ * Returns `current` with the changes applied. The result is interned, so equal sets are normally the same object.
+ * `in_hot_standby` is always stored as `off`, because a client of the router can write even if its last statement ran
+ * on a replica.
+ */
 export function updateReportedParameters(
-  before: ReportedParameters,
+  current: ReportedParameters,
   changes: Iterable<readonly [name: string, value: string]>,
 ): ReportedParameters {
-  const values = new Map(before);
+  const values = new Map(current);
   for (const [name, value] of changes) values.set(name, name === 'in_hot_standby' ? 'off' : value);
   const signature = JSON.stringify([...values].sort(([a], [b]) => (a < b ? -1 : 1)));
   const found = interned.get(signature);

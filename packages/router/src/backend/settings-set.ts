@@ -2,7 +2,10 @@
 
 import { isParserSetting, isRoleSetting } from '@understudy/core/sql';
 
-/** Settings that determine how names are resolved. If they change, PostgreSQL resolves the names of a prepared statement again at execution, but the statement keeps the parameter types that it was first parsed with. */
+/**
+ * Settings that determine how names are resolved. If they change, PostgreSQL resolves the names of a prepared statement
+ * again at execution, but the statement keeps the parameter types that it was first parsed with.
+ */
 const NAME_RESOLUTION_SETTINGS: ReadonlySet<string> = new Set(['search_path', 'role', 'session_authorization']);
 
 /** Maximum number of interned sets. Interning lets clients with equal settings share one object. */
@@ -23,18 +26,23 @@ export class SettingsSet {
    * The part of the signature that affects how a statement is parsed and planned. It includes the role, on which a plan
    * can depend.
    */
-  readonly parseScope: string;
-  /** True if `client_min_messages` is low enough for the client to receive the server's log messages. Those messages would reveal how the router rewrote the client's protocol messages. */
+  readonly parseSettingsKey: string;
+  /**
+   * True if `client_min_messages` is low enough for the client to receive the server's log messages. Those messages
+   * would reveal how the router rewrote the client's protocol messages.
+   */
   readonly receivesLogMessages: boolean;
   /** The part of the signature that affects how the constants and names of a new statement are resolved. */
-  readonly resolutionScope: string;
+  readonly nameResolutionKey: string;
 
   private constructor(values: ReadonlyMap<string, string>, signature: string) {
     this.values = values;
     this.signature = signature;
-    this.parseScope = computeSignature([...values].filter(([name]) => isParserSetting(name) || isRoleSetting(name)));
+    this.parseSettingsKey = computeSignature(
+      [...values].filter(([name]) => isParserSetting(name) || isRoleSetting(name)),
+    );
     this.receivesLogMessages = /^(?:log|debug)/i.test(values.get('client_min_messages') ?? '');
-    this.resolutionScope = computeSignature(
+    this.nameResolutionKey = computeSignature(
       [...values].filter(([name]) => isParserSetting(name) || NAME_RESOLUTION_SETTINGS.has(name)),
     );
   }
@@ -82,10 +90,17 @@ export function affectsNameResolution(name: string): boolean {
   return NAME_RESOLUTION_SETTINGS.has(name);
 }
 
-/** These settings determine which privileges apply when other settings are changed, so they are reset first and normally set last. The order matters, because setting session_authorization also changes the role. */
+/**
+ * These settings determine which privileges apply when other settings are changed, so they are reset first and normally
+ * set last. The order matters, because setting session_authorization also changes the role.
+ */
 const IDENTITY_SETTINGS = ['session_authorization', 'role'] as const;
 
-/** Settings with several components, where setting one component leaves the others unchanged. For example, the DateStyle `ISO`, which JDBC sends at login, keeps the current order of day and month. Such a setting must be reset before it gets a new value. */
+/**
+ * Settings with several components, where setting one component leaves the others unchanged. For example, the DateStyle
+ * `ISO`, which JDBC sends at login, keeps the current order of day and month. Such a setting must be reset before it
+ * gets a new value.
+ */
 const PARTIAL_VALUE_SETTINGS: ReadonlySet<string> = new Set(['datestyle']);
 
 /** Quotes text as an SQL string literal that contains only ASCII characters. */
@@ -118,16 +133,16 @@ export const quoteSettingName = (name: string): string => name.split('.').map(qu
  * Wraps an SQL expression so that it returns hex-encoded UTF-8. The result is the same in every client encoding, even
  * one that lacks some of its characters. Decode it with {@link decodeHexText}.
  */
-export const hexEncodeSql = (expression: string): string =>
+export const hexEncodeSqlExpression = (expression: string): string =>
   `pg_catalog.encode(pg_catalog.convert_to((${expression})::pg_catalog.text, 'UTF8'), 'hex')`;
 
 export const decodeHexText = (hex: string | null | undefined): string | null =>
   hex == null ? null : Buffer.from(hex, 'hex').toString();
 
 /** `IS NULL` keeps the server from returning the value, which the client encoding may be unable to represent. */
-const setConfig = (name: string, value: string): string =>
+const setConfigCall = (name: string, value: string): string =>
   `pg_catalog.set_config(${quoteAsciiLiteral(name)}, ${quoteAsciiLiteral(value)}, false) IS NULL`;
-const reset = (name: string): string =>
+const resetStatement = (name: string): string =>
   name === 'session_authorization' ? 'RESET SESSION AUTHORIZATION' : `RESET ${quoteSettingName(name)}`;
 
 /**
@@ -141,19 +156,19 @@ export function buildSettingsSql(
 ): string | null {
   if (applied.equals(wanted)) return null;
   const resets: string[] = [];
-  const calls: string[] = [];
-  for (const name of IDENTITY_SETTINGS) if (applied.values.has(name)) resets.push(reset(name));
+  const setConfigCalls: string[] = [];
+  for (const name of IDENTITY_SETTINGS) if (applied.values.has(name)) resets.push(resetStatement(name));
   for (const [name, value] of applied.values) {
     const needsReset = PARTIAL_VALUE_SETTINGS.has(name) ? wanted.values.get(name) !== value : !wanted.values.has(name);
-    if (needsReset && !isRoleSetting(name)) resets.push(reset(name));
+    if (needsReset && !isRoleSetting(name)) resets.push(resetStatement(name));
   }
   for (const [name, value] of wanted.values) {
-    if (!isRoleSetting(name) && applied.values.get(name) !== value) calls.push(setConfig(name, value));
+    if (!isRoleSetting(name) && applied.values.get(name) !== value) setConfigCalls.push(setConfigCall(name, value));
   }
-  const identity = IDENTITY_SETTINGS.flatMap(name => {
+  const identityCalls = IDENTITY_SETTINGS.flatMap(name => {
     const value = wanted.values.get(name);
-    return value === undefined ? [] : [setConfig(name, value)];
+    return value === undefined ? [] : [setConfigCall(name, value)];
   });
-  calls.splice(privilegesOf === 'role' ? 0 : calls.length, 0, ...identity);
-  return [...resets, ...(calls.length === 0 ? [] : [`SELECT ${calls.join(', ')}`])].join('; ');
+  setConfigCalls.splice(privilegesOf === 'role' ? 0 : setConfigCalls.length, 0, ...identityCalls);
+  return [...resets, ...(setConfigCalls.length === 0 ? [] : [`SELECT ${setConfigCalls.join(', ')}`])].join('; ');
 }

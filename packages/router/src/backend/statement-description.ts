@@ -2,7 +2,7 @@
 // the same on another backend.
 
 import { createHash } from 'node:crypto';
-import { Backend, HEADER_BYTES } from '@understudy/wire';
+import { BackendMessageType, FRAME_HEADER_BYTES } from '@understudy/wire';
 import type { PendingResponse } from './pending-responses.ts';
 
 /**
@@ -12,38 +12,42 @@ import type { PendingResponse } from './pending-responses.ts';
  */
 export interface StatementDescription {
   /** Encoded as at the end of a Parse message: the count, then the type OIDs. */
-  readonly parameters: Buffer;
+  readonly parameterTypes: Buffer;
   /** A hash of the result columns, or '' if the statement returns no rows. */
-  readonly result: string;
+  readonly resultColumnsHash: string;
 }
 
 export function isSameDescription(a: StatementDescription, b: StatementDescription): boolean {
-  return a === b || (a.result === b.result && a.parameters.equals(b.parameters));
+  return a === b || (a.resultColumnsHash === b.resultColumnsHash && a.parameterTypes.equals(b.parameterTypes));
 }
 
 const NO_PARAMETERS: Buffer = Buffer.alloc(2);
 const COLUMN_FIXED_BYTES = 18;
 
-/** Returns the pending-response entry for an internal Describe that follows a Parse. The first argument is the entry of that Parse. `onDescription` is called once, with null if the Describe failed or was skipped. */
-export function expectDescription(
-  { onError, hidden }: Pick<PendingResponse, 'onError' | 'hidden'>,
+/**
+ * Returns the pending-response entry for an internal Describe that follows a Parse. The first argument is the entry of
+ * that Parse. `onDescription` is called once, with null if the Describe failed or was skipped.
+ */
+export function createDescribeResponseHandler(
+  { onError, isInternal }: Pick<PendingResponse, 'onError' | 'isInternal'>,
   onDescription: (description: StatementDescription | null) => void,
 ): PendingResponse {
-  let parameters = NO_PARAMETERS;
+  let parameterTypes = NO_PARAMETERS;
   return {
     kind: 'describe',
-    hidden: true,
+    isInternal: true,
     rows: null,
     ...(onError ? { onError } : {}),
-    ...(hidden ? {} : { followsClientMessage: true }),
-    settle: ok => {
+    ...(isInternal ? {} : { followsClientMessage: true }),
+    onDone: ok => {
       if (!ok) onDescription(null);
     },
-    read: (type, chunk, start, end) => {
-      if (type === Backend.parameterDescription) parameters = Buffer.from(chunk.subarray(start + HEADER_BYTES, end));
-      else if (type === Backend.rowDescription)
-        onDescription({ parameters, result: hashResultColumns(chunk, start, end) });
-      else if (type === Backend.noData) onDescription({ parameters, result: '' });
+    onMessage: (type, chunk, start, end) => {
+      if (type === BackendMessageType.parameterDescription)
+        parameterTypes = Buffer.from(chunk.subarray(start + FRAME_HEADER_BYTES, end));
+      else if (type === BackendMessageType.rowDescription)
+        onDescription({ parameterTypes, resultColumnsHash: hashResultColumns(chunk, start, end) });
+      else if (type === BackendMessageType.noData) onDescription({ parameterTypes, resultColumnsHash: '' });
     },
   };
 }
@@ -54,9 +58,9 @@ export function expectDescription(
  */
 function hashResultColumns(chunk: Buffer, start: number, end: number): string {
   const hash = createHash('sha256');
-  const from = start + HEADER_BYTES;
-  hash.update(chunk.subarray(from, from + 2));
-  for (let at = from + 2; at < end; ) {
+  const bodyStart = start + FRAME_HEADER_BYTES;
+  hash.update(chunk.subarray(bodyStart, bodyStart + 2));
+  for (let at = bodyStart + 2; at < end; ) {
     const nameEnd = chunk.indexOf(0, at) + 1;
     // The name is followed by table and column (6 bytes), type (4), type length (2), modifier (4) and format (2).
     hash.update(chunk.subarray(at, nameEnd));

@@ -1,23 +1,31 @@
-// Internal queries that make it possible to resolve an in-doubt commit. One fetches the ID of the open transaction. The other fetches the connection info: the client address that the server sees, which reveals a proxy in between, and timestamps that reveal a later restart of the server.
+// Internal queries that make it possible to resolve an in-doubt commit. One fetches the ID of the open transaction. The
+// other fetches the connection info: the client address that the server sees, which reveals a proxy in between, and
+// timestamps that reveal a later restart of the server.
 
 import { frontend } from '@understudy/wire';
-import type { NetworkPath } from './close-reason.ts';
+import type { BackendNetworkPath } from './close-reason.ts';
 import type { BackendConnection } from './connection.ts';
-import { CLIENT_RESPONSES, type PendingResponse } from './pending-responses.ts';
+import { PENDING_RESPONSE_BY_KIND, type PendingResponse } from './pending-responses.ts';
 import { STATEMENT_NAME_PREFIX } from './query-text-cache.ts';
 
 /** Returns the transaction's ID, or null if it has none. */
 const XID_QUERY = encodeQuery('transaction_id', 'SELECT pg_catalog.pg_current_xact_id_if_assigned()');
-/** The client address and port as the server sees them, and two timestamps that change when the server restarts or recovers from a crash. The start time is computed in the same way as in the agent's own query of the server, so that the two can be compared. Parsed by {@link recordConnectionInfo}. */
-export const PEER_INFO_COLUMNS = `pg_catalog.host(pg_catalog.inet_client_addr()), pg_catalog.inet_client_port(),
+/**
+ * The client address and port as the server sees them, and two timestamps that change when the server restarts or
+ * recovers from a crash. The start time is computed in the same way as in the agent's own query of the server, so that
+ * the two can be compared. Parsed by {@link recordConnectionInfo}.
+ */
+export const CONNECTION_INFO_COLUMNS = `pg_catalog.host(pg_catalog.inet_client_addr()), pg_catalog.inet_client_port(),
      (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) OPERATOR(pg_catalog.*) 1000)::pg_catalog.int8,
      (extract(epoch FROM pg_catalog.pg_stat_get_bgwriter_stat_reset_time()) OPERATOR(pg_catalog.*) 1000)::pg_catalog.int8`;
-const PEER_INFO_QUERY = encodeQuery('peer', `SELECT ${PEER_INFO_COLUMNS}`);
+const CONNECTION_INFO_QUERY = encodeQuery('peer', `SELECT ${CONNECTION_INFO_COLUMNS}`);
 
 interface EncodedQuery {
   readonly prepare: Buffer;
-  /** Runs the query in the unnamed portal. Used when the transaction is about to end, which destroys that portal anyway. */
-  readonly run: Buffer;
+  /**
+   * Runs the query in the unnamed portal. Used when the transaction is about to end, which destroys that portal anyway.
+   */
+  readonly runInUnnamedPortal: Buffer;
   /** Runs the query in a named portal. Used when the client may still need the unnamed portal. */
   readonly runInNamedPortal: Buffer;
 }
@@ -27,7 +35,7 @@ function encodeQuery(suffix: string, sql: string): EncodedQuery {
   return {
     // Close the statement first, so that the Parse succeeds whether or not an earlier attempt left it prepared.
     prepare: Buffer.concat([frontend.close({ kind: 'statement', name }), frontend.parse(name, sql)]),
-    run: Buffer.concat([frontend.bind('', name), frontend.execute()]),
+    runInUnnamedPortal: Buffer.concat([frontend.bind('', name), frontend.execute()]),
     runInNamedPortal: Buffer.concat([
       frontend.bind(name, name),
       frontend.execute(name),
@@ -36,66 +44,80 @@ function encodeQuery(suffix: string, sql: string): EncodedQuery {
   };
 }
 
-const hidden = (kind: keyof typeof CLIENT_RESPONSES, settle: PendingResponse['settle'] = null): PendingResponse => ({
-  ...CLIENT_RESPONSES[kind],
-  hidden: true,
-  settle,
+const internalResponse = (
+  kind: keyof typeof PENDING_RESPONSE_BY_KIND,
+  onDone: PendingResponse['onDone'] = null,
+): PendingResponse => ({
+  ...PENDING_RESPONSE_BY_KIND[kind],
+  isInternal: true,
+  onDone,
 });
-const BIND = hidden('bind');
-const CLOSE = hidden('close');
+const BIND_RESPONSE = internalResponse('bind');
+const CLOSE_RESPONSE = internalResponse('close');
 
 /**
- * Queries the ID of the open transaction, ahead of the next messages and with no Sync in between. `onResult` receives the ID (xid8, in decimal), or null if the transaction has written nothing. It is not called if the query fails or the connection is lost first.
+ * Queries the ID of the open transaction, ahead of the next messages and with no Sync in between. `onResult` receives
+ * the ID (xid8, in decimal), or null if the transaction has written nothing. It is not called if the query fails or the
+ * connection is lost first.
  *
- * With `flush-immediately`, the server sends the result before it processes the following messages, which may include a commit. With `with-next-response`, the result arrives together with the response to those messages.
+ * With `flush-immediately`, the server sends the result before it processes the following messages, which may include a
+ * commit. With `with-next-response`, the result arrives together with the response to those messages.
  */
 export function requestTransactionId(
   connection: BackendConnection,
-  when: 'at-once' | 'with-the-next',
+  delivery: 'flush-immediately' | 'with-next-response',
   onResult: (id: string | null) => void,
 ): void {
-  const { prepared } = connection;
-  if (!prepared.hasXidQuery) prepare(XID_QUERY, connection, prepared.addXidQuery());
-  connection.out.add(when === 'at-once' ? XID_QUERY.run : XID_QUERY.runInNamedPortal);
-  connection.expect(BIND);
+  const { statementCache } = connection;
+  if (!statementCache.hasXidQuery) prepare(XID_QUERY, connection, statementCache.addXidQuery());
+  connection.writeBuffer.add(
+    delivery === 'flush-immediately' ? XID_QUERY.runInUnnamedPortal : XID_QUERY.runInNamedPortal,
+  );
+  connection.expectResponse(BIND_RESPONSE);
   expectRow(connection, row => onResult(row?.[0] ?? null));
-  if (when === 'at-once') connection.out.add(frontend.FLUSH);
-  else connection.expect(CLOSE);
+  if (delivery === 'flush-immediately') connection.writeBuffer.add(frontend.FLUSH);
+  else connection.expectResponse(CLOSE_RESPONSE);
 }
 
 /** Stores the result of {@link CONNECTION_INFO_COLUMNS} on the connection. */
-export function recordPeerInfo(connection: BackendConnection, row: readonly (string | null)[] | undefined): void {
+export function recordConnectionInfo(connection: BackendConnection, row: readonly (string | null)[] | undefined): void {
   connection.closeReason.networkPath ??= classifyNetworkPath(row, connection);
-  connection.incarnation = { startedAtMs: Number(row?.[2]), statsResetAtMs: Number(row?.[3]) };
+  connection.serverIncarnation = { startedAtMs: Number(row?.[2]), statsResetAtMs: Number(row?.[3]) };
 }
 
-/** Queries the connection info, unless it is already known. The server flushes the result before it processes the following messages. */
-export function requestPeerInfo(connection: BackendConnection): void {
-  if (connection.incarnation !== null) return;
-  prepare(PEER_INFO_QUERY, connection);
-  connection.out.add(PEER_INFO_QUERY.runInNamedPortal);
-  connection.expect(BIND);
-  expectRow(connection, row => recordPeerInfo(connection, row));
-  connection.expect(CLOSE);
-  connection.out.add(frontend.FLUSH);
+/**
+ * Queries the connection info, unless it is already known. The server flushes the result before it processes the
+ * following messages.
+ */
+export function requestConnectionInfo(connection: BackendConnection): void {
+  if (connection.serverIncarnation !== null) return;
+  prepare(CONNECTION_INFO_QUERY, connection);
+  connection.writeBuffer.add(CONNECTION_INFO_QUERY.runInNamedPortal);
+  connection.expectResponse(BIND_RESPONSE);
+  expectRow(connection, row => recordConnectionInfo(connection, row));
+  connection.expectResponse(CLOSE_RESPONSE);
+  connection.writeBuffer.add(frontend.FLUSH);
 }
 
 function prepare(
   { prepare: messages }: EncodedQuery,
   connection: BackendConnection,
-  settle: PendingResponse['settle'] = null,
+  onDone: PendingResponse['onDone'] = null,
 ): void {
-  connection.out.add(messages);
-  connection.expect(CLOSE);
-  connection.expect(hidden('parse', settle));
+  connection.writeBuffer.add(messages);
+  connection.expectResponse(CLOSE_RESPONSE);
+  connection.expectResponse(internalResponse('parse', onDone));
 }
 
 function expectRow(connection: BackendConnection, onResult: (row: (string | null)[] | undefined) => void): void {
   const rows: (string | null)[][] = [];
-  connection.expect({ ...hidden('execute', ok => (ok ? onResult(rows[0]) : undefined)), rows });
+  connection.expectResponse({ ...internalResponse('execute', ok => (ok ? onResult(rows[0]) : undefined)), rows });
 }
 
-function classifyNetworkPath(row: readonly (string | null)[] | undefined, { socket }: BackendConnection): NetworkPath {
+function classifyNetworkPath(
+  row: readonly (string | null)[] | undefined,
+  { socket }: BackendConnection,
+): BackendNetworkPath {
   const [local, remote] = [stripIpv6Prefix(socket.localAddress), stripIpv6Prefix(socket.remoteAddress)];
   if (local === undefined || row?.[0] !== local || row[1] !== String(socket.localPort)) return 'relayed';
   return local === remote ? 'same-machine' : 'direct';

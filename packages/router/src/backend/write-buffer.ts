@@ -51,7 +51,7 @@ export class WriteBuffer {
   readonly #socket: WritableSocket;
   #first: Range | null = null;
   #last: Range | null = null;
-  #bytes = 0;
+  #totalBytes = 0;
 
   constructor(socket: WritableSocket) {
     this.#socket = socket;
@@ -60,7 +60,7 @@ export class WriteBuffer {
   /** Appends a range of a chunk, typically one received from another socket. */
   addRange(chunk: Buffer, start: number, end: number): void {
     const last = this.#last;
-    this.#bytes += end - start;
+    this.#totalBytes += end - start;
     if (last !== null && chunk === last.chunk && start === last.end) {
       last.end = end;
       return;
@@ -81,10 +81,10 @@ export class WriteBuffer {
   flush(): boolean {
     const first = this.#first;
     if (first === null) return !this.#socket.writableNeedDrain;
-    const bytes = this.#bytes;
+    const bytes = this.#totalBytes;
     this.#first = null;
     this.#last = null;
-    this.#bytes = 0;
+    this.#totalBytes = 0;
     if (!this.#socket.writable) return true;
     if (first.next === null) return this.#write(first.chunk, first.start, first.end);
     if (bytes <= MAX_COPY_BYTES) return this.#write(concatRanges(first, bytes), 0, bytes);
@@ -97,8 +97,8 @@ export class WriteBuffer {
   }
 
   #write(chunk: Buffer, start: number, end: number): boolean {
-    const rest = start + tryWriteSync(this.#socket, chunk, start, end);
-    return rest === end || this.#socket.write(chunk.subarray(rest, end));
+    const unwrittenStart = start + tryWriteSync(this.#socket, chunk, start, end);
+    return unwrittenStart === end || this.#socket.write(chunk.subarray(unwrittenStart, end));
   }
 }
 
@@ -112,8 +112,8 @@ interface Range {
 const toSubarray = ({ chunk, start, end }: Range): Buffer =>
   start === 0 && end === chunk.length ? chunk : chunk.subarray(start, end);
 
-function concatRanges(first: Range, bytes: number): Buffer {
-  const result = Buffer.allocUnsafe(bytes);
+function concatRanges(first: Range, totalBytes: number): Buffer {
+  const result = Buffer.allocUnsafe(totalBytes);
   let at = 0;
   for (let range: Range | null = first; range !== null; range = range.next) {
     const { chunk, start, end } = range;

@@ -8,8 +8,8 @@ import { performance } from 'node:perf_hooks';
 import {
   CATALOG_FINGERPRINT_QUERY,
   CatalogSnapshot,
-  CurrentDatabaseFacts,
   type FunctionSourceCache,
+  LatestCatalogFacts,
   readCatalog,
 } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -25,17 +25,20 @@ const POLL_INTERVAL_MS = 1_000;
 const POLL_BACKOFF_FACTOR = 20;
 /** The pause between reloads is at least this many times the duration of the last reload. */
 const RELOAD_BACKOFF_FACTOR = 1;
-/** When estimating whether a reload is worth waiting for, assume that it may be up to this many times faster than the last one. */
+/**
+ * When estimating whether a reload is worth waiting for, assume that it may be up to this many times faster than the
+ * last one.
+ */
 const MAX_RELOAD_SPEEDUP = 3;
 /** Names that were not found are looked up again after this long. */
 const MISSING_NAMES_TTL_MS = 10_000;
-const MAX_MISSING = 1_000;
+const MAX_MISSING_NAMES = 1_000;
 /** Polling stops when no client has used the database for this many polls. */
 const MAX_IDLE_POLLS = 60;
 /** Long enough for a catalog of any size. */
 const QUERY_TIMEOUT_MS = 30_000;
 
-const SERVER_GONE = new Error('the server is no longer part of the cluster');
+const SERVER_REMOVED_ERROR = new Error('the server is no longer part of the cluster');
 
 /** Finds user-defined rewrite rules (CREATE RULE), other than the SELECT rules of views. */
 const HAS_RULES_SQL =
@@ -52,7 +55,12 @@ const AMBIGUOUS_COLLATIONS_SQL = `WITH columns AS NOT MATERIALIZED (
   UNION ALL SELECT 1 FROM (SELECT DISTINCT * FROM columns WHERE attcollation <> 100) own JOIN columns other USING (relname, attname, atttypid)
   WHERE own.attcollation <> other.attcollation LIMIT 1`;
 
-/** Like the query above, for domains. A RowDescription reports a domain as its base type, so two domains over the same type look alike. Finds columns of same-named relations that differ in their domain, and domain names that exist in several schemas (a cast or function may return them). Different base types need no check, because the RowDescription shows them. */
+/**
+ * Like the query above, for domains. A RowDescription reports a domain as its base type, so two domains over the same
+ * type look alike. Finds columns of same-named relations that differ in their domain, and domain names that exist in
+ * several schemas (a cast or function may return them). Different base types need no check, because the RowDescription
+ * shows them.
+ */
 const AMBIGUOUS_DOMAINS_SQL = `WITH domains AS MATERIALIZED (SELECT oid, typname, typbasetype FROM pg_type WHERE oid >= 16384 AND typtype = 'd' AND NOT pg_is_other_temp_schema(typnamespace)),
   columns AS NOT MATERIALIZED (
     SELECT relname, attname, atttypid FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
@@ -77,9 +85,9 @@ export interface CatalogCacheOptions {
  */
 export class CatalogCache {
   /** Gives the SQL classifier access to the current snapshot. */
-  readonly facts: CurrentDatabaseFacts = new CurrentDatabaseFacts();
+  readonly facts: LatestCatalogFacts = new LatestCatalogFacts();
   readonly #options: CatalogCacheOptions;
-  readonly #sources: FunctionSourceCache = new Map();
+  readonly #functionSources: FunctionSourceCache = new Map();
   #fingerprint: string | null = null;
   #hasRules = true;
   #typesDependOnSearchPath = false;
@@ -92,21 +100,21 @@ export class CatalogCache {
   readonly #requestedNames = new Set<string>();
   /** Names that have been looked up recently. If the snapshot still lacks such a name, it does not exist. */
   readonly #missingNames = new Set<string>();
-  #missingSinceMs = 0;
-  readonly #waiting = new Set<() => void>();
-  #used = true;
+  #missingNamesClearedAtMs = 0;
+  readonly #loadWaiters = new Set<() => void>();
+  #wasUsedSinceLastPoll = true;
   #connection: BackendConnection | null = null;
-  #running = false;
+  #isPolling = false;
   /** True if the connection was closed on request. The next statement reopens it. */
   #isDisconnected = false;
   /** True if the last poll failed. Statements then do not wait for the next one. */
-  #failing = false;
+  #lastPollFailed = false;
   #stopped = false;
   #lastLoadAtMs = Number.NEGATIVE_INFINITY;
   #lastLoadDurationMs = 0;
   #loadingSinceMs: number | null = null;
   /** Ends the pause between two polls. */
-  #wake: (() => void) | null = null;
+  #interruptSleep: (() => void) | null = null;
 
   constructor(options: CatalogCacheOptions) {
     this.#options = options;
@@ -119,7 +127,7 @@ export class CatalogCache {
 
   /** True if statements have run in the database recently. */
   get isInUse(): boolean {
-    return this.#running;
+    return this.#isPolling;
   }
 
   /** True if a rule may rewrite a DML statement into several statements, each with its own result. */
@@ -127,29 +135,37 @@ export class CatalogCache {
     return this.isStale || this.#hasRules;
   }
 
-  /** True if the result columns of one query text can have other collations or domains under another search path. A RowDescription does not show such a difference, but the server would refuse to execute a statement that was prepared under the other path. Prepared statements then cannot be shared. */
+  /**
+   * True if the result columns of one query text can have other collations or domains under another search path. A
+   * RowDescription does not show such a difference, but the server would refuse to execute a statement that was
+   * prepared under the other path. Prepared statements then cannot be shared.
+   */
   get typesDependOnSearchPath(): boolean {
     return this.#typesDependOnSearchPath;
   }
 
   /** Names of the custom settings that the database's functions set. */
-  get settings(): ReadonlySet<string> {
-    return this.facts.snapshot?.settings ?? NO_SETTINGS;
+  get customSettingNames(): ReadonlySet<string> {
+    return this.facts.snapshot?.customSettingNames ?? NO_SETTINGS;
   }
 
-  /** Records that a statement is about to run in the database, and starts polling if necessary. `unknownNames` are the names in the statement that the snapshot lacks. Returns true if the snapshot is stale or these names are about to be looked up, so that waiting for the next load may help. */
-  touch(unknownNames: readonly string[]): boolean {
-    this.#used = true;
+  /**
+   * Records that a statement is about to run in the database, and starts polling if necessary. `unknownNames` are the
+   * names in the statement that the snapshot lacks. Returns true if the snapshot is stale or these names are about to
+   * be looked up, so that waiting for the next load may help.
+   */
+  recordUse(unknownNames: readonly string[]): boolean {
+    this.#wasUsedSinceLastPoll = true;
     this.#isDisconnected = false;
-    if (!this.#running && !this.#stopped) {
+    if (!this.#isPolling && !this.#stopped) {
       this.#needsCheck = true;
-      void this.#run();
+      void this.#pollLoop();
     }
-    if (unknownNames.length === 0) return this.isStale && !this.#failing;
+    if (unknownNames.length === 0) return this.isStale && !this.#lastPollFailed;
     const requested = unknownNames.filter(name => !this.#missingNames.has(name));
-    for (const name of requested) if (this.#requestedNames.size < MAX_MISSING) this.#requestedNames.add(name);
-    if (requested.length > 0) this.#wake?.();
-    return (this.isStale || requested.length > 0) && !this.#failing;
+    for (const name of requested) if (this.#requestedNames.size < MAX_MISSING_NAMES) this.#requestedNames.add(name);
+    if (requested.length > 0) this.#interruptSleep?.();
+    return (this.isStale || requested.length > 0) && !this.#lastPollFailed;
   }
 
   /** True if all these names were looked up and do not exist. They are temporary tables or mistakes. */
@@ -161,14 +177,14 @@ export class CatalogCache {
   disconnect(): void {
     this.#isDisconnected = true;
     this.#connection?.destroy(new Error('nobody may be connected to the database'));
-    this.#wake?.();
+    this.#interruptSleep?.();
   }
 
   /** Drops the connection if its server has left the topology, since it may never respond. */
   onTopology(): void {
     const { host, port } = this.#connection?.address ?? {};
     if (!this.#options.servers().some(server => server.host === host && server.port === port))
-      this.#connection?.destroy(SERVER_GONE);
+      this.#connection?.destroy(SERVER_REMOVED_ERROR);
   }
 
   /** True if a reload may finish within `ms`, judging by the duration of the last one. */
@@ -184,58 +200,60 @@ export class CatalogCache {
     return new Promise(resolve => {
       const done = (): void => {
         clearTimeout(timer);
-        this.#waiting.delete(done);
+        this.#loadWaiters.delete(done);
         resolve();
       };
       const timer = setTimeout(done, timeoutMs);
-      this.#waiting.add(done);
+      this.#loadWaiters.add(done);
     });
   }
 
   /** Records a schema change made through this router or another worker. */
   invalidate(): void {
     this.#invalidations += 1;
-    this.#wake?.();
+    this.#interruptSleep?.();
   }
 
   stop(): void {
     this.#stopped = true;
-    this.#wake?.();
+    this.#interruptSleep?.();
     this.#connection?.destroy(new Error('nobody asks for the database any more'));
     this.facts.snapshot = null;
-    for (const done of this.#waiting) done();
+    for (const done of this.#loadWaiters) done();
   }
 
-  async #run(): Promise<void> {
-    this.#running = true;
+  async #pollLoop(): Promise<void> {
+    this.#isPolling = true;
     for (let idlePolls = 0; idlePolls < MAX_IDLE_POLLS && !this.#isDisconnected && !this.#stopped; idlePolls++) {
-      if (this.#used) idlePolls = 0;
-      this.#used = false;
+      if (this.#wasUsedSinceLastPoll) idlePolls = 0;
+      this.#wasUsedSinceLastPoll = false;
       let pollDurationMs = 0;
       try {
         pollDurationMs = await this.#poll(await this.#connect());
       } catch (error) {
-        if (this.#connection?.closeReason.error === SERVER_GONE) continue;
-        // The database was dropped, so stop polling. Test suites drop hundreds of databases, and each further attempt to connect would start a process on every server.
-        if (error instanceof LoginRefused && error.fields.code === '3D000' && !this.#used) this.#isDisconnected = true;
+        if (this.#connection?.closeReason.error === SERVER_REMOVED_ERROR) continue;
+        // The database was dropped, so stop polling. Test suites drop hundreds of databases, and each further attempt
+        // to connect would start a process on every server.
+        if (error instanceof LoginRefused && error.fields.code === '3D000' && !this.#wasUsedSinceLastPoll)
+          this.#isDisconnected = true;
         // No server responds, or the role may not read the catalog. Keep the current snapshot; statements with unknown
         // names stay on the primary.
         this.#connection?.destroy(error as Error);
         this.#connection = null;
       }
       const failed = this.#connection === null;
-      this.#failing = failed;
-      if (failed || !this.#isReloadNeeded) for (const done of this.#waiting) done();
+      this.#lastPollFailed = failed;
+      if (failed || !this.#isReloadNeeded) for (const done of this.#loadWaiters) done();
       if (!this.#stopped) await this.#pause(pollDurationMs, failed);
     }
     this.#connection?.end();
     this.#connection = null;
-    this.#running = false;
+    this.#isPolling = false;
   }
 
   async #connect(): Promise<BackendConnection> {
     const existing = this.#connection;
-    if (existing !== null && !existing.lost && this.#isOnPreferredServer(existing)) return existing;
+    if (existing !== null && !existing.isLost && this.#isOnPreferredServer(existing)) return existing;
     existing?.end();
     this.#connection = null;
     const opened = await this.#open();
@@ -278,14 +296,14 @@ export class CatalogCache {
       const beganAtMs = performance.now();
       const requested = [...this.#requestedNames];
       const [row] = await connection.query(CATALOG_FINGERPRINT_QUERY);
-      const tookMs = performance.now() - beganAtMs;
+      const pollDurationMs = performance.now() - beganAtMs;
       // `#loadingSinceMs` is still set if the last reload was interrupted. That reload must be repeated.
-      const isDue = this.#loadingSinceMs !== null || invalidations !== this.#handledInvalidations;
-      if (isDue || (row?.[0] ?? '') !== this.#fingerprint) await this.#loadOrMarkStale(connection);
-      else this.#recordMissing(requested, beganAtMs);
+      const mustReload = this.#loadingSinceMs !== null || invalidations !== this.#handledInvalidations;
+      if (mustReload || (row?.[0] ?? '') !== this.#fingerprint) await this.#loadOrMarkStale(connection);
+      else this.#markLookedUp(requested, beganAtMs);
       this.#handledInvalidations = invalidations;
       this.#needsCheck = false;
-      return tookMs;
+      return pollDurationMs;
     } finally {
       clearTimeout(timer);
     }
@@ -296,7 +314,10 @@ export class CatalogCache {
     return this.isStale || this.#requestedNames.size > 0;
   }
 
-  /** Reloads the snapshot, and marks it stale if that fails. A snapshot normally stays in use while no server responds, but here it is already known to be outdated. */
+  /**
+   * Reloads the snapshot, and marks it stale if that fails. A snapshot normally stays in use while no server responds,
+   * but here it is already known to be outdated.
+   */
   async #loadOrMarkStale(connection: BackendConnection): Promise<void> {
     try {
       await this.#load(connection);
@@ -310,8 +331,8 @@ export class CatalogCache {
   async #load(connection: BackendConnection): Promise<void> {
     const beganAtMs = performance.now();
     this.#loadingSinceMs = beganAtMs;
-    this.#recordMissing([...this.#requestedNames], beganAtMs);
-    const loader = readCatalog(this.#sources);
+    this.#markLookedUp([...this.#requestedNames], beganAtMs);
+    const loader = readCatalog(this.#functionSources);
     let step = loader.next();
     while (!step.done) {
       const [row] = await connection.query(step.value);
@@ -329,11 +350,14 @@ export class CatalogCache {
     this.#options.onUpdate();
   }
 
-  /** Marks names that were requested before this poll as looked up. After the poll, each is either in the snapshot or known not to exist. */
-  #recordMissing(names: readonly string[], nowMs: number): void {
-    if (nowMs - this.#missingSinceMs > MISSING_NAMES_TTL_MS || this.#missingNames.size > MAX_MISSING) {
+  /**
+   * Marks names that were requested before this poll as looked up. After the poll, each is either in the snapshot or
+   * known not to exist.
+   */
+  #markLookedUp(names: readonly string[], nowMs: number): void {
+    if (nowMs - this.#missingNamesClearedAtMs > MISSING_NAMES_TTL_MS || this.#missingNames.size > MAX_MISSING_NAMES) {
       this.#missingNames.clear();
-      this.#missingSinceMs = nowMs;
+      this.#missingNamesClearedAtMs = nowMs;
     }
     for (const name of names) {
       this.#missingNames.add(name);
@@ -345,24 +369,24 @@ export class CatalogCache {
    * Waits until the next poll is due. If statements are waiting, the pause is only as long as the reload backoff
    * requires.
    */
-  async #pause(tookMs: number, failed: boolean): Promise<void> {
-    if (failed) return await this.#sleep(POLL_INTERVAL_MS, 'undisturbed');
+  async #pause(pollDurationMs: number, failed: boolean): Promise<void> {
+    if (failed) return await this.#sleep(POLL_INTERVAL_MS, 'uninterruptible');
     if (!this.#isReloadNeeded)
-      await this.#sleep(Math.max(POLL_INTERVAL_MS, POLL_BACKOFF_FACTOR * tookMs), 'until-wanted');
+      await this.#sleep(Math.max(POLL_INTERVAL_MS, POLL_BACKOFF_FACTOR * pollDurationMs), 'interruptible');
     const backoffMs = this.#lastLoadAtMs + RELOAD_BACKOFF_FACTOR * this.#lastLoadDurationMs - performance.now();
-    if (backoffMs > 0) await this.#sleep(backoffMs, 'undisturbed');
+    if (backoffMs > 0) await this.#sleep(backoffMs, 'uninterruptible');
   }
 
-  async #sleep(ms: number, how: 'undisturbed' | 'until-wanted'): Promise<void> {
+  async #sleep(ms: number, mode: 'uninterruptible' | 'interruptible'): Promise<void> {
     await new Promise<void>(resolve => {
       const timer = setTimeout(resolve, ms).unref();
-      if (how === 'undisturbed') return;
-      this.#wake = () => {
+      if (mode === 'uninterruptible') return;
+      this.#interruptSleep = () => {
         clearTimeout(timer);
         resolve();
       };
     });
-    this.#wake = null;
+    this.#interruptSleep = null;
   }
 }
 

@@ -3,10 +3,10 @@
 import { type FunctionOverrides, SqlClassifier, type SqlParser } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { LoginRefused } from '../backend/login.ts';
-import { type PreparedCounts, QueryTextCache } from '../backend/query-text-cache.ts';
+import { type ParseCacheCounts, QueryTextCache } from '../backend/query-text-cache.ts';
 import type { ServerAddress } from '../backend/socket.ts';
 import type { RouterOptions } from '../options.ts';
-import { connectAsClient, connectAsRouter } from '../pool/internal-connection.ts';
+import { connectAsClientRole, connectAsRouterRole } from '../pool/internal-connection.ts';
 import type { ClientIdentity } from '../pool/pool-users.ts';
 import { CatalogCache } from './catalog-cache.ts';
 
@@ -20,9 +20,9 @@ function toFunctionOverrides({ functions }: Pick<RouterOptions, 'functions'>): F
 }
 
 /** The router's cached state for one database. */
-export interface DatabaseState {
+export interface DatabaseCaches {
   readonly classifier: SqlClassifier;
-  readonly texts: QueryTextCache;
+  readonly queryTexts: QueryTextCache;
   readonly catalog: CatalogCache;
   /** The client that logged in last. Its credentials are used if the router's role may not connect. */
   lastClient: ClientIdentity;
@@ -32,22 +32,22 @@ export interface DatabaseState {
 export class DatabaseRegistry {
   readonly #options: RouterOptions;
   readonly #parser: SqlParser;
-  readonly #servers: () => readonly ServerAddress[];
+  readonly #getServers: () => readonly ServerAddress[];
   /** Shared with the classifiers, and therefore updated in place. */
   readonly #overrides: FunctionOverrides;
-  readonly #databases = new Map<string, DatabaseState>();
+  readonly #databases = new Map<string, DatabaseCaches>();
   /**
    * Names of two-phase transactions that changed the schema before they were prepared. These names are cluster-wide.
    */
-  readonly #preparedWithDdl = new Set<string>();
-  #statementId = 0;
+  readonly #preparedTransactionsWithDdl = new Set<string>();
+  #lastStatementId = 0;
   /** Parse cache counts for all databases since the router started. */
-  readonly prepared: PreparedCounts = { sent: 0, reused: 0 };
+  readonly parseCounts: ParseCacheCounts = { sent: 0, reused: 0 };
 
   constructor(options: RouterOptions, parser: SqlParser, servers: () => readonly ServerAddress[]) {
     this.#options = options;
     this.#parser = parser;
-    this.#servers = servers;
+    this.#getServers = servers;
     this.#overrides = toFunctionOverrides(options);
   }
 
@@ -66,60 +66,60 @@ export class DatabaseRegistry {
    * Returns the state of the database that a client has logged in to. On first use, creates it and starts loading the
    * catalog.
    */
-  get(name: string, lastClient: ClientIdentity): DatabaseState {
+  get(name: string, lastClient: ClientIdentity): DatabaseCaches {
     const existing = this.#databases.get(name);
     if (existing !== undefined) {
       existing.lastClient = lastClient;
       return existing;
     }
     if (this.#databases.size >= MAX_DATABASES) {
-      const all = [...this.#databases];
-      this.#evict((all.find(([, { catalog }]) => !catalog.isInUse) ?? all[0]!)[0]);
+      const entries = [...this.#databases];
+      this.#evict((entries.find(([, { catalog }]) => !catalog.isInUse) ?? entries[0]!)[0]);
     }
     const catalog = new CatalogCache({
-      servers: this.#servers,
+      servers: this.#getServers,
       open: address => this.#open(address, name, database),
       onUpdate: () => {
         classifier.invalidate();
-        texts.invalidateStatements();
+        queryTexts.invalidateStatements();
       },
     });
     const classifier = new SqlClassifier({ parser: this.#parser, facts: catalog.facts, overrides: this.#overrides });
-    const texts = new QueryTextCache(
+    const queryTexts = new QueryTextCache(
       classifier,
-      () => ++this.#statementId,
-      this.prepared,
+      () => ++this.#lastStatementId,
+      this.parseCounts,
       () => catalog.typesDependOnSearchPath || catalog.facts.snapshot?.hasSessionDependentPlans === true,
     );
-    const database: DatabaseState = { classifier, texts, catalog, lastClient };
+    const database: DatabaseCaches = { classifier, queryTexts, catalog, lastClient };
     this.#databases.set(name, database);
-    catalog.touch([]);
+    catalog.recordUse([]);
     return database;
   }
 
   /** Records a schema change. The database's statements run on the primary until its catalog has been reloaded. */
   onSchemaChange(name: string): void {
     const database = this.#databases.get(name);
-    database?.texts.invalidateStatements();
+    database?.queryTexts.invalidateStatements();
     database?.catalog.invalidate();
   }
 
   /** Records a PREPARE TRANSACTION. Returns true if other workers need to be notified. */
   recordPreparedTransaction(name: string, hasDdl: boolean): boolean {
-    if (!hasDdl) return this.#preparedWithDdl.delete(name);
-    if (this.#preparedWithDdl.size >= MAX_PREPARED_DDL_NAMES)
-      this.#preparedWithDdl.delete(this.#preparedWithDdl.values().next().value as string);
-    this.#preparedWithDdl.add(name);
+    if (!hasDdl) return this.#preparedTransactionsWithDdl.delete(name);
+    if (this.#preparedTransactionsWithDdl.size >= MAX_PREPARED_DDL_NAMES)
+      this.#preparedTransactionsWithDdl.delete(this.#preparedTransactionsWithDdl.values().next().value as string);
+    this.#preparedTransactionsWithDdl.add(name);
     return true;
   }
 
   /** True if the transaction last prepared under this name changed the schema. */
   preparedTransactionHasDdl(name: string): boolean {
-    return this.#preparedWithDdl.has(name);
+    return this.#preparedTransactionsWithDdl.has(name);
   }
 
   /** Closes the catalog connections, because they would block dropping, renaming or copying a database. */
-  closeIdle(): void {
+  closeCatalogConnections(): void {
     for (const { catalog } of this.#databases.values()) catalog.disconnect();
   }
 
@@ -128,7 +128,10 @@ export class DatabaseRegistry {
     this.#databases.clear();
   }
 
-  /** Drops a database's caches. Sessions that still refer to them are left without a catalog snapshot, so their statements run on the primary. */
+  /**
+   * Drops a database's caches. Sessions that still refer to them are left without a catalog snapshot, so their
+   * statements run on the primary.
+   */
   #evict(name: string): void {
     const database = this.#databases.get(name);
     this.#databases.delete(name);
@@ -136,17 +139,17 @@ export class DatabaseRegistry {
     database?.classifier.invalidate();
   }
 
-  async #open(address: ServerAddress, name: string, { lastClient }: DatabaseState): Promise<BackendConnection> {
+  async #open(address: ServerAddress, name: string, { lastClient }: DatabaseCaches): Promise<BackendConnection> {
     const { router } = this.#options;
     try {
-      return await connectAsRouter(address, {
+      return await connectAsRouterRole(address, {
         ...this.#options,
         router: { ...router, database: name, otherDatabases: [] },
       });
     } catch (error) {
       // Many databases grant CONNECT only to specific roles, so try the client's role.
       if (!(error instanceof LoginRefused) || error.fields.code === '3D000') throw error;
-      return await connectAsClient(address, lastClient, name, this.#options);
+      return await connectAsClientRole(address, lastClient, name, this.#options);
     }
   }
 }

@@ -4,18 +4,21 @@
 import { closeSync, openSync, readFileSync, readSync } from 'node:fs';
 
 /** One read of a proc(5) file returns at most a page, so a list of this length may be truncated. */
-const MAX_BYTES = 4000;
+const MAX_READ_BYTES = 4000;
 /** Field indexes in /proc/PID/stat, counted from the field after the command name. */
 const STAT_FIELD = { state: 0, parent: 1, childMinorFaults: 8 } as const;
 
 type ProcFiles = readonly [children: number, stat: number];
 
-const buffer = Buffer.allocUnsafeSlow(MAX_BYTES);
+const buffer = Buffer.allocUnsafeSlow(MAX_READ_BYTES);
 
 /**
  * The children of a single-threaded process at one moment, and a check whether it has had any other child since.
  *
- * A new child that is still alive appears in the kernel's list of children. A new child that has already exited is not in that list, but before it was removed, its page faults were added to the parent's `cminflt` counter in /proc/PID/stat (wait_task_zombie in kernel/exit.c). Comparing both files therefore detects every new child. A check costs two reads and wakes no other process.
+ * A new child that is still alive appears in the kernel's list of children. A new child that has already exited is not
+ * in that list, but before it was removed, its page faults were added to the parent's `cminflt` counter in
+ * /proc/PID/stat (wait_task_zombie in kernel/exit.c). Comparing both files therefore detects every new child. A check
+ * costs two reads and wakes no other process.
  */
 export class ChildProcessSnapshot {
   readonly #files: ProcFiles;
@@ -38,11 +41,11 @@ export class ChildProcessSnapshot {
     try {
       const parent = parseStatFields(readFileSync(`/proc/${pid}/stat`, 'latin1'))[STAT_FIELD.parent];
       for (const name of [`task/${parent}/children`, 'stat']) files.push(openSync(`/proc/${parent}/${name}`, 'r'));
-      const list = new ChildProcessSnapshot(files as [number, number]);
-      const fields = parseStatFields(list.#stat);
-      const isComplete = list.#children.length < MAX_BYTES && list.pids.includes(pid);
+      const snapshot = new ChildProcessSnapshot(files as [number, number]);
+      const fields = parseStatFields(snapshot.#stat);
+      const isComplete = snapshot.#children.length < MAX_READ_BYTES && snapshot.pids.includes(pid);
       if (isComplete && fields[STAT_FIELD.state] === 'S' && Number(fields[STAT_FIELD.childMinorFaults]) > 0)
-        return list;
+        return snapshot;
     } catch {
       // Treat any error as "not available".
     }
@@ -60,7 +63,8 @@ export class ChildProcessSnapshot {
    */
   isUnchanged(): boolean {
     try {
-      // Read the list of children first. A child that leaves the list before this read sees it has already been added to the page fault counter, so the second read detects it.
+      // Read the list of children first. A child that leaves the list before this read sees it has already been added
+      // to the page fault counter, so the second read detects it.
       return readProcFile(this.#files[0]) === this.#children && readProcFile(this.#files[1]) === this.#stat;
     } catch {
       return false;
@@ -72,7 +76,8 @@ export class ChildProcessSnapshot {
   }
 }
 
-const readProcFile = (file: number): string => buffer.toString('latin1', 0, readSync(file, buffer, 0, MAX_BYTES, 0));
+const readProcFile = (file: number): string =>
+  buffer.toString('latin1', 0, readSync(file, buffer, 0, MAX_READ_BYTES, 0));
 
 /** Splits after the last parenthesis, because the command name may contain any character. */
 const parseStatFields = (stat: string): readonly string[] => stat.slice(stat.lastIndexOf(')') + 2).split(' ');

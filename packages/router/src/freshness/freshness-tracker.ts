@@ -20,33 +20,33 @@ import {
   buildRouterView,
   type ConsistencyLevel,
   chooseServer,
-  clockBehindMs,
   computeFreshnessRequirement,
   currentTimeline,
   DEFAULT_READ_POLICY,
   EVENTUAL_CONSISTENCY,
-  ejectOutliers,
-  type Floor,
-  getStandbySource,
+  ejectLatencyOutliers,
+  getStandbyClusterSource,
   type Histogram,
+  hasReachedLsnFloor,
   isProbeAnswered,
   isReplicaUsable,
   LagTracker,
-  mergeFloors,
+  type LsnFloor,
+  maxClockLagMs,
+  mergeLsnFloors,
   newHistogram,
-  newRouterCausality,
+  newPrimaryReadCandidate,
+  newRouterConsistencyState,
   nextProbeId,
-  observeReplay,
   type ProbeCounters,
-  primaryAsCandidate,
   type ReadBarrier,
   type ReadPolicy,
-  type ReadRequest,
+  type ReadRoutingOptions,
   type ReplicaState,
   type RoutableServer,
   type RouteDecision,
   type RouteReason,
-  type RouterCausality,
+  type RouterConsistencyState,
   type RouterView,
   reconcileReplicaStates,
   recordCommit,
@@ -54,22 +54,22 @@ import {
   recordOtherWorkerCommit,
   recordPrimaryPosition,
   recordPrimaryRead,
+  recordReplayObservation,
   recordReplicaFailure,
   recordReplicaRead,
   recordRequestAbandoned,
   recordRequestFinish,
   recordRequestStart,
-  type SessionCausality,
-  satisfiesFloor,
+  type SessionConsistencyState,
   type TimelinePosition,
   type Topology,
   withReadBarrier,
 } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
 import type { ReplayStatus } from './position-monitor.ts';
-import { PrimaryProber, type PrimaryProberHost, type ProbePurpose } from './primary-probe.ts';
+import { type PrimaryProbePurpose, PrimaryProber, type PrimaryProberOwner } from './primary-probe.ts';
 import { ReadWaiters } from './read-waiters.ts';
-import { ReplicaPoller, type ReplicaPollerHost } from './replica-poll.ts';
+import { ReplicaPoller, type ReplicaPollerOwner } from './replica-poll.ts';
 import type { SharedCommitCounter } from './shared-commit-counter.ts';
 
 /** Polling interval while no read is waiting. */
@@ -80,10 +80,16 @@ const SLOW_POLL_MS = 250;
  */
 const POLLS_UNTIL_IDLE = 20;
 const IDLE_POLL_DIVISOR = 4;
-/** The primary is probed this long after a commit, even if no read needs it. If the primary then dies, the router still knows which position replicas must reach to show that commit. */
+/**
+ * The primary is probed this long after a commit, even if no read needs it. If the primary then dies, the router still
+ * knows which position replicas must reach to show that commit.
+ */
 const POST_COMMIT_PROBE_MS = 5;
-/** Replica lag is measured against samples of the primary's position, so it is only as accurate as those are frequent. While `bounded` reads are running, at least this many samples are taken per `maxLagMs`. */
-const SAMPLES_PER_BOUND = 4;
+/**
+ * Replica lag is measured against samples of the primary's position, so it is only as accurate as those are frequent.
+ * While `bounded` reads are running, at least this many samples are taken per `maxLagMs`.
+ */
+const SAMPLES_PER_MAX_LAG = 4;
 /** Latency outliers are checked every this many slow polls, which is once a second. */
 const POLLS_PER_OUTLIER_CHECK = 4;
 
@@ -91,7 +97,7 @@ const POLLS_PER_OUTLIER_CHECK = 4;
 const SPECULATION_BACKOFF_MS = 50;
 
 /** A read that was sent to a replica before its barrier was resolved. */
-export interface SpeculativeRead {
+export interface SpeculativeReplicaRead {
   readonly server: RoutableServer;
   /** The position that the replica was known to have reached when it was chosen. */
   readonly position: TimelinePosition;
@@ -101,43 +107,50 @@ export interface SpeculativeRead {
 /** A routing decision to wait until a server reports its position. */
 type WaitDecision = Extract<RouteDecision, { readonly kind: 'wait-probe' | 'wait-replay' }>;
 
-/** Probes the primary, polls the replicas, stores their positions and wakes the reads that wait for them. Probes that raise the floor are sent only at startup, when a read or token needs one, or after a commit. Other probes only measure replica lag. */
-export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
+/**
+ * Probes the primary, polls the replicas, stores their positions and wakes the reads that wait for them. Probes that
+ * raise the floor are sent only at startup, when a read or token needs one, or after a commit. Other probes only
+ * measure replica lag.
+ */
+export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   readonly #options: RouterOptions;
   #policy: ReadPolicy;
-  readonly #causality: RouterCausality = newRouterCausality();
-  readonly #commits: SharedCommitCounter;
+  readonly #causality: RouterConsistencyState = newRouterConsistencyState();
+  readonly #commitCounter: SharedCommitCounter;
   readonly #waiters: ReadWaiters;
   readonly lag: LagTracker = new LagTracker();
-  readonly floors: PrimaryProberHost['floors'] = { asked: 0, proven: 0 };
-  readonly connectionsTo: PrimaryProberHost['connectionsTo'];
+  readonly probeCountsByMethod: PrimaryProberOwner['probeCountsByMethod'] = { asked: 0, proven: 0 };
+  readonly connectionsTo: PrimaryProberOwner['connectionsTo'];
   #view: RouterView;
-  #primary: PrimaryProber | null = null;
+  #primaryProber: PrimaryProber | null = null;
   readonly #pollers = new Map<MemberId, ReplicaPoller>();
-  #states: ReadonlyMap<MemberId, ReplicaState> = new Map();
+  #replicaStates: ReadonlyMap<MemberId, ReplicaState> = new Map();
   #primaryCandidate: ReplicaState | null = null;
   #probeTimer: NodeJS.Timeout | null = null;
   #slowTimer: NodeJS.Timeout | null = null;
-  #slowPolls = 0;
+  #slowPollCount = 0;
   /** Number of slow polls since the last read. */
   #pollsSinceLastRead = 0;
   #stopped = false;
   /** Speculative reads are suspended until this time, because writes are in progress. */
   #noSpeculationUntilMs = 0;
   /** Histograms of wait times, by reason. One read may wait first for a probe of the primary and then for a replica. */
-  readonly waits: Map<RouteReason, Histogram> = new Map();
-  /** The cluster's system identifier from pg_control, in decimal. Session tokens contain it, so that a token from another cluster is rejected. Null until a primary has reported it. */
+  readonly waitHistograms: Map<RouteReason, Histogram> = new Map();
+  /**
+   * The cluster's system identifier from pg_control, in decimal. Session tokens contain it, so that a token from
+   * another cluster is rejected. Null until a primary has reported it.
+   */
   systemIdentifier: string | null = null;
 
   constructor(
     options: RouterOptions,
     topology: Topology,
     commits: SharedCommitCounter,
-    connectionsTo: PrimaryProberHost['connectionsTo'],
+    connectionsTo: PrimaryProberOwner['connectionsTo'],
   ) {
     this.connectionsTo = connectionsTo;
     this.#options = options;
-    this.#commits = commits;
+    this.#commitCounter = commits;
     this.#policy = toReadPolicy(options);
     this.#waiters = new ReadWaiters(options.maxClients);
     this.#view = this.#buildView(topology, 'warm');
@@ -151,14 +164,14 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
   /** Starts polling. Resolves when every server has been queried once, so that the first reads do not have to wait. */
   async start(): Promise<void> {
     this.#slowTimer = setInterval(() => this.#slowPoll(), SLOW_POLL_MS).unref();
-    await Promise.all([this.#primary?.probe('floor'), ...[...this.#pollers.values()].map(poll => poll.poll())]);
+    await Promise.all([this.#primaryProber?.probe('floor'), ...[...this.#pollers.values()].map(poll => poll.poll())]);
   }
 
   stop(): void {
     this.#stopped = true;
     if (this.#slowTimer) clearInterval(this.#slowTimer);
     if (this.#probeTimer) clearTimeout(this.#probeTimer);
-    this.#primary?.end();
+    this.#primaryProber?.end();
     for (const poll of this.#pollers.values()) poll.end();
     this.#waiters.wakeAll();
   }
@@ -166,8 +179,8 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
   onTopology(topology: Topology): void {
     this.#view = this.#buildView(topology, 'slow');
     this.#syncPollers(topology);
-    this.#probe(this.#probePurpose());
-    this.#pollAll();
+    this.#probePrimary(this.#probePurpose());
+    this.#pollReplicas();
     this.#waiters.wakeAll();
   }
 
@@ -177,13 +190,13 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
     this.onTopology(this.#view.topology);
   }
 
-  #buildView(topology: Topology, start: 'warm' | 'slow'): RouterView {
+  #buildView(topology: Topology, newReplicaStart: 'warm' | 'slow'): RouterView {
     const now = performance.now();
-    const replicas = reconcileReplicaStates(topology, [...this.#states.values()], now, start);
+    const replicas = reconcileReplicaStates(topology, [...this.#replicaStates.values()], now, newReplicaStart);
     this.#primaryCandidate = this.#getPrimaryCandidate(topology, now);
     const primary = this.#primaryCandidate;
-    this.#states = new Map([...replicas, ...(primary ? [primary] : [])].map(state => [state.server.id, state]));
-    return buildRouterView({ topology, replicas, primary, causality: this.#causality, policy: this.#policy });
+    this.#replicaStates = new Map([...replicas, ...(primary ? [primary] : [])].map(state => [state.server.id, state]));
+    return buildRouterView({ topology, replicas, primary, consistencyState: this.#causality, policy: this.#policy });
   }
 
   /**
@@ -192,28 +205,28 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
    */
   #getPrimaryCandidate({ primary, ...topology }: Topology, nowMs: number): ReplicaState | null {
     if (this.#policy.readsOnPrimary !== 'share' || primary.kind === 'absent') return null;
-    const before = this.#primaryCandidate;
-    const same =
-      before !== null &&
-      isSameServer(before.server, primary.server) &&
-      before.server.timeline === primary.server.timeline;
-    return same ? before : primaryAsCandidate(primary.server, { ...topology, primary }, nowMs);
+    const previous = this.#primaryCandidate;
+    const isSamePrimary =
+      previous !== null &&
+      isSameServer(previous.server, primary.server) &&
+      previous.server.timeline === primary.server.timeline;
+    return isSamePrimary ? previous : newPrimaryReadCandidate(primary.server, { ...topology, primary }, nowMs);
   }
 
   #syncPollers(topology: Topology): void {
     const server = topology.primary.kind === 'absent' ? null : topology.primary.server;
-    const probed = this.#primary;
-    if (probed === null || server === null || !isSameServer(probed.server, server) || probed.term !== topology.term) {
-      probed?.end();
-      this.#primary = server === null ? null : new PrimaryProber(server, topology.term, this.#options, this);
+    const prober = this.#primaryProber;
+    if (prober === null || server === null || !isSameServer(prober.server, server) || prober.term !== topology.term) {
+      prober?.end();
+      this.#primaryProber = server === null ? null : new PrimaryProber(server, topology.term, this.#options, this);
     }
     for (const [id, poll] of this.#pollers) {
-      if (topology.replicas.some(replica => replica.id === id) && this.#states.get(id) === poll.state) continue;
+      if (topology.replicas.some(replica => replica.id === id) && this.#replicaStates.get(id) === poll.state) continue;
       poll.end();
       this.#pollers.delete(id);
     }
     for (const { id } of topology.replicas) {
-      const state = this.#states.get(id);
+      const state = this.#replicaStates.get(id);
       if (state && !this.#pollers.has(id)) this.#pollers.set(id, new ReplicaPoller(state, this.#options, this));
     }
   }
@@ -221,41 +234,41 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
   // ---- Notifications from sessions
 
   /** Must be called before a commit is acknowledged to a client. */
-  noteCommit(session: SessionCausality): void {
-    this.#commits.increment();
+  recordCommit(session: SessionConsistencyState): void {
+    this.#commitCounter.increment();
     recordCommit(this.#causality, session);
     this.#probeTimer ??= setTimeout(() => {
       this.#probeTimer = null;
-      if (this.#probePurpose() === 'floor') this.#probe('floor');
+      if (this.#probePurpose() === 'floor') this.#probePrimary('floor');
     }, POST_COMMIT_PROBE_MS);
   }
 
-  notePrimaryRead(session: SessionCausality): void {
+  recordPrimaryRead(session: SessionConsistencyState): void {
     recordPrimaryRead(this.#causality, session);
   }
 
-  noteReplicaRead(id: MemberId, session: SessionCausality): void {
-    const state = this.#states.get(id);
+  recordReplicaRead(id: MemberId, session: SessionConsistencyState): void {
+    const state = this.#replicaStates.get(id);
     if (state !== undefined) recordReplicaRead(state, session);
   }
 
   onReadStarted(id: MemberId): void {
-    const state = this.#states.get(id);
+    const state = this.#replicaStates.get(id);
     if (state !== undefined) recordRequestStart(state);
   }
 
   onReadFinished(id: MemberId, latencyMs: number): void {
-    const state = this.#states.get(id);
+    const state = this.#replicaStates.get(id);
     if (state !== undefined) recordRequestFinish(state, latencyMs, performance.now());
   }
 
   onReadAbandoned(id: MemberId): void {
-    const state = this.#states.get(id);
+    const state = this.#replicaStates.get(id);
     if (state !== undefined) recordRequestAbandoned(state);
   }
 
   onReadFailed(id: MemberId, sent: 'started' | 'not-started'): void {
-    const state = this.#states.get(id);
+    const state = this.#replicaStates.get(id);
     if (state !== undefined) recordReplicaFailure(state, sent, performance.now(), this.#policy.balance);
   }
 
@@ -267,13 +280,13 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
    */
   createBarrier(): ReadBarrier {
     this.#pollsSinceLastRead = 0;
-    if (this.#commits.checkForPeerCommits()) recordOtherWorkerCommit(this.#causality);
+    if (this.#commitCounter.checkForOtherWorkerCommits()) recordOtherWorkerCommit(this.#causality);
     const probeId = this.#options.strongSees === 'everybody' ? nextProbeId(this.probes) : this.#causality.probeId;
     return { probeId, floor: null };
   }
 
   /** True if the barrier's probe has not completed, so its floor is still unknown. */
-  isPending({ floor, probeId }: ReadBarrier): boolean {
+  isBarrierPending({ floor, probeId }: ReadBarrier): boolean {
     return floor === null && !isProbeAnswered(this.probes, probeId);
   }
 
@@ -282,47 +295,58 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
    * probe, so the read can run immediately as long as its response is withheld until validation. Returns null if
    * speculation is not possible or unlikely to succeed.
    */
-  planSpeculativeRead(request: ReadRequest, barrier: ReadBarrier, session: SessionCausality): SpeculativeRead | null {
+  planSpeculativeRead(
+    request: ReadRoutingOptions,
+    barrier: ReadBarrier,
+    session: SessionConsistencyState,
+  ): SpeculativeReplicaRead | null {
     const now = performance.now();
-    if (request.level.kind !== 'strong' || !this.isPending(barrier) || now < this.#noSpeculationUntilMs) return null;
+    if (request.level.kind !== 'strong' || !this.isBarrierPending(barrier) || now < this.#noSpeculationUntilMs)
+      return null;
     const { floor } = this.#causality;
-    const known = withReadBarrier(this.#view, { probeId: this.probes.answered, floor });
-    const decision = chooseServer(known, toRouteRequest(request), session, now, Math.random);
+    const viewAtLastProbe = withReadBarrier(this.#view, { probeId: this.probes.lastAnsweredId, floor });
+    const decision = chooseServer(viewAtLastProbe, toRouteRequest(request), session, now, Math.random);
     if (decision.kind !== 'replica') return null;
     return { server: decision.replica.server, position: decision.replica.position, barrier };
   }
 
-  /** Requests the probe that will validate a speculative read, while the replica executes the read. If the primary is idle and other reads are in flight, nothing is requested yet: {@link validateSpeculativeRead} checks for idleness when a response arrives, and that one check covers several reads. */
-  startValidation({ barrier }: SpeculativeRead): void {
-    const canWait = this.#primary?.isPrimaryIdle === true && this.#view.candidates.some(hasReadsInFlight);
-    if (!canWait) this.#primary?.requestProbe(barrier.probeId);
+  /**
+   * Requests the probe that will validate a speculative read, while the replica executes the read. If the primary is
+   * idle and other reads are in flight, nothing is requested yet: {@link validateSpeculativeRead} checks for idleness
+   * when a response arrives, and that one check covers several reads.
+   */
+  startValidation({ barrier }: SpeculativeReplicaRead): void {
+    const canDefer = this.#primaryProber?.isPrimaryIdle === true && this.#view.candidates.some(hasReadsInFlight);
+    if (!canDefer) this.#primaryProber?.requestProbe(barrier.probeId);
   }
 
   /**
    * Checks whether the replica had replayed everything that the speculative read had to see. Returns `unknown` while
    * the barrier is pending.
    */
-  validateSpeculativeRead({ position, barrier }: SpeculativeRead): 'right' | 'wrong' | 'unknown' {
-    if (this.isPending(barrier) && this.#primary?.isPrimaryIdle === true) this.#primary.tryResolveLocally();
-    if (this.isPending(barrier)) return 'unknown';
+  validateSpeculativeRead({ position, barrier }: SpeculativeReplicaRead): 'fresh' | 'stale' | 'unknown' {
+    if (this.isBarrierPending(barrier) && this.#primaryProber?.isPrimaryIdle === true)
+      this.#primaryProber.tryCompleteWithoutQuery();
+    if (this.isBarrierPending(barrier)) return 'unknown';
     barrier.floor ??= this.#causality.floor;
-    if (satisfiesFloor(position, barrier.floor, this.#view.topology)) return 'right';
-    // The replica missed a commit, so writes are in progress and further speculative reads would probably be wasted too.
+    if (hasReachedLsnFloor(position, barrier.floor, this.#view.topology)) return 'fresh';
+    // The replica missed a commit, so writes are in progress and further speculative reads would probably be wasted
+    // too.
     this.#noSpeculationUntilMs = performance.now() + SPECULATION_BACKOFF_MS;
-    return 'wrong';
+    return 'stale';
   }
 
   /**
    * Decides which server serves the read, or what the read must wait for. Starts the probes that the decision needs.
    */
-  choose(request: ReadRequest, barrier: ReadBarrier, session: SessionCausality): RouteDecision {
+  routeRead(request: ReadRoutingOptions, barrier: ReadBarrier, session: SessionConsistencyState): RouteDecision {
     const now = performance.now();
-    if (request.level.kind === 'bounded' && now - this.lag.sampledAtMs > request.level.maxLagMs / SAMPLES_PER_BOUND) {
-      this.#probe('sample');
-      this.#pollAll();
+    if (request.level.kind === 'bounded' && now - this.lag.sampledAtMs > request.level.maxLagMs / SAMPLES_PER_MAX_LAG) {
+      this.#probePrimary('sample');
+      this.#pollReplicas();
     }
     const decision = chooseServer(this.#viewFor(barrier), toRouteRequest(request), session, now, Math.random);
-    if (decision.kind === 'wait-probe') this.#primary?.requestProbe(decision.probeId);
+    if (decision.kind === 'wait-probe') this.#primaryProber?.requestProbe(decision.probeId);
     return decision;
   }
 
@@ -331,34 +355,43 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
     if (this.#stopped) return;
     const sinceMs = performance.now();
     await this.#waitForUpdate(decision);
-    let waits = this.waits.get(decision.reason);
-    if (waits === undefined) this.waits.set(decision.reason, (waits = newHistogram()));
+    let waits = this.waitHistograms.get(decision.reason);
+    if (waits === undefined) this.waitHistograms.set(decision.reason, (waits = newHistogram()));
     recordDuration(waits, performance.now() - sinceMs);
   }
 
   #waitForUpdate(decision: WaitDecision): Promise<void> {
     if (decision.kind === 'wait-probe') return this.#waiters.waitForProbe(decision.probeId, decision.timeoutMs);
     const done = this.#waiters.waitForReplay(decision.floor.lsn, decision.timeoutMs);
-    this.#pollAll();
+    this.#pollReplicas();
     return done;
   }
 
   /** True if replica `id`, which is already running other reads of the session, is also fresh enough for this read. */
-  canPipelineOn(id: MemberId, level: ConsistencyLevel, barrier: ReadBarrier, session: SessionCausality): boolean {
-    const state = this.#states.get(id);
+  canPipelineOn(
+    id: MemberId,
+    level: ConsistencyLevel,
+    barrier: ReadBarrier,
+    session: SessionConsistencyState,
+  ): boolean {
+    const state = this.#replicaStates.get(id);
     if (state === undefined) return false;
     const view = this.#viewFor(barrier);
     const now = performance.now();
     const required = computeFreshnessRequirement(level, session, view, now);
     return (
       required.kind === 'floor' &&
-      (required.onlyReplica === null || required.onlyReplica === id) &&
+      (required.requiredReplicaId === null || required.requiredReplicaId === id) &&
       isReplicaUsable(state, level, now, this.#policy.balance) &&
-      satisfiesFloor(state.position, required.floor, view.topology)
+      hasReachedLsnFloor(state.position, required.floor, view.topology)
     );
   }
 
-  /** Resolves to true once the replica has replayed up to the barrier, or to false after `freshWaitMs`. Resolves to true immediately if no newer position can be learned: there is no primary, the topology is stale, this is a standby cluster, or the tracker has stopped. */
+  /**
+   * Resolves to true once the replica has replayed up to the barrier, or to false after `freshWaitMs`. Resolves to true
+   * immediately if no newer position can be learned: there is no primary, the topology is stale, this is a standby
+   * cluster, or the tracker has stopped.
+   */
   async waitUntilReplayed(id: MemberId, barrier: ReadBarrier): Promise<boolean> {
     const deadlineMs = performance.now() + this.#options.freshWaitMs;
     for (;;) {
@@ -367,12 +400,12 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
         this.#stopped ||
         topology.primary.kind === 'absent' ||
         topology.isStale ||
-        getStandbySource(topology) !== null
+        getStandbyClusterSource(topology) !== null
       )
         return true;
       this.#viewFor(barrier);
-      const state = this.#states.get(id);
-      if (barrier.floor !== null && state !== undefined && satisfiesFloor(state.position, barrier.floor, topology))
+      const state = this.#replicaStates.get(id);
+      if (barrier.floor !== null && state !== undefined && hasReachedLsnFloor(state.position, barrier.floor, topology))
         return true;
       const leftMs = deadlineMs - performance.now();
       if (leftMs <= 0) return false;
@@ -380,13 +413,16 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
         barrier.floor === null
           ? this.#waiters.waitForProbe(barrier.probeId, leftMs)
           : this.#waiters.waitForReplay(barrier.floor.lsn, leftMs);
-      if (barrier.floor === null) this.#probe('floor');
-      else this.#pollAll();
+      if (barrier.floor === null) this.#probePrimary('floor');
+      else this.#pollReplicas();
       await done;
     }
   }
 
-  /** Returns the routing inputs with the floor of this barrier in place of the latest floor, so that commits made after the read started do not delay the read. Also stores the floor in the barrier once its probe has completed. */
+  /**
+   * Returns the routing inputs with the floor of this barrier in place of the latest floor, so that commits made after
+   * the read started do not delay the read. Also stores the floor in the barrier once its probe has completed.
+   */
   #viewFor(barrier: ReadBarrier): RouterView {
     const { probes, probeId, floor } = this.#causality;
     if (barrier.floor === null && isProbeAnswered(probes, barrier.probeId)) barrier.floor = floor;
@@ -401,41 +437,42 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
    * Returns the floor that covers all of the session's reads and writes, for its token. Returns null while a probe is
    * outstanding; call again after {@link waitForNextProbe}.
    */
-  sessionFloor(session: SessionCausality): Floor | null {
+  sessionFloor(session: SessionConsistencyState): LsnFloor | null {
     const required = computeFreshnessRequirement({ kind: 'session' }, session, this.#view, performance.now());
-    if (required.kind === 'floor' && required.onlyReplica === null && required.floor.lsn > 0n) return required.floor;
+    if (required.kind === 'floor' && required.requiredReplicaId === null && required.floor.lsn > 0n)
+      return required.floor;
     if (required.kind === 'floor' && isProbeAnswered(this.#causality.probes, 1))
-      return mergeFloors(required.floor, this.#causality.floor, this.#view.topology);
+      return mergeLsnFloors(required.floor, this.#causality.floor, this.#view.topology);
     return null;
   }
 
   /** Resolves when the barrier's probe has completed, or after `freshWaitMs`. */
   waitForBarrier({ probeId }: ReadBarrier): Promise<void> {
     if (this.#stopped) return Promise.resolve();
-    this.#primary?.requestProbe(probeId);
+    this.#primaryProber?.requestProbe(probeId);
     return this.#waiters.waitForProbeShared(probeId, this.#policy.freshWaitMs);
   }
 
   /** Resolves when a pending barrier is resolved or a replica reaches the barrier's floor, or after `freshWaitMs`. */
   waitForProgress(barrier: ReadBarrier): Promise<void> {
-    if (this.#stopped || this.isPending(barrier)) return this.waitForBarrier(barrier);
+    if (this.#stopped || this.isBarrierPending(barrier)) return this.waitForBarrier(barrier);
     const done = this.#waiters.waitForReplay((barrier.floor ?? this.#causality.floor).lsn, this.#policy.freshWaitMs);
-    this.#pollAll();
+    this.#pollReplicas();
     return done;
   }
 
   /** Starts a new probe and resolves when it completes, or after `timeoutMs`. */
   waitForNextProbe(timeoutMs: number): Promise<void> {
     if (this.#stopped) return Promise.resolve();
-    const done = this.#waiters.waitForProbe(this.probes.sent + 1, timeoutMs);
-    this.#probe('floor');
+    const done = this.#waiters.waitForProbe(this.probes.lastSentId + 1, timeoutMs);
+    this.#probePrimary('floor');
     return done;
   }
 
   /**
    * Resolves when the servers have reported all positions that the session's floor depends on, or after `timeoutMs`.
    */
-  async resolveSessionFloor(session: SessionCausality, timeoutMs: number): Promise<void> {
+  async resolveSessionFloor(session: SessionConsistencyState, timeoutMs: number): Promise<void> {
     const endMs = performance.now() + timeoutMs;
     for (;;) {
       computeFreshnessRequirement({ kind: 'session' }, session, this.#view, performance.now());
@@ -444,9 +481,9 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
       if (session.primaryProbeId > 0) await this.waitForNextProbe(leftMs);
       else {
         // Check again after a response from any replica.
-        const answered = this.#waiters.waitForReplay(0n, Math.min(leftMs, SLOW_POLL_MS));
-        this.#pollAll();
-        await answered;
+        const nextReport = this.#waiters.waitForReplay(0n, Math.min(leftMs, SLOW_POLL_MS));
+        this.#pollReplicas();
+        await nextReport;
       }
     }
   }
@@ -455,11 +492,11 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
    * Upper bound, in milliseconds, of how far the clocks of replicas on other machines are behind the primary's. A read
    * that uses the current time on such a replica could miss rows that have just become due on the primary.
    */
-  get clocksBehindMs(): number {
-    const primary = this.#primary;
+  get maxReplicaClockLagMs(): number {
+    const primary = this.#primaryProber;
     if (primary === null) return 0;
-    const others = [...this.#pollers.values()].filter(({ server }) => server.host !== primary.server.host);
-    return Math.max(0, ...others.map(({ clock }) => clockBehindMs(clock, primary.clock)));
+    const remotePollers = [...this.#pollers.values()].filter(({ server }) => server.host !== primary.server.host);
+    return Math.max(0, ...remotePollers.map(({ clock }) => maxClockLagMs(clock, primary.clock)));
   }
 
   /** The state of each replica, for display. */
@@ -468,74 +505,75 @@ export class FreshnessTracker implements PrimaryProberHost, ReplicaPollerHost {
   }
 
   /** Number of reads that are waiting for a fresh replica. */
-  get waiting(): number {
+  get waitingCount(): number {
     return this.#waiters.size;
   }
 
   // ---- Callbacks of the prober and the pollers
 
-  get wantedLsn(): bigint | null {
-    return this.#stopped ? null : this.#waiters.wantedLsn;
+  get lowestAwaitedLsn(): bigint | null {
+    return this.#stopped ? null : this.#waiters.lowestAwaitedLsn;
   }
 
   onProbeResult(probeId: number, position: TimelinePosition): void {
     recordPrimaryPosition(this.#causality, probeId, position, this.#view.topology);
-    this.#waiters.onProbeResult(this.probes.answered);
+    this.#waiters.onProbeResult(this.probes.lastAnsweredId);
   }
 
-  onIdentity(systemIdentifier: string): void {
+  onSystemIdentifier(systemIdentifier: string): void {
     this.systemIdentifier ??= systemIdentifier;
   }
 
-  onReplay(state: ReplicaState, probe: number, timeline: number, { lsn, paused }: ReplayStatus): void {
+  onReplay(state: ReplicaState, probeId: number, timeline: number, { lsn, paused }: ReplayStatus): void {
     const now = performance.now();
     const position = { timeline, lsn };
     const { topology } = this.#view;
-    // A replica that replayed past the point at which the current timeline forked off has diverged, so its LSNs cannot be compared with the primary's.
-    const isOnCurrentHistory = satisfiesFloor(position, { timeline: currentTimeline(topology), lsn: 1n }, topology);
+    // A replica that replayed past the point at which the current timeline forked off has diverged, so its LSNs cannot
+    // be compared with the primary's.
+    const isOnCurrentHistory = hasReachedLsnFloor(position, { timeline: currentTimeline(topology), lsn: 1n }, topology);
     const observation = {
       position,
-      primaryLsn: this.lag.newest ?? 0n,
-      lagMs: isOnCurrentHistory ? this.lag.ageMs(lsn, now) : Number.POSITIVE_INFINITY,
+      primaryLsn: this.lag.latestPrimaryLsn ?? 0n,
+      lagMs: isOnCurrentHistory ? this.lag.maxStalenessMs(lsn, now) : Number.POSITIVE_INFINITY,
       replayPaused: paused,
-      probe,
+      probeId,
     };
-    observeReplay(state, observation, now, this.#policy.balance);
+    recordReplayObservation(state, observation, now, this.#policy.balance);
     // Progress of an unusable replica does not help any waiting read.
     if (isReplicaUsable(state, EVENTUAL_CONSISTENCY, now, this.#policy.balance)) this.#waiters.onReplay(lsn);
   }
 
   // ---- Polling
 
-  #probePurpose(): ProbePurpose {
+  #probePurpose(): PrimaryProbePurpose {
     return isProbeAnswered(this.probes, this.#causality.probeId) ? 'sample' : 'floor';
   }
 
-  #probe(purpose: ProbePurpose): void {
-    if (!this.#stopped) void this.#primary?.probe(purpose);
+  #probePrimary(purpose: PrimaryProbePurpose): void {
+    if (!this.#stopped) void this.#primaryProber?.probe(purpose);
   }
 
-  #pollAll(): void {
+  #pollReplicas(): void {
     if (this.#stopped) return;
-    this.#primary?.flushTrigger.schedule();
+    this.#primaryProber?.flushTrigger.schedule();
     for (const poll of this.#pollers.values()) void poll.poll();
   }
 
   #slowPoll(): void {
-    this.#slowPolls += 1;
+    this.#slowPollCount += 1;
     this.#pollsSinceLastRead += 1;
-    if (this.#pollsSinceLastRead > POLLS_UNTIL_IDLE && this.#slowPolls % IDLE_POLL_DIVISOR !== 0) return;
-    this.#probe(this.#probePurpose());
-    this.#pollAll();
-    if (this.#slowPolls % POLLS_PER_OUTLIER_CHECK === 0)
-      ejectOutliers(this.#view.candidates, performance.now(), this.#policy.balance);
+    if (this.#pollsSinceLastRead > POLLS_UNTIL_IDLE && this.#slowPollCount % IDLE_POLL_DIVISOR !== 0) return;
+    this.#probePrimary(this.#probePurpose());
+    this.#pollReplicas();
+    if (this.#slowPollCount % POLLS_PER_OUTLIER_CHECK === 0)
+      ejectLatencyOutliers(this.#view.candidates, performance.now(), this.#policy.balance);
   }
 }
 
 const hasReadsInFlight = ({ inFlight }: ReplicaState): boolean => inFlight > 0;
 
-const toRouteRequest = ({ preference, level, waitedMs, batchReplicaId }: ReadRequest) =>
-  ({ demand: 'replica', preference, level, waitedMs, batchReplicaId }) as const;
+const toRouteRequest = ({ preference, level, waitedMs, batchReplicaId }: ReadRoutingOptions) =>
+  ({ destination: 'replica', preference, level, waitedMs, batchReplicaId }) as const;
 
 function toReadPolicy(options: RouterOptions): ReadPolicy {
   const { freshWaitMs, onStale, readsOnPrimary, zone, replicaMaxLagMs, replicaMaxLagBytes } = options;

@@ -1,18 +1,26 @@
-// Avoids a probe (a query for the current WAL position) of a primary on this machine, when the primary cannot have committed anything since the last probe.
+// Avoids a probe (a query for the current WAL position) of a primary on this machine, when the primary cannot have
+// committed anything since the last probe.
 //
-// Every commit needs a server process. The detector takes an inventory of the postmaster's children and checks that each is either a process that never commits user data or the backend of one of the router's pooled connections. As long as the set of children is unchanged (`ChildProcessSnapshot`) and the router has sent nothing on those connections, no commit can have happened, and the last position is still valid. In any uncertain case the primary is probed.
+// Every commit needs a server process. The detector takes an inventory of the postmaster's children and checks that
+// each is either a process that never commits user data or the backend of one of the router's pooled connections. As
+// long as the set of children is unchanged (`ChildProcessSnapshot`) and the router has sent nothing on those
+// connections, no commit can have happened, and the last position is still valid. In any uncertain case the primary is
+// probed.
 
 import { performance } from 'node:perf_hooks';
 import { AGENT_ROLE, REPLICATION_ROLE } from '@understudy/core/cluster';
 import type { TimelinePosition } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
 import { ChildProcessSnapshot } from './child-process-snapshot.ts';
-import type { PositionMonitor } from './position-monitor.ts';
+import type { WalPositionMonitor } from './position-monitor.ts';
 
 /**
- * Selects the processes that never commit user data: PostgreSQL's auxiliary processes, WAL senders that cannot run SQL, and the sessions in which Understudy monitors the server and maintains its roles. Any other process might commit, for example a background worker, or a WAL sender that is still logging in and has no database yet.
+ * Selects the processes that never commit user data: PostgreSQL's auxiliary processes, WAL senders that cannot run SQL,
+ * and the sessions in which Understudy monitors the server and maintains its roles. Any other process might commit, for
+ * example a background worker, or a WAL sender that is still logging in and has no database yet.
  *
- * pg_stat_activity reads catalogs that another session may have locked. The lock timeout keeps this query from blocking the probes that are queued behind it on the same connection.
+ * pg_stat_activity reads catalogs that another session may have locked. The lock timeout keeps this query from blocking
+ * the probes that are queued behind it on the same connection.
  */
 const NON_WRITING_PIDS_SQL = `SET LOCAL lock_timeout = 1;
   SELECT pid FROM pg_stat_activity
@@ -21,95 +29,102 @@ const NON_WRITING_PIDS_SQL = `SET LOCAL lock_timeout = 1;
     OR backend_type IN ('client backend', 'walsender') AND (usename = current_user OR usename IN ('${AGENT_ROLE}', '${REPLICATION_ROLE}') AND datname = current_database())`;
 
 /** An inventory costs more than a probe, so a new one is taken only after this many probes. */
-const PROBES_PER_CENSUS = 100;
+const PROBES_PER_INVENTORY = 100;
 /** Delay before retrying after an inventory has failed, for example because it found an unknown process. */
 const RETRY_MS = 1000;
 
 /** A snapshot in which every process of the primary is either non-writing or the backend of one of `connections`. */
-interface Census {
+interface ProcessInventory {
   readonly processes: ChildProcessSnapshot;
   readonly connections: readonly BackendConnection[];
 }
 
 /** Probes the primary, and reuses the result for as long as the primary is known to be idle. */
 export class IdlePrimaryDetector {
-  readonly #monitor: PositionMonitor;
-  readonly #pooled: () => Iterable<BackendConnection>;
-  #census: Census | null = null;
+  readonly #monitor: WalPositionMonitor;
+  readonly #getPooledConnections: () => Iterable<BackendConnection>;
+  #inventory: ProcessInventory | null = null;
   /** The last probe result, and the message count just before that probe was sent. */
   #lastProbe: { readonly position: TimelinePosition; readonly messageCount: number } | null = null;
-  #probesSinceCensus = 0;
-  #notBeforeMs = 0;
+  #probesSinceInventory = 0;
+  #nextInventoryAtMs = 0;
 
   /** @param getPooledConnections Returns the router's pooled client connections to the primary. */
-  constructor(monitor: PositionMonitor, pooled: () => Iterable<BackendConnection>) {
+  constructor(monitor: WalPositionMonitor, getPooledConnections: () => Iterable<BackendConnection>) {
     this.#monitor = monitor;
-    this.#pooled = pooled;
+    this.#getPooledConnections = getPooledConnections;
   }
 
   /** Returns a position that covers every commit so far, or null if the primary must be probed. */
-  position(): TimelinePosition | null {
-    const [census, lastProbe] = [this.#census, this.#lastProbe];
-    if (census === null || lastProbe === null || countMessages(census) !== lastProbe.messageCount) return null;
-    if (census.processes.isUnchanged()) return lastProbe.position;
-    this.#discardCensus();
+  positionIfIdle(): TimelinePosition | null {
+    const [inventory, lastProbe] = [this.#inventory, this.#lastProbe];
+    if (inventory === null || lastProbe === null || countMessages(inventory) !== lastProbe.messageCount) return null;
+    if (inventory.processes.isUnchanged()) return lastProbe.position;
+    this.#discardInventory();
     return null;
   }
 
   /** Probes the primary. Calls must not overlap. Rejects like {@link PositionMonitor.probePrimary}. */
   async probe(): Promise<TimelinePosition> {
-    const census = this.#census;
-    const messageCount = census === null ? null : countMessages(census);
+    const inventory = this.#inventory;
+    const messageCount = inventory === null ? null : countMessages(inventory);
     this.#lastProbe = null;
-    if (census?.connections.some(connection => connection.lost)) this.#discardCensus();
+    if (inventory?.connections.some(connection => connection.isLost)) this.#discardInventory();
     const position = await this.#monitor.probePrimary();
-    if (messageCount !== null && census === this.#census) this.#lastProbe = { position, messageCount };
+    if (messageCount !== null && inventory === this.#inventory) this.#lastProbe = { position, messageCount };
     if (
-      this.#census === null &&
-      ++this.#probesSinceCensus >= PROBES_PER_CENSUS &&
-      performance.now() >= this.#notBeforeMs
+      this.#inventory === null &&
+      ++this.#probesSinceInventory >= PROBES_PER_INVENTORY &&
+      performance.now() >= this.#nextInventoryAtMs
     )
-      void this.#takeCensus();
+      void this.#takeInventory();
     return position;
   }
 
   end(): void {
-    this.#notBeforeMs = Number.POSITIVE_INFINITY;
-    this.#discardCensus();
+    this.#nextInventoryAtMs = Number.POSITIVE_INFINITY;
+    this.#discardInventory();
   }
 
-  async #takeCensus(): Promise<void> {
+  async #takeInventory(): Promise<void> {
     const { server, processId } = this.#monitor;
-    this.#probesSinceCensus = 0;
-    this.#notBeforeMs = performance.now() + RETRY_MS;
+    this.#probesSinceInventory = 0;
+    this.#nextInventoryAtMs = performance.now() + RETRY_MS;
     // The server's PIDs are known to belong to this machine only if it is reached through a Unix socket.
     const processes =
       server.socket === undefined || processId === null ? null : ChildProcessSnapshot.forSiblingsOf(processId);
     if (processes === null) return;
-    // Run the query after taking the snapshot. If a PID in the snapshot were reused by another process in between, the snapshot would report a change, so the PIDs of the two can safely be compared.
+    // Run the query after taking the snapshot. If a PID in the snapshot were reused by another process in between, the
+    // snapshot would report a change, so the PIDs of the two can safely be compared.
     const nonWriting = await this.#monitor.query(NON_WRITING_PIDS_SQL).catch(() => []);
-    const connections = [...this.#pooled()];
-    const known = new Set([...nonWriting.map(([pid]) => Number(pid)), ...connections.map(({ key }) => key?.processId)]);
-    const hasEnded = this.#notBeforeMs === Number.POSITIVE_INFINITY;
-    if (hasEnded || !processes.pids.every(pid => known.has(pid))) return processes.close();
-    this.#discardCensus();
-    this.#census = { processes, connections };
-    this.#notBeforeMs = 0;
+    const connections = [...this.#getPooledConnections()];
+    const knownPids = new Set([
+      ...nonWriting.map(([pid]) => Number(pid)),
+      ...connections.map(({ cancelKey }) => cancelKey?.processId),
+    ]);
+    const hasEnded = this.#nextInventoryAtMs === Number.POSITIVE_INFINITY;
+    if (hasEnded || !processes.pids.every(pid => knownPids.has(pid))) return processes.close();
+    this.#discardInventory();
+    this.#inventory = { processes, connections };
+    this.#nextInventoryAtMs = 0;
   }
 
-  #discardCensus(): void {
-    this.#census?.processes.close();
-    this.#census = null;
+  #discardInventory(): void {
+    this.#inventory?.processes.close();
+    this.#inventory = null;
     this.#lastProbe = null;
   }
 }
 
-/** Returns a counter that increases with every message sent on the inventory's connections. Returns null if one of them is busy, or was lost and may still be running a statement. */
-function countMessages({ connections }: Census): number | null {
+/**
+ * Returns a counter that increases with every message sent on the inventory's connections. Returns null if one of them
+ * is busy, or was lost and may still be running a statement.
+ */
+function countMessages({ connections }: ProcessInventory): number | null {
   let messageCount = 0;
-  for (const { pendingResponses, lost } of connections) {
-    if (lost || pendingResponses.size > 0) return null;
-    messageCount += pendingResponses.total;
+  for (const { pendingResponses, isLost } of connections) {
+    if (isLost || pendingResponses.size > 0) return null;
+    messageCount += pendingResponses.totalExpected;
   }
   return messageCount;
 }

@@ -1,7 +1,7 @@
 // Fetches the primary's WAL insert position through the protocol's fast-path function call.
 
 import type { Lsn } from '@understudy/core/cluster';
-import { Backend, HEADER_BYTES } from '@understudy/wire';
+import { BackendMessageType, FRAME_HEADER_BYTES } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 
 /**
@@ -18,13 +18,13 @@ export function fetchInsertLsn(connection: BackendConnection): Promise<Lsn> {
   if (closeReason.error !== null) return Promise.reject(closeReason.error);
   return new Promise((resolve, reject) => {
     let lsn: Lsn | null = null;
-    const read = (type: number, chunk: Buffer, start: number): void => {
-      if (type === Backend.functionCallResponse) lsn = chunk.readBigUInt64BE(start + HEADER_BYTES + 4);
+    const onMessage = (type: number, chunk: Buffer, start: number): void => {
+      if (type === BackendMessageType.functionCallResponse) lsn = chunk.readBigUInt64BE(start + FRAME_HEADER_BYTES + 4);
     };
-    const settle = (): void =>
+    const onDone = (): void =>
       lsn === null ? reject(closeReason.error ?? new Error('the server does not tell its position')) : resolve(lsn);
-    connection.expect({ kind: 'function', hidden: true, settle, rows: null, read });
-    connection.out.add(FUNCTION_CALL_MESSAGE);
-    connection.out.flush();
+    connection.expectResponse({ kind: 'function', isInternal: true, onDone, rows: null, onMessage });
+    connection.writeBuffer.add(FUNCTION_CALL_MESSAGE);
+    connection.writeBuffer.flush();
   });
 }

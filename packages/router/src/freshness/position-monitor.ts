@@ -3,41 +3,43 @@
 import { performance } from 'node:perf_hooks';
 import { endOfLastRecord, formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
 import {
+  ClockOffsetEstimator,
   type RoutableServer,
-  ServerClock,
   SYSTEM_IDENTIFIER_QUERY,
   type TimelinePosition,
 } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
-import { InternalQuery } from '../backend/internal-query.ts';
+import { PreparedInternalQuery } from '../backend/internal-query.ts';
 import type { RouterOptions } from '../options.ts';
-import { connectAsRouter } from '../pool/internal-connection.ts';
+import { connectAsRouterRole } from '../pool/internal-connection.ts';
 import { fetchInsertLsn } from './insert-lsn.ts';
 
 /** A position query in two variants. `withClock` also returns the server's clock, in seconds, as its last column. */
 interface PositionQuery {
-  readonly plain: InternalQuery;
-  readonly timed: InternalQuery;
+  readonly plain: PreparedInternalQuery;
+  readonly withClock: PreparedInternalQuery;
 }
 
 const positionQuery = (columns: string, from = ''): PositionQuery => ({
-  plain: new InternalQuery(`SELECT ${columns} ${from}`),
-  timed: new InternalQuery(`SELECT ${columns}, pg_catalog.date_part('epoch', pg_catalog.clock_timestamp()) ${from}`),
+  plain: new PreparedInternalQuery(`SELECT ${columns} ${from}`),
+  withClock: new PreparedInternalQuery(
+    `SELECT ${columns}, pg_catalog.date_part('epoch', pg_catalog.clock_timestamp()) ${from}`,
+  ),
 });
 
-const PROBE_PRIMARY = positionQuery(
+const PRIMARY_POSITION_QUERY = positionQuery(
   'l, pg_catalog.pg_walfile_name(l)',
   'FROM pg_catalog.pg_current_wal_insert_lsn() AS l',
 );
-const POLL_REPLICA = positionQuery(
+const REPLICA_POSITION_QUERY = positionQuery(
   "pg_catalog.pg_last_wal_replay_lsn(), pg_catalog.pg_is_in_recovery() AND pg_catalog.pg_get_wal_replay_pause_state() <> 'not paused'",
 );
 /** Interval between samples of the server's clock. */
-const CLOCK_INTERVAL_MS = 200;
+const CLOCK_SAMPLE_INTERVAL_MS = 200;
 /** The first PostgreSQL version that supports WAIT FOR LSN. */
 const WAIT_FOR_LSN_VERSION = 19;
-const RECONNECT_MS = 200;
+const RECONNECT_DELAY_MS = 200;
 
 /** The replay position of a replica, and whether replay is paused. */
 export interface ReplayStatus {
@@ -46,19 +48,25 @@ export interface ReplayStatus {
 }
 
 /** A connection to one server, as the router's role, for position queries. It reconnects on demand. */
-export class PositionMonitor {
+export class WalPositionMonitor {
   readonly server: RoutableServer;
-  readonly clock: ServerClock = new ServerClock();
+  readonly clock: ClockOffsetEstimator = new ClockOffsetEstimator();
   readonly #options: RouterOptions;
   #connection: BackendConnection | null = null;
-  /** The primary's timeline, cached per connection. A primary cannot change its timeline while a connection to it stays open. */
-  #timeline: { readonly connection: BackendConnection; readonly timeline: number } | null = null;
-  /** Whether fast-path function calls work on this server. A pooler between the router and the server may not support them. */
-  #fastPath: 'untried' | 'works' | 'refused' = 'untried';
+  /**
+   * The primary's timeline, cached per connection. A primary cannot change its timeline while a connection to it stays
+   * open.
+   */
+  #cachedTimeline: { readonly connection: BackendConnection; readonly timeline: number } | null = null;
+  /**
+   * Whether fast-path function calls work on this server. A pooler between the router and the server may not support
+   * them.
+   */
+  #fastPathSupport: 'untried' | 'works' | 'refused' = 'untried';
   #opening: Promise<BackendConnection> | null = null;
   #closedAtMs = Number.NEGATIVE_INFINITY;
   #ended = false;
-  #clockAtMs = Number.NEGATIVE_INFINITY;
+  #lastClockSampleAtMs = Number.NEGATIVE_INFINITY;
   /** Number of unanswered queries, and the time at which the last one was sent. */
   #pendingQueries = 0;
   #lastQueryAtMs = 0;
@@ -71,7 +79,7 @@ export class PositionMonitor {
 
   /** PID of the backend, or null if there is no connection. */
   get processId(): number | null {
-    return this.#connection?.key?.processId ?? null;
+    return this.#connection?.cancelKey?.processId ?? null;
   }
 
   /** Runs any other query and returns its rows as text. Rejects on a server error or a timeout. */
@@ -81,17 +89,20 @@ export class PositionMonitor {
 
   /** Returns the primary's insert position. Rejects if the server is not a primary or does not respond in time. */
   probePrimary(): Promise<TimelinePosition> {
-    const known = this.#timeline;
-    if (known?.connection !== this.#connection || performance.now() - this.#clockAtMs >= CLOCK_INTERVAL_MS)
+    const cached = this.#cachedTimeline;
+    if (
+      cached?.connection !== this.#connection ||
+      performance.now() - this.#lastClockSampleAtMs >= CLOCK_SAMPLE_INTERVAL_MS
+    )
       return this.#probeWithSql();
     return this.#withTimeout(fetchInsertLsn).then(
       lsn => {
-        this.#fastPath = 'works';
-        return { lsn: endOfLastRecord(lsn), timeline: known.timeline };
+        this.#fastPathSupport = 'works';
+        return { lsn: endOfLastRecord(lsn), timeline: cached.timeline };
       },
       () => {
-        if (this.#fastPath === 'untried') this.#fastPath = 'refused';
-        this.#timeline = null;
+        if (this.#fastPathSupport === 'untried') this.#fastPathSupport = 'refused';
+        this.#cachedTimeline = null;
         return this.#probeWithSql();
       },
     );
@@ -99,17 +110,17 @@ export class PositionMonitor {
 
   async #probeWithSql(): Promise<TimelinePosition> {
     const connection = this.#connection;
-    const row = await this.#queryPosition(PROBE_PRIMARY);
+    const row = await this.#queryPosition(PRIMARY_POSITION_QUERY);
     if (!row) throw new Error('no position');
     // A WAL segment name starts with the timeline, as eight hexadecimal digits.
     const timeline = Number.parseInt(String(row[1]).slice(0, 8), 16);
-    if (connection !== null && this.#fastPath !== 'refused') this.#timeline = { connection, timeline };
+    if (connection !== null && this.#fastPathSupport !== 'refused') this.#cachedTimeline = { connection, timeline };
     return { lsn: endOfLastRecord(parseLsn(String(row[0]))), timeline };
   }
 
   /** Returns the replica's replay status, or null if the server is not a replica. */
   async fetchReplayStatus(): Promise<ReplayStatus | null> {
-    const row = await this.#queryPosition(POLL_REPLICA);
+    const row = await this.#queryPosition(REPLICA_POSITION_QUERY);
     const text = row?.[0];
     return text === null || text === undefined ? null : { lsn: parseLsn(text), paused: row?.[1] === 't' };
   }
@@ -127,7 +138,7 @@ export class PositionMonitor {
   }
 
   /** Returns the system identifier, which all servers of a cluster share. Returns null if the role may not read it. */
-  async systemIdentifier(): Promise<string | null> {
+  async fetchSystemIdentifier(): Promise<string | null> {
     try {
       return (await this.query(SYSTEM_IDENTIFIER_QUERY))[0]?.[0] ?? null;
     } catch (error) {
@@ -143,15 +154,15 @@ export class PositionMonitor {
   }
 
   /** Runs a single-row query, and samples the server's clock if a sample is due. */
-  async #queryPosition({ plain, timed }: PositionQuery): Promise<(string | null)[] | undefined> {
+  async #queryPosition({ plain, withClock }: PositionQuery): Promise<(string | null)[] | undefined> {
     // Connect first, so that connection setup does not count as round-trip time.
     if (this.#connection === null) await this.#open();
-    const askedAtMs = performance.now();
-    if (askedAtMs - this.#clockAtMs < CLOCK_INTERVAL_MS)
+    const sentAtMs = performance.now();
+    if (sentAtMs - this.#lastClockSampleAtMs < CLOCK_SAMPLE_INTERVAL_MS)
       return (await this.#withTimeout(connection => plain.run(connection)))[0];
-    this.#clockAtMs = askedAtMs;
-    const [row] = await this.#withTimeout(connection => timed.run(connection));
-    if (row) this.clock.record({ askedAtMs, clockMs: Number(row.at(-1)) * 1000, answeredAtMs: performance.now() });
+    this.#lastClockSampleAtMs = sentAtMs;
+    const [row] = await this.#withTimeout(connection => withClock.run(connection));
+    if (row) this.clock.record({ sentAtMs, serverTimeMs: Number(row.at(-1)) * 1000, receivedAtMs: performance.now() });
     return row;
   }
 
@@ -169,7 +180,10 @@ export class PositionMonitor {
     }
   }
 
-  /** Destroys the connection if the last query has been pending for too long, and otherwise sets the timer again. One shared timer is cheaper than one per query, since most queries complete long before it fires. */
+  /**
+   * Destroys the connection if the last query has been pending for too long, and otherwise sets the timer again. One
+   * shared timer is cheaper than one per query, since most queries complete long before it fires.
+   */
   #closeIfUnresponsive(): void {
     this.#watchdog = null;
     if (this.#pendingQueries === 0) return;
@@ -180,7 +194,7 @@ export class PositionMonitor {
 
   #open(): Promise<BackendConnection> {
     if (this.#ended) return Promise.reject(new Error('the monitor has ended'));
-    if (performance.now() - this.#closedAtMs < RECONNECT_MS)
+    if (performance.now() - this.#closedAtMs < RECONNECT_DELAY_MS)
       return Promise.reject(new Error('the server was unreachable a moment ago'));
     this.#opening ??= this.#connect().finally(() => {
       this.#opening = null;
@@ -190,7 +204,7 @@ export class PositionMonitor {
 
   async #connect(): Promise<BackendConnection> {
     try {
-      const connection = await connectAsRouter(this.server, this.#options, { member: this.server.id });
+      const connection = await connectAsRouterRole(this.server, this.#options, { member: this.server.id });
       connection.socket.once('close', () => {
         if (this.#connection === connection) this.#connection = null;
         this.#closedAtMs = performance.now();

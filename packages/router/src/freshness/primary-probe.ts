@@ -1,65 +1,75 @@
-// Probes the primary for its WAL position on behalf of `FreshnessTracker`, batching the requests of concurrent reads. The result of a probe becomes the floor: the minimum LSN that a replica must have replayed to serve those reads.
+// Probes the primary for its WAL position on behalf of `FreshnessTracker`, batching the requests of concurrent reads.
+// The result of a probe becomes the floor: the minimum LSN that a replica must have replayed to serve those reads.
 
 import { performance } from 'node:perf_hooks';
 import type { Lsn } from '@understudy/core/cluster';
 import {
+  type ClockOffsetEstimator,
   type LagTracker,
   type ProbeCounters,
   type RoutableServer,
   recordProbeSent,
-  type ServerClock,
   type TimelinePosition,
 } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { RouterOptions } from '../options.ts';
 import { IdlePrimaryDetector } from './idle-primary.ts';
-import { PositionMonitor } from './position-monitor.ts';
+import { WalPositionMonitor } from './position-monitor.ts';
 import { WalFlushTrigger } from './wal-flush-trigger.ts';
 
-/** `floor`: a read or a commit needs the primary's current position, and the result raises the floor. `sample`: the position is used only to measure replica lag. */
-export type ProbePurpose = 'floor' | 'sample';
+/**
+ * `floor`: a read or a commit needs the primary's current position, and the result raises the floor. `sample`: the
+ * position is used only to measure replica lag.
+ */
+export type PrimaryProbePurpose = 'floor' | 'sample';
 
-export interface PrimaryProberHost {
+export interface PrimaryProberOwner {
   readonly probes: ProbeCounters;
   readonly lag: LagTracker;
   /** The lowest position that a read is waiting for, or null. */
-  readonly wantedLsn: Lsn | null;
-  /** Counts of `floor` probes that were completed by querying the primary (`asked`), and without a query because the primary was known to be idle (`proven`). The keys appear in `SHOW understudy.stats`. */
-  readonly floors: { asked: number; proven: number };
+  readonly lowestAwaitedLsn: Lsn | null;
+  /**
+   * Counts of `floor` probes that were completed by querying the primary (`asked`), and without a query because the
+   * primary was known to be idle (`proven`). The keys appear in `SHOW understudy.stats`.
+   */
+  readonly probeCountsByMethod: { asked: number; proven: number };
   /** Returns the pooled client connections to the server. */
   connectionsTo(server: RoutableServer): Iterable<BackendConnection>;
   /** Called when probe `probeId` has completed. */
   onProbeResult(probeId: number, position: TimelinePosition): void;
-  onIdentity(systemIdentifier: string): void;
+  onSystemIdentifier(systemIdentifier: string): void;
 }
 
-/** Probes one primary during one term (the period between two changes of primary). Only one probe is in flight at a time, and its result serves all reads that started before it was sent. */
+/**
+ * Probes one primary during one term (the period between two changes of primary). Only one probe is in flight at a
+ * time, and its result serves all reads that started before it was sent.
+ */
 export class PrimaryProber {
   readonly server: RoutableServer;
   readonly term: number;
   readonly flushTrigger: WalFlushTrigger;
-  readonly #monitor: PositionMonitor;
+  readonly #monitor: WalPositionMonitor;
   readonly #idleDetector: IdlePrimaryDetector;
-  readonly #host: PrimaryProberHost;
-  #inFlight: ProbePurpose | null = null;
+  readonly #owner: PrimaryProberOwner;
+  #inFlightPurpose: PrimaryProbePurpose | null = null;
   /** True if a floor was requested that the probe in flight does not cover. */
   #needsAnotherProbe = false;
   /** True if a probe is scheduled for the end of this event loop iteration. */
   #isScheduled = false;
   #isPrimaryIdle = false;
-  #hasFetchedIdentity = false;
+  #hasFetchedSystemIdentifier = false;
   #ended = false;
 
-  constructor(server: RoutableServer, term: number, options: RouterOptions, host: PrimaryProberHost) {
+  constructor(server: RoutableServer, term: number, options: RouterOptions, owner: PrimaryProberOwner) {
     this.server = server;
     this.term = term;
-    this.#monitor = new PositionMonitor(server, options);
-    this.flushTrigger = new WalFlushTrigger(this.#monitor, () => host.wantedLsn);
-    this.#idleDetector = new IdlePrimaryDetector(this.#monitor, () => host.connectionsTo(server));
-    this.#host = host;
+    this.#monitor = new WalPositionMonitor(server, options);
+    this.flushTrigger = new WalFlushTrigger(this.#monitor, () => owner.lowestAwaitedLsn);
+    this.#idleDetector = new IdlePrimaryDetector(this.#monitor, () => owner.connectionsTo(server));
+    this.#owner = owner;
   }
 
-  get clock(): ServerClock {
+  get clock(): ClockOffsetEstimator {
     return this.#monitor.clock;
   }
 
@@ -67,19 +77,19 @@ export class PrimaryProber {
    * Sends a probe and resolves when it has completed or failed. If a probe is already in flight, returns immediately,
    * and a `floor` probe is sent after that one.
    */
-  async probe(purpose: ProbePurpose): Promise<void> {
+  async probe(purpose: PrimaryProbePurpose): Promise<void> {
     if (this.#ended) return;
-    if (this.#inFlight !== null) {
+    if (this.#inFlightPurpose !== null) {
       this.#needsAnotherProbe ||= purpose === 'floor';
       return;
     }
-    this.#inFlight = purpose;
+    this.#inFlightPurpose = purpose;
     const succeeded = await this.#sendProbe(purpose).catch(() => false);
-    this.#inFlight = null;
+    this.#inFlightPurpose = null;
     const needsAnotherProbe = this.#needsAnotherProbe;
     this.#needsAnotherProbe = false;
     // Do not retry if the primary failed to respond. Each waiting read has its own timeout and requests another probe.
-    if (needsAnotherProbe && succeeded) this.requestProbe(this.#host.probes.sent + 1);
+    if (needsAnotherProbe && succeeded) this.requestProbe(this.#owner.probes.lastSentId + 1);
   }
 
   /**
@@ -87,8 +97,8 @@ export class PrimaryProber {
    * so that one probe serves all reads that start in it.
    */
   requestProbe(probeId: number): void {
-    if (this.#inFlight !== null)
-      this.#needsAnotherProbe ||= this.#inFlight === 'sample' || probeId > this.#host.probes.sent;
+    if (this.#inFlightPurpose !== null)
+      this.#needsAnotherProbe ||= this.#inFlightPurpose === 'sample' || probeId > this.#owner.probes.lastSentId;
     else if (!this.#isScheduled) {
       this.#isScheduled = true;
       setImmediate(this.#runScheduledProbe);
@@ -97,7 +107,7 @@ export class PrimaryProber {
 
   readonly #runScheduledProbe = (): void => {
     this.#isScheduled = false;
-    if (!this.tryResolveLocally()) void this.probe('floor');
+    if (!this.tryCompleteWithoutQuery()) void this.probe('floor');
   };
 
   /** True if the last floor was obtained without a query, so that the next one probably will be too. */
@@ -105,14 +115,17 @@ export class PrimaryProber {
     return this.#isPrimaryIdle;
   }
 
-  /** Completes a probe without querying the primary, if the primary is known to be idle. Returns false if that is not possible. */
-  tryResolveLocally(): boolean {
+  /**
+   * Completes a probe without querying the primary, if the primary is known to be idle. Returns false if that is not
+   * possible.
+   */
+  tryCompleteWithoutQuery(): boolean {
     // Probes must complete in ID order, so none may be in flight.
-    const position = this.#inFlight === null ? this.#idleDetector.position() : null;
+    const position = this.#inFlightPurpose === null ? this.#idleDetector.positionIfIdle() : null;
     this.#isPrimaryIdle = position !== null;
     if (position === null) return false;
-    this.#host.floors.proven += 1;
-    this.#host.onProbeResult(recordProbeSent(this.#host.probes), position);
+    this.#owner.probeCountsByMethod.proven += 1;
+    this.#owner.onProbeResult(recordProbeSent(this.#owner.probes), position);
     return true;
   }
 
@@ -125,22 +138,24 @@ export class PrimaryProber {
   /**
    * Queries the primary's position. Returns false if the prober has ended in the meantime.
    *
-   * A `sample` probe does not raise the floor. On a quiet primary, the newest WAL records may not have been sent to any replica yet, and reads would wait for them needlessly.
+   * A `sample` probe does not raise the floor. On a quiet primary, the newest WAL records may not have been sent to any
+   * replica yet, and reads would wait for them needlessly.
    */
-  async #sendProbe(purpose: ProbePurpose): Promise<boolean> {
-    const probeId = purpose === 'floor' ? recordProbeSent(this.#host.probes) : null;
-    if (probeId !== null) this.#host.floors.asked += 1;
-    // The lag sample is stamped with the time of sending. The returned position is at least as new as the primary's position was at that time.
+  async #sendProbe(purpose: PrimaryProbePurpose): Promise<boolean> {
+    const probeId = purpose === 'floor' ? recordProbeSent(this.#owner.probes) : null;
+    if (probeId !== null) this.#owner.probeCountsByMethod.asked += 1;
+    // The lag sample is stamped with the time of sending. The returned position is at least as new as the primary's
+    // position was at that time.
     const sentAtMs = performance.now();
     const position = await this.#idleDetector.probe();
     // A late response may come from a former primary, or from before a restart.
     if (this.#ended) return false;
-    this.#host.lag.sample(position.lsn, sentAtMs);
-    if (probeId !== null) this.#host.onProbeResult(probeId, position);
-    if (!this.#hasFetchedIdentity) {
-      const identity = await this.#monitor.systemIdentifier();
-      if (identity !== null) this.#host.onIdentity(identity);
-      this.#hasFetchedIdentity = true;
+    this.#owner.lag.recordPrimaryLsn(position.lsn, sentAtMs);
+    if (probeId !== null) this.#owner.onProbeResult(probeId, position);
+    if (!this.#hasFetchedSystemIdentifier) {
+      const systemIdentifier = await this.#monitor.fetchSystemIdentifier();
+      if (systemIdentifier !== null) this.#owner.onSystemIdentifier(systemIdentifier);
+      this.#hasFetchedSystemIdentifier = true;
     }
     return true;
   }

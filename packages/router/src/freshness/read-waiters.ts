@@ -4,12 +4,15 @@ import { performance } from 'node:perf_hooks';
 import type { Lsn } from '@understudy/core/cluster';
 import { WaitQueue } from '@understudy/core/routing';
 
-type Wake = () => void;
+type WakeCallback = () => void;
 
-/** Reads that wait for a probe of the primary's WAL position to complete, or for a replica to reach their floor (the minimum LSN that a read must see). A new position wakes only the reads that it satisfies. */
+/**
+ * Reads that wait for a probe of the primary's WAL position to complete, or for a replica to reach their floor (the
+ * minimum LSN that a read must see). A new position wakes only the reads that it satisfies.
+ */
 export class ReadWaiters {
-  readonly #probeWaiters: WaitQueue<number, Wake>;
-  readonly #replayWaiters: WaitQueue<Lsn, Wake>;
+  readonly #probeWaiters: WaitQueue<number, WakeCallback>;
+  readonly #replayWaiters: WaitQueue<Lsn, WakeCallback>;
   #sharedWait: { readonly probeId: number; readonly done: Promise<void> } | null = null;
   #timer: { readonly atMs: number; readonly handle: NodeJS.Timeout } | null = null;
 
@@ -25,8 +28,8 @@ export class ReadWaiters {
   }
 
   /** The lowest position that a read is waiting for, or null if no read waits for a replica. */
-  get wantedLsn(): Lsn | null {
-    return this.#replayWaiters.first;
+  get lowestAwaitedLsn(): Lsn | null {
+    return this.#replayWaiters.smallestKey;
   }
 
   /** Resolves when probe `probeId` has completed, on {@link wakeAll}, or on timeout. */
@@ -54,23 +57,23 @@ export class ReadWaiters {
   }
 
   onProbeResult(answeredProbeId: number): void {
-    wake(this.#probeWaiters.advance(answeredProbeId));
+    wake(this.#probeWaiters.takeReached(answeredProbeId));
   }
 
   onReplay(lsn: Lsn): void {
-    wake(this.#replayWaiters.advance(lsn));
+    wake(this.#replayWaiters.takeReached(lsn));
   }
 
   /** Wakes all reads so that they are routed again. Called when the topology changes or the router stops. */
   wakeAll(): void {
-    wake(this.#probeWaiters.drain());
-    wake(this.#replayWaiters.drain());
+    wake(this.#probeWaiters.takeAll());
+    wake(this.#replayWaiters.takeAll());
   }
 
-  #wait<K extends bigint | number>(list: WaitQueue<K, Wake>, key: K, timeoutMs: number): Promise<void> {
+  #wait<K extends bigint | number>(queue: WaitQueue<K, WakeCallback>, key: K, timeoutMs: number): Promise<void> {
     const expiresAtMs = performance.now() + timeoutMs;
     return new Promise(resolve => {
-      if (list.add({ key, expiresAtMs, value: resolve })) this.#armTimer(expiresAtMs);
+      if (queue.add({ key, expiresAtMs, value: resolve })) this.#armTimer(expiresAtMs);
       else setTimeout(resolve, timeoutMs).unref();
     });
   }
@@ -79,7 +82,8 @@ export class ReadWaiters {
   #armTimer(expiresAtMs: number): void {
     if (this.#timer !== null && this.#timer.atMs <= expiresAtMs) return;
     if (this.#timer !== null) clearTimeout(this.#timer.handle);
-    // Unref the timer: it may outlive the waiters, and must not keep the process alive then. While clients are waiting, their own connections keep the process alive.
+    // Unref the timer: it may outlive the waiters, and must not keep the process alive then. While clients are waiting,
+    // their own connections keep the process alive.
     const handle = setTimeout(() => this.#expire(), Math.max(0, expiresAtMs - performance.now())).unref();
     this.#timer = { atMs: expiresAtMs, handle };
   }
@@ -87,8 +91,8 @@ export class ReadWaiters {
   #expire(): void {
     this.#timer = null;
     const now = performance.now();
-    wake(this.#probeWaiters.expire(now));
-    wake(this.#replayWaiters.expire(now));
+    wake(this.#probeWaiters.takeExpired(now));
+    wake(this.#replayWaiters.takeExpired(now));
     const next = Math.min(
       this.#probeWaiters.nextDeadlineMs() ?? Number.POSITIVE_INFINITY,
       this.#replayWaiters.nextDeadlineMs() ?? Number.POSITIVE_INFINITY,
@@ -97,6 +101,6 @@ export class ReadWaiters {
   }
 }
 
-function wake(waiters: readonly { readonly value: Wake }[]): void {
+function wake(waiters: readonly { readonly value: WakeCallback }[]): void {
   for (const { value } of waiters) value();
 }

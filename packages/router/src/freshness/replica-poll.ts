@@ -1,18 +1,23 @@
 // Polls one replica for its replay position on behalf of `FreshnessTracker`.
 
 import type { Lsn } from '@understudy/core/cluster';
-import { type ReplicaState, type RoutableServer, recordProbeSent, type ServerClock } from '@understudy/core/routing';
+import {
+  type ClockOffsetEstimator,
+  type ReplicaState,
+  type RoutableServer,
+  recordProbeSent,
+} from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
-import { PositionMonitor, type ReplayStatus } from './position-monitor.ts';
+import { type ReplayStatus, WalPositionMonitor } from './position-monitor.ts';
 
 /** Polling interval while a read is waiting. It does not apply to a replica that is paused or unresponsive. */
 const FAST_POLL_MS = 1;
 /** Maximum duration of a WAIT FOR LSN on the replica. */
 const WAIT_ON_REPLICA_MS = 50;
 
-export interface ReplicaPollerHost {
+export interface ReplicaPollerOwner {
   /** The lowest position that a read is waiting for, or null. */
-  readonly wantedLsn: Lsn | null;
+  readonly lowestAwaitedLsn: Lsn | null;
   /** Reports a poll result. `timeline` is the timeline that the replica was known to follow when the poll was sent. */
   onReplay(state: ReplicaState, probeId: number, timeline: number, replay: ReplayStatus): void;
 }
@@ -22,22 +27,22 @@ export interface ReplicaPollerHost {
  */
 export class ReplicaPoller {
   readonly state: ReplicaState;
-  readonly #monitor: PositionMonitor;
-  readonly #host: ReplicaPollerHost;
+  readonly #monitor: WalPositionMonitor;
+  readonly #owner: ReplicaPollerOwner;
   #isPolling = false;
   #ended = false;
 
-  constructor(state: ReplicaState, options: RouterOptions, host: ReplicaPollerHost) {
+  constructor(state: ReplicaState, options: RouterOptions, owner: ReplicaPollerOwner) {
     this.state = state;
-    this.#monitor = new PositionMonitor(state.server, options);
-    this.#host = host;
+    this.#monitor = new WalPositionMonitor(state.server, options);
+    this.#owner = owner;
   }
 
   get server(): RoutableServer {
     return this.#monitor.server;
   }
 
-  get clock(): ServerClock {
+  get clock(): ClockOffsetEstimator {
     return this.#monitor.clock;
   }
 
@@ -47,10 +52,11 @@ export class ReplicaPoller {
     const replay = await this.#fetchStatus().catch(() => null);
     this.#isPolling = false;
     if (this.#ended) return;
-    // The poll failed, so the replica may have restarted. After a restart it may have replayed less than before, so its last known position is no longer valid.
+    // The poll failed, so the replica may have restarted. After a restart it may have replayed less than before, so its
+    // last known position is no longer valid.
     if (replay === null) this.state.observedAtMs = Number.NEGATIVE_INFINITY;
-    else if (!replay.paused && this.#host.wantedLsn !== null)
-      setTimeout(() => this.#pollIfWanted(this.#host.wantedLsn), FAST_POLL_MS);
+    else if (!replay.paused && this.#owner.lowestAwaitedLsn !== null)
+      setTimeout(() => this.#pollIfAwaited(this.#owner.lowestAwaitedLsn), FAST_POLL_MS);
   }
 
   end(): void {
@@ -58,18 +64,19 @@ export class ReplicaPoller {
     this.#monitor.end();
   }
 
-  #pollIfWanted(wanted: Lsn | null): void {
-    if (wanted !== null) void this.poll();
+  #pollIfAwaited(awaitedLsn: Lsn | null): void {
+    if (awaitedLsn !== null) void this.poll();
   }
 
   async #fetchStatus(): Promise<ReplayStatus | null> {
-    const { wantedLsn } = this.#host;
-    if (wantedLsn !== null) await this.#monitor.waitForReplay(wantedLsn, WAIT_ON_REPLICA_MS);
+    const { lowestAwaitedLsn } = this.#owner;
+    if (lowestAwaitedLsn !== null) await this.#monitor.waitForReplay(lowestAwaitedLsn, WAIT_ON_REPLICA_MS);
     const probeId = recordProbeSent(this.state.probes);
-    // Read the timeline before the query. A replica only moves to newer timelines, so the returned LSN is never attributed to a timeline that the replica had not reached yet.
+    // Read the timeline before the query. A replica only moves to newer timelines, so the returned LSN is never
+    // attributed to a timeline that the replica had not reached yet.
     const { timeline } = this.state.server;
     const replay = await this.#monitor.fetchReplayStatus();
-    if (replay !== null && !this.#ended) this.#host.onReplay(this.state, probeId, timeline, replay);
+    if (replay !== null && !this.#ended) this.#owner.onReplay(this.state, probeId, timeline, replay);
     return replay;
   }
 }

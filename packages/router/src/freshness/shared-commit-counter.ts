@@ -1,33 +1,38 @@
 // Lets the worker threads of one proxy notice each other's commits.
 
-/** The number of commits acknowledged by all workers of a proxy, in shared memory. A worker increments it before it acknowledges a commit. Another worker that later starts a `strong` read sees the change, and queries the primary's WAL position again so that the read sees that commit. */
+/**
+ * The number of commits acknowledged by all workers of a proxy, in shared memory. A worker increments it before it
+ * acknowledges a commit. Another worker that later starts a `strong` read sees the change, and queries the primary's
+ * WAL position again so that the read sees that commit.
+ */
 export class SharedCommitCounter {
   readonly #count: BigInt64Array;
   #lastSeen: bigint;
 
   /** The default argument is for a proxy with a single worker. */
-  constructor(memory: SharedArrayBuffer = SharedCommitCounter.memory()) {
+  constructor(memory: SharedArrayBuffer = SharedCommitCounter.allocateMemory()) {
     this.#count = new BigInt64Array(memory);
     this.#lastSeen = Atomics.load(this.#count, 0);
   }
 
   /** Allocates the shared memory. Call it once and pass the result to every worker. */
-  static memory(): SharedArrayBuffer {
+  static allocateMemory(): SharedArrayBuffer {
     return new SharedArrayBuffer(BigInt64Array.BYTES_PER_ELEMENT);
   }
 
   /** Must be called before this worker acknowledges a commit. */
   increment(): void {
-    const before = Atomics.add(this.#count, 0, 1n);
-    // If other workers have incremented the counter since this worker last looked, leave `#lastSeen` unchanged, so that `checkForOtherWorkerCommits` detects their commits.
-    if (before === this.#lastSeen) this.#lastSeen = before + 1n;
+    const previous = Atomics.add(this.#count, 0, 1n);
+    // If other workers have incremented the counter since this worker last looked, leave `#lastSeen` unchanged, so that
+    // `checkForOtherWorkerCommits` detects their commits.
+    if (previous === this.#lastSeen) this.#lastSeen = previous + 1n;
   }
 
   /** True if another worker has committed since the last call. */
-  checkForPeerCommits(): boolean {
-    const now = Atomics.load(this.#count, 0);
-    if (now === this.#lastSeen) return false;
-    this.#lastSeen = now;
+  checkForOtherWorkerCommits(): boolean {
+    const count = Atomics.load(this.#count, 0);
+    if (count === this.#lastSeen) return false;
+    this.#lastSeen = count;
     return true;
   }
 }

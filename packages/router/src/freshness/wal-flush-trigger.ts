@@ -1,9 +1,12 @@
 // Makes the primary flush WAL that reads are waiting for.
 
 import { formatLsn, type Lsn } from '@understudy/core/cluster';
-import type { PositionMonitor } from './position-monitor.ts';
+import type { WalPositionMonitor } from './position-monitor.ts';
 
-/** WAL that a commit has flushed reaches a replica in much less than this time. A read that waits longer is probably waiting for unflushed WAL. */
+/**
+ * WAL that a commit has flushed reaches a replica in much less than this time. A read that waits longer is probably
+ * waiting for unflushed WAL.
+ */
 const FLUSH_DELAY_MS = 5;
 
 /**
@@ -13,28 +16,32 @@ const FLUSH_DELAY_MS = 5;
 const flushSql = (lsn: Lsn): string =>
   `SET LOCAL synchronous_commit = off; SELECT pg_current_xact_id() WHERE pg_current_wal_flush_lsn() < '${formatLsn(lsn)}'`;
 
-/** Triggers a WAL flush when a read has waited for the same position for `FLUSH_DELAY_MS`. The position that a read waits for can include WAL written by an open transaction, but replicas receive only flushed WAL. On a quiet server, that WAL would stay unflushed until the next commit, or for up to 15 seconds. */
+/**
+ * Triggers a WAL flush when a read has waited for the same position for `FLUSH_DELAY_MS`. The position that a read
+ * waits for can include WAL written by an open transaction, but replicas receive only flushed WAL. On a quiet server,
+ * that WAL would stay unflushed until the next commit, or for up to 15 seconds.
+ */
 export class WalFlushTrigger {
-  readonly #monitor: PositionMonitor;
-  readonly #wantedLsn: () => Lsn | null;
+  readonly #monitor: WalPositionMonitor;
+  readonly #getAwaitedLsn: () => Lsn | null;
   #isScheduled = false;
 
   /** @param getAwaitedLsn Returns the lowest position that a read is waiting for, or null. */
-  constructor(monitor: PositionMonitor, wantedLsn: () => Lsn | null) {
+  constructor(monitor: WalPositionMonitor, getAwaitedLsn: () => Lsn | null) {
     this.#monitor = monitor;
-    this.#wantedLsn = wantedLsn;
+    this.#getAwaitedLsn = getAwaitedLsn;
   }
 
   /** Call this when a read starts to wait. */
   schedule(): void {
-    const lsn = this.#wantedLsn();
+    const lsn = this.#getAwaitedLsn();
     if (lsn === null || this.#isScheduled) return;
     this.#isScheduled = true;
     setTimeout(() => void this.#flushIfStillNeeded(lsn), FLUSH_DELAY_MS).unref();
   }
 
   async #flushIfStillNeeded(lsn: Lsn): Promise<void> {
-    const isStillNeeded = this.#wantedLsn() === lsn;
+    const isStillNeeded = this.#getAwaitedLsn() === lsn;
     // If this fails, the reads go to the primary when they time out.
     if (isStillNeeded) await this.#monitor.query(flushSql(lsn)).catch(() => undefined);
     this.#isScheduled = false;

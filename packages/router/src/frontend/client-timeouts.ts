@@ -8,7 +8,7 @@ import type { RouterOptions } from '../options.ts';
 export type ClientActivity = 'idle' | 'in-transaction' | 'active';
 
 /** A client that is subject to timeouts. */
-export interface TimedClient {
+export interface ClientWithTimeouts {
   readonly activity: ClientActivity;
   /** Number of requests received so far. A change restarts the timeout even if the activity is the same. */
   readonly requestCount: number;
@@ -26,7 +26,7 @@ function timeoutsByActivity({
   return { idle: idleTimeoutMs, 'in-transaction': idleInTransactionTimeoutMs, active: queryTimeoutMs };
 }
 
-interface Observation {
+interface ObservedActivity {
   activity: ClientActivity;
   requestCount: number;
   sinceMs: number;
@@ -35,14 +35,17 @@ interface Observation {
 const MAX_SWEEP_MS = 1_000;
 const MIN_SWEEP_MS = 20;
 
-/** Checks all clients periodically, so that timeouts add no cost per statement. The interval is a quarter of the shortest timeout, clamped between 20 ms and one second. */
+/**
+ * Checks all clients periodically, so that timeouts add no cost per statement. The interval is a quarter of the
+ * shortest timeout, clamped between 20 ms and one second.
+ */
 export class ClientTimeouts {
   readonly #options: TimeoutOptions;
-  readonly #clients: () => Iterable<TimedClient>;
-  readonly #observations = new WeakMap<TimedClient, Observation>();
+  readonly #clients: () => Iterable<ClientWithTimeouts>;
+  readonly #observations = new WeakMap<ClientWithTimeouts, ObservedActivity>();
   #timer: NodeJS.Timeout | null = null;
 
-  constructor(options: TimeoutOptions, clients: () => Iterable<TimedClient>) {
+  constructor(options: TimeoutOptions, clients: () => Iterable<ClientWithTimeouts>) {
     this.#options = options;
     this.#clients = clients;
   }
@@ -50,9 +53,12 @@ export class ClientTimeouts {
   /** Starts the periodic check, or restarts it after the options have changed. */
   start(): void {
     this.stop();
-    const enabled = Object.values(timeoutsByActivity(this.#options)).filter(timeoutMs => timeoutMs > 0);
-    if (enabled.length === 0) return;
-    const intervalMs = Math.max(MIN_SWEEP_MS, Math.min(MAX_SWEEP_MS, ...enabled.map(timeoutMs => timeoutMs / 4)));
+    const enabledTimeoutsMs = Object.values(timeoutsByActivity(this.#options)).filter(timeoutMs => timeoutMs > 0);
+    if (enabledTimeoutsMs.length === 0) return;
+    const intervalMs = Math.max(
+      MIN_SWEEP_MS,
+      Math.min(MAX_SWEEP_MS, ...enabledTimeoutsMs.map(timeoutMs => timeoutMs / 4)),
+    );
     this.#timer = setInterval(() => this.sweep(performance.now()), intervalMs);
     this.#timer.unref();
   }
@@ -80,7 +86,7 @@ export class ClientTimeouts {
   }
 }
 
-function enforceTimeout(client: TimedClient, activity: ClientActivity): void {
+function enforceTimeout(client: ClientWithTimeouts, activity: ClientActivity): void {
   switch (activity) {
     case 'idle':
       client.fail(idleSessionTimeoutError());

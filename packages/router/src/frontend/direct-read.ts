@@ -33,7 +33,7 @@ const ONREAD_SYMBOLS = ((): { readonly buffer: symbol; readonly callback: symbol
  *
  * Returns false unless the socket is unencrypted and has no unread data. The caller must then use `data` events.
  */
-export function enableDirectRead(socket: object, onChunk: (chunk: Buffer) => void): boolean {
+export function enableDirectSocketRead(socket: object, onChunk: (chunk: Buffer) => void): boolean {
   const internals = socket as SocketInternals;
   const { _handle: handle, encrypted, readableLength } = internals;
   if (ONREAD_SYMBOLS === null || encrypted === true || readableLength !== 0 || handle?.useUserBuffer === undefined)

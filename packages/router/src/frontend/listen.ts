@@ -5,31 +5,36 @@ import { LoginRefused } from '../backend/login.ts';
 import { quoteAsciiIdentifier } from '../backend/settings-set.ts';
 import { RouterFailure } from '../errors.ts';
 import type { RequestWaiter } from './request-waiter.ts';
-import type { SessionParts } from './session-parts.ts';
+import type { SessionComponents } from './session-components.ts';
 import { RECONNECT_DELAY_MS } from './session-startup.ts';
 
 /** Wrong password, no permission to log in or connect, or no such database. */
 const PERMANENT_LOGIN_ERRORS: ReadonlySet<string> = new Set(['28P01', '28000', '42501', '3D000']);
 
-/** Reconnects an idle session that has LISTEN channels to the primary. Such a client sends nothing that would trigger a checkout, but must still receive notifications. If the server rejects the login permanently, `endSession` is called, so that the client does not miss notifications silently. */
-export function keepListening(
-  { context, state, backends, queue, inFlight }: SessionParts,
-  wait: RequestWaiter,
-  end: (error: RouterFailure) => void,
+/**
+ * Reconnects an idle session that has LISTEN channels to the primary. Such a client sends nothing that would trigger a
+ * checkout, but must still receive notifications. If the server rejects the login permanently, `endSession` is called,
+ * so that the client does not miss notifications silently.
+ */
+export function reconnectIdleListener(
+  { context, state, backends, queue, inFlight }: SessionComponents,
+  waiter: RequestWaiter,
+  endSession: (error: RouterFailure) => void,
 ): void {
-  const { topology } = context.watch;
+  const { topology } = context.topologyTracker;
   const { channels } = state.pins;
-  if (channels.size === 0 || backends.primary !== null || wait.isWaiting || queue.size > 0 || inFlight.size > 0) return;
+  if (channels.size === 0 || backends.primary !== null || waiter.isWaiting || queue.size > 0 || inFlight.size > 0)
+    return;
   if (topology.primary.kind !== 'open' || backends.hasEnded) return;
-  const listening = backends
+  const reconnection = backends
     .acquire(topology.primary.server, 'primary', topology.term)
     .then(connection => restoreListenChannels(connection, channels))
     .catch((error: unknown) =>
       error instanceof LoginRefused && PERMANENT_LOGIN_ERRORS.has(error.fields.code)
-        ? end(new RouterFailure(error.fields))
-        : context.watch.nextTopology(RECONNECT_DELAY_MS).over,
+        ? endSession(new RouterFailure(error.fields))
+        : context.topologyTracker.waitForNextTopology(RECONNECT_DELAY_MS).finished,
     );
-  wait.blockOn(listening);
+  waiter.blockOn(reconnection);
 }
 
 /** Runs LISTEN for each channel. On failure, destroys the connection and rejects. */

@@ -10,13 +10,21 @@ import {
   skipUnsentMessages,
   transactionEndKind,
 } from '../requests/client-request.ts';
-import { encodeLocalResponse, isResolvedResult, type LocalResult, tagOnlyResult } from '../requests/local-response.ts';
+import {
+  commandTagResult,
+  encodeLocalResponse,
+  isResolvedResult,
+  type LocalStatementResult,
+} from '../requests/local-response.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { ClientStream } from './client-stream.ts';
-import { runRouterRequest } from './router-commands.ts';
+import { runRouterCommands } from './router-commands.ts';
 import type { SessionContext } from './session-context.ts';
 
-/** Deliberately invalid SQL, used to abort a transaction. A syntax error is raised before the backend takes a snapshot, and a snapshot taken now could be stale on a lagging replica. The wording is for readers of the server log. */
+/**
+ * Deliberately invalid SQL, used to abort a transaction. A syntax error is raised before the backend takes a snapshot,
+ * and a snapshot taken now could be stale on a lagging replica. The wording is for readers of the server log.
+ */
 const INVALID_SQL = 'a statement of this transaction has failed in the router';
 
 /** Sends one client the responses that the router generates itself. */
@@ -36,27 +44,28 @@ export class LocalResponder {
    * resolves to results for {@link sendResults}, a failure for {@link failStatement}, or null if the caller must call
    * this method again.
    */
-  respond(request: ClientRequest): Promise<readonly LocalResult[] | RouterFailure | null> | null {
+  respond(request: ClientRequest): Promise<readonly LocalStatementResult[] | RouterFailure | null> | null {
     if (request.skipped) {
       // The rest of a failed request is skipped up to its Sync.
       this.#sendReadyForQuery(request, this.#state.status);
       skipUnsentMessages(request);
-      request.sent = request.messages.length;
+      request.sentMessageCount = request.messages.length;
       return null;
     }
-    // Handle BEGIN before reporting lost session state. Drivers do not wait for the response to BEGIN, so if it failed, the statements pipelined behind it would run in autocommit mode.
+    // Handle BEGIN before reporting lost session state. Drivers do not wait for the response to BEGIN, so if it failed,
+    // the statements pipelined behind it would run in autocommit mode.
     if (this.#state.isDeferredTransactionControl(request)) {
-      this.sendResults(request, [tagOnlyResult(this.#state.applyDeferredTransactionControl(request))]);
+      this.sendResults(request, [commandTagResult(this.#state.applyDeferredTransactionControl(request))]);
       return null;
     }
-    if (this.#state.hasPendingLoss) {
+    if (this.#state.hasUnresolvedLoss) {
       const { failure, status } = this.#state.respondAfterLoss(request);
-      if (failure === null) this.sendResults(request, [tagOnlyResult('ROLLBACK')]);
+      if (failure === null) this.sendResults(request, [commandTagResult('ROLLBACK')]);
       else this.sendError(request, failure, status);
       return null;
     }
     const { freshness, options } = this.#context;
-    const results = runRouterRequest(request, this.#state, this.#context);
+    const results = runRouterCommands(request, this.#state, this.#context);
     if (results === 'wait') return freshness.waitForNextProbe(options.freshWaitMs).then(() => null);
     if (results instanceof RouterFailure) return this.abortBackendTransaction(request).then(() => results);
     if (!results.every(isResolvedResult)) return Promise.all(results);
@@ -64,20 +73,26 @@ export class LocalResponder {
     return null;
   }
 
-  sendResults(request: ClientRequest, results: readonly LocalResult[]): void {
+  sendResults(request: ClientRequest, results: readonly LocalStatementResult[]): void {
     if (this.#state.status === 'I') this.#client.flushNotifications();
-    for (const part of encodeLocalResponse(request, results, this.#state.status)) this.#client.add(part);
+    for (const message of encodeLocalResponse(request, results, this.#state.status)) this.#client.add(message);
     for (const { statement } of request.messages) if (statement !== null) statement.state = 'accepted';
-    // The request has no Sync yet, and its remaining messages may be meant for a backend. Reset it, so that they are routed as a new request.
+    // The request has no Sync yet, and its remaining messages may be meant for a backend. Reset it, so that they are
+    // routed as a new request.
     if (!request.complete)
-      Object.assign(request, createRequest(request.kind, request.arrivedAtMs), { waitingBytes: request.waitingBytes });
-    request.sent = request.messages.length;
+      Object.assign(request, createRequest(request.kind, request.arrivedAtMs), { queuedBytes: request.queuedBytes });
+    request.sentMessageCount = request.messages.length;
   }
 
-  /** Puts the open transaction into the failed state on its backend. No request may be in flight. The caller must send no request until this resolves, because the way a request is sent depends on the transaction status that the backend reports. */
+  /**
+   * Puts the open transaction into the failed state on its backend. No request may be in flight. The caller must send
+   * no request until this resolves, because the way a request is sent depends on the transaction status that the
+   * backend reports.
+   */
   async abortBackendTransaction(request: ClientRequest): Promise<void> {
     const connection = this.#state.transaction?.connection;
-    if (connection?.status === 'T' && request.sent === 0) await connection.query(INVALID_SQL).catch(() => undefined);
+    if (connection?.status === 'T' && request.sentMessageCount === 0)
+      await connection.query(INVALID_SQL).catch(() => undefined);
   }
 
   /**
@@ -86,12 +101,17 @@ export class LocalResponder {
    * fail}.
    */
   failStatement(request: ClientRequest, failure: RouterFailure): void {
-    const { transaction, scopes, settings } = this.#state;
+    const { transaction, routerSettingScopes, settings } = this.#state;
     const connection = transaction?.connection ?? null;
-    if (connection?.status !== 'E' || connection.lost || request.sent > 0 || transactionEndKind(request) !== null)
+    if (
+      connection?.status !== 'E' ||
+      connection.isLost ||
+      request.sentMessageCount > 0 ||
+      transactionEndKind(request) !== null
+    )
       return this.fail(request, failure);
-    scopes.applyStatements([], true, true);
-    settings.markPossiblyUndone();
+    routerSettingScopes.applyStatements([], true, true);
+    settings.markPossiblyRolledBack();
     this.sendError(request, failure, 'E', connection.parameters);
   }
 
@@ -101,27 +121,31 @@ export class LocalResponder {
    */
   fail(request: ClientRequest, failure: RouterFailure): void {
     const { status } = this.#state;
-    const end = status !== 'I' && request.complete && request.sent === 0 ? transactionEndKind(request) : null;
+    const endKind =
+      status !== 'I' && request.complete && request.sentMessageCount === 0 ? transactionEndKind(request) : null;
     this.#state.markRequestRejected(request);
-    if (end === 'rollback' || (end === 'commit' && status === 'E')) return void this.respond(request);
-    if (end === 'commit') this.#state.markLossReported('I');
+    if (endKind === 'rollback' || (endKind === 'commit' && status === 'E')) return void this.respond(request);
+    if (endKind === 'commit') this.#state.markLossReported('I');
     this.sendError(request, failure, this.#state.status);
   }
 
-  /** Sends the error and skips the rest of the request. If the failure reverted settings on a backend, `backendParameters` holds that backend's ParameterStatus values, and those that changed are sent to the client. */
+  /**
+   * Sends the error and skips the rest of the request. If the failure reverted settings on a backend,
+   * `backendParameters` holds that backend's ParameterStatus values, and those that changed are sent to the client.
+   */
   sendError(
     request: ClientRequest,
     failure: RouterFailure,
     status: TransactionStatus,
-    settings: ReportedParameters | null = null,
+    backendParameters: ReportedParameters | null = null,
   ): void {
     this.#state.status = status;
-    this.#client.add(failure.frame());
-    if (settings !== null) this.#client.syncParameters(settings);
+    this.#client.add(failure.toErrorResponse());
+    if (backendParameters !== null) this.#client.syncParameters(backendParameters);
     this.#sendReadyForQuery(request, status);
     request.skipped = !request.complete || request.endsInFlush;
     skipUnsentMessages(request);
-    request.sent = request.messages.length;
+    request.sentMessageCount = request.messages.length;
   }
 
   #sendReadyForQuery({ complete, endsInFlush }: ClientRequest, status: TransactionStatus): void {

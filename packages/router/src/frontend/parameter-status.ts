@@ -11,21 +11,24 @@ interface CacheEntry {
    * When the server last loaded its configuration. A reload may change the reported values, and so invalidates the
    * entry.
    */
-  readonly configurationLoaded: string;
+  readonly configLoadTime: string;
 }
 
-/** The ParameterStatus values sent at login, by user, database and startup settings. A client that logs in like an earlier one gets the same values from the cache, so clients that connect and stay idle cost the servers nothing. */
+/**
+ * The ParameterStatus values sent at login, by user, database and startup settings. A client that logs in like an
+ * earlier one gets the same values from the cache, so clients that connect and stay idle cost the servers nothing.
+ */
 export class ParameterStatusCache {
   readonly #entries = new Map<string, CacheEntry>();
 
   find(user: PoolUser, settings: SettingsSet): ReportedParameters | null {
     const found = this.#entries.get(cacheKey(user, settings));
-    return found?.configurationLoaded === user.profile.configLoadTime ? found.parameters : null;
+    return found?.configLoadTime === user.profile.configLoadTime ? found.parameters : null;
   }
 
   store(user: PoolUser, settings: SettingsSet, parameters: ReportedParameters): void {
     if (this.#entries.size >= MAX_ENTRIES) this.#entries.delete(this.#entries.keys().next().value as string);
-    this.#entries.set(cacheKey(user, settings), { parameters, configurationLoaded: user.profile.configLoadTime });
+    this.#entries.set(cacheKey(user, settings), { parameters, configLoadTime: user.profile.configLoadTime });
   }
 }
 

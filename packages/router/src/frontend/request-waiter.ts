@@ -5,23 +5,29 @@ import { performance } from 'node:perf_hooks';
 import type { RoutableServer } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
-import { holdQueueFullError, noPrimaryError, noServerError, queryCanceledError, RouterFailure } from '../errors.ts';
+import {
+  noPrimaryError,
+  noServerAvailableError,
+  queryCanceledError,
+  RouterFailure,
+  tooManyWaitingForPrimaryError,
+} from '../errors.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
-import { MAX_ATTEMPTS } from './in-flight-queue.ts';
-import type { SessionParts } from './session-parts.ts';
+import { MAX_REQUEST_ATTEMPTS } from './in-flight-queue.ts';
+import type { SessionComponents } from './session-components.ts';
 
 /** Tracks the wait of the request at the head of a session's queue. */
 export class RequestWaiter {
-  readonly #parts: SessionParts;
+  readonly #components: SessionComponents;
   readonly #onResume: () => void;
   #isWaiting = false;
   /** Aborts the current wait when the client cancels. Null if the wait cannot be cancelled. */
   #cancel: (() => void) | null = null;
 
   /** `onResume` is called when a wait ends, so that the session evaluates its queue again. */
-  constructor(parts: SessionParts, onResume: () => void) {
-    this.#parts = parts;
+  constructor(components: SessionComponents, onResume: () => void) {
+    this.#components = components;
     this.#onResume = onResume;
   }
 
@@ -29,74 +35,86 @@ export class RequestWaiter {
     return this.#isWaiting;
   }
 
-  /** Blocks the queue until `work` resolves or rejects. If a server rejects the work, the request at the head of the queue fails with that error. Any other failure, such as a lost server, leads to another attempt, up to `MAX_REQUEST_ATTEMPTS`. */
+  /**
+   * Blocks the queue until `work` resolves or rejects. If a server rejects the work, the request at the head of the
+   * queue fails with that error. Any other failure, such as a lost server, leads to another attempt, up to
+   * `MAX_REQUEST_ATTEMPTS`.
+   */
   blockOn(work: Promise<void>): 'blocked' {
     this.#isWaiting = true;
-    const failed = (error: unknown): void => {
-      const { queue, responder } = this.#parts;
+    const onFailure = (error: unknown): void => {
+      const { queue, responder } = this.#components;
       const { head } = queue;
       if (head === undefined) return;
       if (error instanceof StatementRefused) {
         responder.failStatement(head, new RouterFailure(error.fields));
-        return queue.markServed(head);
+        return queue.markDispatched(head);
       }
       head.connectFailures += 1;
-      if (head.connectFailures >= MAX_ATTEMPTS) this.fail(head, noServerError((error as Error).message));
+      if (head.connectFailures >= MAX_REQUEST_ATTEMPTS)
+        this.fail(head, noServerAvailableError((error as Error).message));
     };
-    void work.catch(failed).finally(() => {
+    void work.catch(onFailure).finally(() => {
       this.#isWaiting = false;
       this.#onResume();
     });
     return 'blocked';
   }
 
-  /** Blocks the queue until `condition` resolves. The condition must need no cleanup if it is abandoned, like a wait for a replica's WAL replay. A cancel from the client fails the request at once, unless earlier requests are in flight, in which case the cancel goes to their backend. */
+  /**
+   * Blocks the queue until `condition` resolves. The condition must need no cleanup if it is abandoned, like a wait for
+   * a replica's WAL replay. A cancel from the client fails the request at once, unless earlier requests are in flight,
+   * in which case the cancel goes to their backend.
+   */
   blockOnCancellable(request: ClientRequest, condition: Promise<void>): 'blocked' {
-    if (this.#parts.inFlight.size > 0) return this.blockOn(condition);
+    if (this.#components.inFlight.size > 0) return this.blockOn(condition);
     let abort = (): void => undefined;
     const doneOrAborted = new Promise<void>((resolve, reject) => {
       abort = resolve;
       condition.then(resolve, reject);
     });
-    let failing: Promise<void> | undefined;
+    let cancellation: Promise<void> | undefined;
     const cancel = (): void => {
-      failing ??= this.#cancelStatement(request);
+      cancellation ??= this.#cancelStatement(request);
       abort();
     };
-    return this.blockOn(this.interruptible(doneOrAborted, cancel).then(() => failing));
+    return this.blockOn(this.awaitOrInterruptOnCancel(doneOrAborted, cancel).then(() => cancellation));
   }
 
   async #cancelStatement(request: ClientRequest): Promise<void> {
-    const { queue, responder } = this.#parts;
+    const { queue, responder } = this.#components;
     if (queue.head !== request) return;
     await responder.abortBackendTransaction(request);
     responder.failStatement(request, queryCanceledError());
-    queue.markServed(request);
+    queue.markDispatched(request);
   }
 
   /** Fails the request if it is still at the head of the queue. */
   fail(request: ClientRequest, failure: RouterFailure): void {
-    const { queue, responder } = this.#parts;
+    const { queue, responder } = this.#components;
     if (queue.head !== request) return;
     responder.fail(request, failure);
-    queue.markServed(request);
+    queue.markDispatched(request);
   }
 
-  /** Waits for a topology change, for at most `maxWaitMs`. Fails the request if too many requests are waiting, or if its hold timeout (the longest time that a request may wait for a primary) has expired. */
+  /**
+   * Waits for a topology change, for at most `maxWaitMs`. Fails the request if too many requests are waiting, or if its
+   * hold timeout (the longest time that a request may wait for a primary) has expired.
+   */
   async waitForTopology(request: ClientRequest, maxWaitMs: number = Number.POSITIVE_INFINITY): Promise<void> {
-    const { watch, options, stats } = this.#parts.context;
+    const { topologyTracker, options, stats } = this.#components.context;
     const remainingMs = request.arrivedAtMs + options.holdTimeoutMs - performance.now();
     if (remainingMs <= 0) {
       stats.holdFailures['timed-out'] += 1;
-      return this.fail(request, noPrimaryError(watch.reason));
+      return this.fail(request, noPrimaryError(topologyTracker.noPrimaryReason));
     }
-    if (!watch.canHoldMore) {
+    if (!topologyTracker.canHoldMore) {
       stats.holdFailures.full += 1;
-      return this.fail(request, holdQueueFullError());
+      return this.fail(request, tooManyWaitingForPrimaryError());
     }
-    if (request.heldAtMs === 0) request.heldAtMs = performance.now();
-    const wait = watch.nextTopology(Math.min(remainingMs, maxWaitMs));
-    await this.cancellable(request, wait.over, wait.cancel);
+    if (request.primaryWaitStartMs === 0) request.primaryWaitStartMs = performance.now();
+    const topologyWait = topologyTracker.waitForNextTopology(Math.min(remainingMs, maxWaitMs));
+    await this.awaitOrFailOnCancel(request, topologyWait.finished, topologyWait.cancel);
   }
 
   /** Waits for a connection. Rejects as {@link SessionBackends.acquire} does. */
@@ -106,13 +124,13 @@ export class RequestWaiter {
     role: ServerRole,
     term: number,
   ): Promise<BackendConnection> {
-    const { backends } = this.#parts;
-    return this.cancellable(request, backends.acquire(server, role, term), () => backends.cancelAcquisition());
+    const { backends } = this.#components;
+    return this.awaitOrFailOnCancel(request, backends.acquire(server, role, term), () => backends.cancelCheckout());
   }
 
   /** Awaits `work`. A cancel from the client calls `abort` and fails the request. */
-  cancellable<T>(request: ClientRequest, work: Promise<T>, abort: () => void): Promise<T> {
-    return this.interruptible(work, () => {
+  awaitOrFailOnCancel<T>(request: ClientRequest, work: Promise<T>, abort: () => void): Promise<T> {
+    return this.awaitOrInterruptOnCancel(work, () => {
       abort();
       this.fail(request, queryCanceledError());
     });
@@ -121,7 +139,7 @@ export class RequestWaiter {
   /**
    * Awaits `work`. A cancel from the client only calls `interrupt`; the result of `work` decides the request's outcome.
    */
-  async interruptible<T>(work: Promise<T>, interrupt: () => void): Promise<T> {
+  async awaitOrInterruptOnCancel<T>(work: Promise<T>, interrupt: () => void): Promise<T> {
     this.#cancel = interrupt;
     try {
       return await work;

@@ -1,15 +1,22 @@
-// Executes `SET understudy.…` and `SHOW understudy.…`, which the router handles without a backend. This includes `understudy.token`. A token encodes a session's floor (the minimum LSN that its reads must see), so that another session can adopt it for read-your-writes consistency.
+// Executes `SET understudy.…` and `SHOW understudy.…`, which the router handles without a backend. This includes
+// `understudy.token`. A token encodes a session's floor (the minimum LSN that its reads must see), so that another
+// session can adopt it for read-your-writes consistency.
 
-import { applyTokenFloor, formatToken, getStandbySource, parseToken } from '@understudy/core/routing';
+import {
+  applyConsistencyToken,
+  formatConsistencyToken,
+  getStandbyClusterSource,
+  parseConsistencyToken,
+} from '@understudy/core/routing';
 import type { RouterCommand } from '@understudy/core/sql';
 import {
   inFailedTransactionError,
-  mixedRouterCommandError,
   RouterFailure,
-  standbyConsistencyError,
+  routerCommandNotAloneError,
+  standbyClusterConsistencyError,
 } from '../errors.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
-import { type LocalResult, tagOnlyResult } from '../requests/local-response.ts';
+import { commandTagResult, type LocalStatementResult } from '../requests/local-response.ts';
 import { showRouterVariable } from '../state/router-settings.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { SessionContext } from './session-context.ts';
@@ -18,10 +25,10 @@ const commandError = (sqlState: string, message: string): RouterFailure =>
   new RouterFailure({ severity: 'ERROR', code: sqlState, message });
 
 /** A result, or a promise of one that must be collected from other workers. */
-type CommandResult = LocalResult | Promise<LocalResult>;
+type CommandResult = LocalStatementResult | Promise<LocalStatementResult>;
 
 /** Runs a request that consists of router commands. Returns `wait` if the primary must be probed first. */
-export function runRouterRequest(
+export function runRouterCommands(
   request: ClientRequest,
   state: SessionState,
   context: SessionContext,
@@ -31,7 +38,7 @@ export function runRouterRequest(
     request.statements.length > 0 ? request.statements : request.texts.flatMap(t => t.parsed.statements);
   const results: CommandResult[] = [];
   for (const statement of statements) {
-    if (statement.kind !== 'router') return mixedRouterCommandError();
+    if (statement.kind !== 'router') return routerCommandNotAloneError();
     const result = runRouterCommand(statement.command, state, context);
     if (result === 'wait' || result instanceof RouterFailure) return result;
     results.push(result);
@@ -49,20 +56,21 @@ function runRouterCommand(
     case 'set': {
       const { setting } = command;
       if (setting.name === 'token') return applyToken(setting.value ?? '', state, context);
-      state.scopes.set(setting, command.scope, state.status === 'I' ? 'outside' : 'inside');
-      return tagOnlyResult('SET');
+      state.routerSettingScopes.set(setting, command.scope, state.status === 'I' ? 'outside' : 'inside');
+      return commandTagResult('SET');
     }
     case 'show': {
-      const sourceCluster = getStandbySource(context.watch.topology);
-      // In a standby cluster, the newest commits happen in the source cluster. No WAL position available here covers everything that the session may have seen, so no token can be issued.
-      if (command.variable === 'token' && sourceCluster !== null) return standbyConsistencyError(sourceCluster);
+      const sourceCluster = getStandbyClusterSource(context.topologyTracker.topology);
+      // In a standby cluster, the newest commits happen in the source cluster. No WAL position available here covers
+      // everything that the session may have seen, so no token can be issued.
+      if (command.variable === 'token' && sourceCluster !== null) return standbyClusterConsistencyError(sourceCluster);
       const token = command.variable === 'token' ? formatSessionToken(state, context) : '';
       return token === null
         ? 'wait'
         : showRouterVariable(command.variable, state.routerSettings, token, state.lastRoute);
     }
     case 'show-table':
-      return context.tables.show(command.table);
+      return context.adminTables.show(command.table);
     case 'invalid':
       return commandError(command.sqlState, command.message);
   }
@@ -72,20 +80,23 @@ function runRouterCommand(
 export function applyToken(
   text: string,
   state: SessionState,
-  { freshness, watch }: SessionContext,
-): LocalResult | RouterFailure {
-  if (text === '') return tagOnlyResult('SET');
+  { freshness, topologyTracker }: SessionContext,
+): LocalStatementResult | RouterFailure {
+  if (text === '') return commandTagResult('SET');
   if (freshness.systemIdentifier === null)
     return commandError('57P03', 'the cluster is not known yet, so that a token cannot be read; try again');
-  const reading = parseToken(text, freshness.systemIdentifier);
-  if (!reading.ok) return commandError('22023', `invalid value for understudy.token: ${reading.message}`);
-  applyTokenFloor(state.causality, reading.floor, watch.topology);
-  return tagOnlyResult('SET');
+  const parsed = parseConsistencyToken(text, freshness.systemIdentifier);
+  if (!parsed.ok) return commandError('22023', `invalid value for understudy.token: ${parsed.message}`);
+  applyConsistencyToken(state.causality, parsed.floor, topologyTracker.topology);
+  return commandTagResult('SET');
 }
 
-/** Returns the session's floor as a token. Returns null if the floor or the cluster's system identifier is not known until the primary has been probed. */
+/**
+ * Returns the session's floor as a token. Returns null if the floor or the cluster's system identifier is not known
+ * until the primary has been probed.
+ */
 function formatSessionToken(state: SessionState, { freshness }: SessionContext): string | null {
   const floor = freshness.sessionFloor(state.causality);
   const { systemIdentifier } = freshness;
-  return floor === null || systemIdentifier === null ? null : formatToken({ systemIdentifier, floor });
+  return floor === null || systemIdentifier === null ? null : formatConsistencyToken({ systemIdentifier, floor });
 }

@@ -1,4 +1,5 @@
-// Checks backend connections out of the pools for one session, and returns or cleans them when the session is done with them. Also has the functions that audit a backend, that is, query it for the session state that it holds.
+// Checks backend connections out of the pools for one session, and returns or cleans them when the session is done with
+// them. Also has the functions that audit a backend, that is, query it for the session state that it holds.
 
 import type { RoutableServer } from '@understudy/core/routing';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
@@ -6,9 +7,9 @@ import { StatementRefused } from '../backend/errors.ts';
 import { SettingsSet } from '../backend/settings-set.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
 import type { PendingCheckout } from '../pool/pool.ts';
-import { type PoolUser, withLoginSettings } from '../pool/pool-users.ts';
-import { buildAuditQuery, parseAuditRow } from '../state/audit.ts';
-import type { AuditResult } from '../state/pins.ts';
+import { derivePoolUserWithSettings, type PoolUser } from '../pool/pool-users.ts';
+import { buildSessionAuditQuery, parseSessionAuditRow } from '../state/audit.ts';
+import type { SessionAuditResult } from '../state/pins.ts';
 import { parseSettingsRow } from '../state/session-settings.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { SessionContext } from './session-context.ts';
@@ -24,30 +25,42 @@ export class SessionBackends {
   readonly #owner: BackendConnectionOwner;
   readonly #user: PoolUser;
   /** The pool user with which the session's connections log in. */
-  #login: PoolUser;
-  /** The client's startup settings, if the session uses connections that log in with them. Null if it uses the ordinary shared connections, which log in without client settings. */
+  #loginUser: PoolUser;
+  /**
+   * The client's startup settings, if the session uses connections that log in with them. Null if it uses the ordinary
+   * shared connections, which log in without client settings.
+   */
   #loginSettings: SettingsSet | null = null;
   #primary: BackendConnection | null = null;
   #replica: BackendConnection | null = null;
-  #acquisition: PendingCheckout | null = null;
+  #pendingCheckout: PendingCheckout | null = null;
   /** Number of requests sent since the last checkout. */
   #requestsSinceCheckout = 0;
   #ended = false;
-  /** Set to a role if the session's next connection for that role must be newly opened, because state that other clients left on pooled connections would affect it. */
-  #needsNewConnection: ServerRole | null = null;
-  /** True if a new connection to the primary is preferred, because other clients may still call currval() or lastval() on the idle ones. */
-  #avoidsIdlePrimaries = false;
+  /**
+   * Set to a role if the session's next connection for that role must be newly opened, because state that other clients
+   * left on pooled connections would affect it.
+   */
+  #roleNeedingNewConnection: ServerRole | null = null;
+  /**
+   * True if a new connection to the primary is preferred, because other clients may still call currval() or lastval()
+   * on the idle ones.
+   */
+  #prefersNewPrimaryConnection = false;
 
   constructor(context: SessionContext, owner: BackendConnectionOwner, user: PoolUser) {
     this.#context = context;
     this.#owner = owner;
     this.#user = user;
-    this.#login = user;
-    user.clients += 1;
+    this.#loginUser = user;
+    user.clientCount += 1;
   }
 
-  /** Returns true if the session's connections log in with exactly these settings. This can become false later: when a role or database default changes on the server, its old value is added to the client's startup settings. */
-  areLoggedInWith(settings: SettingsSet): boolean {
+  /**
+   * Returns true if the session's connections log in with exactly these settings. This can become false later: when a
+   * role or database default changes on the server, its old value is added to the client's startup settings.
+   */
+  usesLoginSettings(settings: SettingsSet): boolean {
     return this.#loginSettings?.equals(settings) === true;
   }
 
@@ -55,9 +68,9 @@ export class SessionBackends {
    * Switches to connections that log in with these settings. Current connections are released, so they must hold no
    * session state.
    */
-  logInWith(settings: SettingsSet): void {
+  switchLoginSettings(settings: SettingsSet): void {
     this.forEach(connection => this.release(connection));
-    this.#login = withLoginSettings(this.#user, settings.values);
+    this.#loginUser = derivePoolUserWithSettings(this.#user, settings.values);
     this.#loginSettings = settings;
   }
 
@@ -91,22 +104,29 @@ export class SessionBackends {
     settings: SettingsSet,
     isSuitable?: (connection: BackendConnection) => boolean,
   ): BackendConnection | null {
-    if (this.#needsNewConnection === role) return null;
-    const connection = this.#context.pools.getPool(server, role, term, this.#login).tryAcquire(settings, isSuitable);
+    if (this.#roleNeedingNewConnection === role) return null;
+    const connection = this.#context.pools
+      .getPool(server, role, term, this.#loginUser)
+      .tryAcquire(settings, isSuitable);
     return connection === null ? null : this.#attach(connection);
   }
 
-  /** Like {@link tryAcquire}, for the primary. Prefers the connection that has this session's sequence state (the values of currval() and lastval()), and then a connection whose sequence state no other client may need. While the pool has few connections, returns null so that a new one is opened, instead of taking a connection with another client's sequence state. */
+  /**
+   * Like {@link tryAcquire}, for the primary. Prefers the connection that has this session's sequence state (the values
+   * of currval() and lastval()), and then a connection whose sequence state no other client may need. While the pool
+   * has few connections, returns null so that a new one is opened, instead of taking a connection with another client's
+   * sequence state.
+   */
   tryAcquirePrimary(
     server: RoutableServer,
     term: number,
     settings: SettingsSet,
     isSuitable: (connection: BackendConnection) => boolean,
   ): BackendConnection | null {
-    if (this.#needsNewConnection === 'primary' || this.#avoidsIdlePrimaries) return null;
-    const pool = this.#context.pools.getPool(server, 'primary', term, this.#login);
+    if (this.#roleNeedingNewConnection === 'primary' || this.#prefersNewPrimaryConnection) return null;
+    const pool = this.#context.pools.getPool(server, 'primary', term, this.#loginUser);
     const connection = pool.tryAcquireWithAffinity(this, settings, isSuitable);
-    this.#avoidsIdlePrimaries = connection === null && pool.idleCount > 0;
+    this.#prefersNewPrimaryConnection = connection === null && pool.idleCount > 0;
     return connection === null ? null : this.#attach(connection);
   }
 
@@ -115,35 +135,35 @@ export class SessionBackends {
    */
   async acquire(server: RoutableServer, role: ServerRole, term: number): Promise<BackendConnection> {
     const mode =
-      this.#needsNewConnection === role
+      this.#roleNeedingNewConnection === role
         ? 'new'
-        : this.#avoidsIdlePrimaries && role === 'primary'
+        : this.#prefersNewPrimaryConnection && role === 'primary'
           ? 'prefer-new'
-          : 'address';
-    const acquisition = this.#context.pools.getPool(server, role, term, this.#login).acquire(mode);
-    this.#acquisition = acquisition;
+          : 'tcp';
+    const checkout = this.#context.pools.getPool(server, role, term, this.#loginUser).acquire(mode);
+    this.#pendingCheckout = checkout;
     try {
-      const connection = await acquisition.connection;
-      if (!this.#ended && !connection.lost) return this.#attach(connection);
+      const connection = await checkout.connection;
+      if (!this.#ended && !connection.isLost) return this.#attach(connection);
       this.#context.pools.release(connection);
       throw new Error('the session has ended, or the connection was lost');
     } finally {
-      if (this.#acquisition === acquisition) this.#acquisition = null;
+      if (this.#pendingCheckout === checkout) this.#pendingCheckout = null;
     }
   }
 
   /** Cancels the wait for a connection. */
-  cancelAcquisition(): void {
-    this.#acquisition?.cancel();
+  cancelCheckout(): void {
+    this.#pendingCheckout?.cancel();
   }
 
   #attach(connection: BackendConnection): BackendConnection {
     connection.owner = this.#owner;
-    connection.awaitsFirstResponse = true;
+    connection.isAwaitingFirstResponse = true;
     connection.isConfirmedAlive = false;
     this.#requestsSinceCheckout = 0;
-    if (this.#needsNewConnection === connection.role) this.#needsNewConnection = null;
-    if (connection.role === 'primary') this.#avoidsIdlePrimaries = false;
+    if (this.#roleNeedingNewConnection === connection.role) this.#roleNeedingNewConnection = null;
+    if (connection.role === 'primary') this.#prefersNewPrimaryConnection = false;
     if (connection.role === 'primary') this.#primary = connection;
     else this.#replica = connection;
     return connection;
@@ -154,7 +174,7 @@ export class SessionBackends {
   }
 
   /** Returns true if the session has had its share of this connection and other clients are waiting. */
-  mustYield(connection: BackendConnection): boolean {
+  mustYieldConnection(connection: BackendConnection): boolean {
     return this.#requestsSinceCheckout >= FAIR_SHARE_REQUESTS && (connection.pool?.waitingCount ?? 0) > 0;
   }
 
@@ -167,7 +187,7 @@ export class SessionBackends {
   /** Releases the connection, and makes the next checkout for its role use one that no client has used. */
   replaceWithNew(connection: BackendConnection): void {
     this.release(connection);
-    this.#needsNewConnection = connection.role;
+    this.#roleNeedingNewConnection = connection.role;
   }
 
   detach(connection: BackendConnection): void {
@@ -180,28 +200,29 @@ export class SessionBackends {
    * is closed, which PostgreSQL handles like any lost client. Others are cleaned first, if that is possible.
    */
   end(state: SessionState): void {
-    if (!this.#ended) this.#user.clients -= 1;
+    if (!this.#ended) this.#user.clientCount -= 1;
     this.#ended = true;
-    this.cancelAcquisition();
+    this.cancelCheckout();
     const { primary, replica } = this;
     this.#primary = null;
     this.#replica = null;
     if (replica !== null) this.#context.pools.release(replica);
     if (primary === null) return;
-    const clean = primary.idle && !state.pins.isPinned && !state.pins.needsAudit && !state.settings.hasTouched;
-    // A connection that still needs an audit is closed too: code that ran on it may have defined custom setting names, and DISCARD ALL does not remove those.
-    if (clean || primary.pendingResponses.size > 0 || state.pins.preventsBackendReuse || state.pins.needsAudit) {
-      if (clean) this.#context.pools.release(primary);
+    const isClean = primary.isIdle && !state.pins.isPinned && !state.pins.needsAudit && !state.settings.needsReadBack;
+    // A connection that still needs an audit is closed too: code that ran on it may have defined custom setting names,
+    // and DISCARD ALL does not remove those.
+    if (isClean || primary.pendingResponses.size > 0 || state.pins.preventsBackendReuse || state.pins.needsAudit) {
+      if (isClean) this.#context.pools.release(primary);
       else {
         primary.owner = null;
         primary.destroy(new Error('the client is gone'));
       }
-    } else void cleanUp(primary, this.#context);
+    } else void resetAndRelease(primary, this.#context);
   }
 }
 
 /** Resets a connection to its state after login, and returns it to the pool. */
-async function cleanUp(connection: BackendConnection, { pools }: SessionContext): Promise<void> {
+async function resetAndRelease(connection: BackendConnection, { pools }: SessionContext): Promise<void> {
   connection.owner = connection.pool;
   const timer = setTimeout(
     () => connection.destroy(new Error('the connection could not be cleaned in time')),
@@ -210,10 +231,10 @@ async function cleanUp(connection: BackendConnection, { pools }: SessionContext)
   try {
     if (connection.status !== 'I') await connection.query('ROLLBACK');
     await connection.query('DISCARD ALL');
-    connection.prepared.forgetAll();
-    connection.prepared.onTransactionEnd();
+    connection.statementCache.forgetAll();
+    connection.statementCache.onTransactionEnd();
     connection.appliedSettings = SettingsSet.EMPTY;
-    connection.dirty = false;
+    connection.mayHaveUntrackedSettings = false;
     pools.release(connection);
   } catch (error) {
     connection.destroy(error as Error);
@@ -222,7 +243,10 @@ async function cleanUp(connection: BackendConnection, { pools }: SessionContext)
   }
 }
 
-/** Queries the connection for the current values of the settings that the session may have changed, and records them in the session. */
+/**
+ * Queries the connection for the current values of the settings that the session may have changed, and records them in
+ * the session.
+ */
 export async function readBackSettings(connection: BackendConnection, { settings }: SessionState): Promise<void> {
   const query = settings.takeReadBackQuery();
   if (query === null) return;
@@ -234,27 +258,30 @@ export async function readBackSettings(connection: BackendConnection, { settings
   );
 }
 
-/** Audits the connection, and updates the session's settings and pins (the state, such as temporary tables, that ties the session to this backend). `namesSetByCode` holds the custom settings that the database's functions set. */
-export async function auditSession(
+/**
+ * Audits the connection, and updates the session's settings and pins (the state, such as temporary tables, that ties
+ * the session to this backend). `namesSetByCode` holds the custom settings that the database's functions set.
+ */
+export async function auditSessionState(
   connection: BackendConnection,
   state: SessionState,
   user: PoolUser,
   namesSetByCode: ReadonlySet<string>,
 ): Promise<void> {
-  state.pins.applyAudit(await auditSettings(connection, state, user, namesSetByCode));
+  state.pins.applyAudit(await auditSessionSettings(connection, state, user, namesSetByCode));
 }
 
 /** Audits the connection and returns the result, but updates only the session's settings, not its pins. */
-export async function auditSettings(
+export async function auditSessionSettings(
   connection: BackendConnection,
-  { settings, settingNames }: SessionState,
+  { settings, customSettingNames }: SessionState,
   user: PoolUser,
   namesSetByCode: ReadonlySet<string>,
-): Promise<AuditResult> {
+): Promise<SessionAuditResult> {
   const customNames = [...new Set([...settings.customNames, ...namesSetByCode])];
-  settings.clearTouched();
-  const [row] = await connection.query(buildAuditQuery(user.identity.user, customNames));
-  const result = parseAuditRow(row);
+  settings.clearChangedNames();
+  const [row] = await connection.query(buildSessionAuditQuery(user.identity.user, customNames));
+  const result = parseSessionAuditRow(row);
   if (result === null)
     throw new StatementRefused({
       severity: 'ERROR',
@@ -262,11 +289,17 @@ export async function auditSettings(
       message: 'the audit of a session was not answered',
     });
   // A name that the connection did not have before was defined by this session.
-  for (const name of result.custom.keys()) if (!connection.customSettingNames.has(name)) settingNames.add(name);
-  for (const name of result.custom.keys()) connection.customSettingNames.add(name);
-  connection.appliedSettings = settings.applyAudit(result.settings, result.custom, connection.loginSettingNames);
-  if (result.pins.includes('temporary objects')) connection.prepared.hasTempObjects = true;
-  // Functions can run DEALLOCATE ALL, but cannot drop a single statement, because they do not know the router's names. So the backend has either all of its prepared statements or none.
-  if (!result.hasStatements) connection.prepared.forgetAll();
+  for (const name of result.customSettings.keys())
+    if (!connection.customSettingNames.has(name)) customSettingNames.add(name);
+  for (const name of result.customSettings.keys()) connection.customSettingNames.add(name);
+  connection.appliedSettings = settings.applyAudit(
+    result.settings,
+    result.customSettings,
+    connection.loginSettingNames,
+  );
+  if (result.pins.includes('temporary objects')) connection.statementCache.hasTempObjects = true;
+  // Functions can run DEALLOCATE ALL, but cannot drop a single statement, because they do not know the router's names.
+  // So the backend has either all of its prepared statements or none.
+  if (!result.hasPreparedStatements) connection.statementCache.forgetAll();
   return result;
 }

@@ -1,25 +1,27 @@
 // The services that all sessions of one router share, and the messages that routers in different workers exchange.
 
-import type { RouterTable } from '@understudy/core/sql';
+import type { RouterShowTable } from '@understudy/core/sql';
 import type { DatabaseRegistry } from '../catalog/database-registry.ts';
 import type { FreshnessTracker } from '../freshness/freshness-tracker.ts';
-import type { LaneManager } from '../lanes/lane-manager.ts';
+import type { MultiplexedLaneManager } from '../lanes/lane-manager.ts';
 import type { RouterOptions } from '../options.ts';
 import type { PoolManager } from '../pool/pool-manager.ts';
-import type { LocalResult } from '../requests/local-response.ts';
+import type { LocalStatementResult } from '../requests/local-response.ts';
 import type { RouterCounters } from '../stats/counters.ts';
 import type { StatementSampler } from '../stats/statement-sampler.ts';
 import type { RouterEvent } from '../topology/source.ts';
 import type { TopologyTracker } from '../topology/topology-tracker.ts';
 import type { ParameterStatusCache } from './parameter-status.ts';
 
-/** Provides the results of `SHOW understudy.clients` and similar commands, which need data from beyond a single session. */
-export interface AdminTables {
-  show(table: RouterTable): LocalResult | Promise<LocalResult>;
+/**
+ * Provides the results of `SHOW understudy.clients` and similar commands, which need data from beyond a single session.
+ */
+export interface AdminTableProvider {
+  show(table: RouterShowTable): LocalStatementResult | Promise<LocalStatementResult>;
 }
 
 /** A message from one router to the routers in the other workers of the same proxy. */
-export type PeerMessage =
+export type RouterPeerMessage =
   /** DDL has run in the database, so prepared statements and the cached catalog may be stale. */
   | { readonly kind: 'definition-changed'; readonly database: string }
   /** A transaction was prepared for two-phase commit. Any client may commit it, together with any DDL that it ran. */
@@ -30,22 +32,27 @@ export type PeerMessage =
 /** The services shared by all sessions of one router. */
 export interface SessionContext {
   readonly options: RouterOptions;
-  readonly watch: TopologyTracker;
+  readonly topologyTracker: TopologyTracker;
   readonly freshness: FreshnessTracker;
   readonly stats: RouterCounters;
-  readonly statements: StatementSampler;
-  readonly tables: AdminTables;
+  readonly statementSampler: StatementSampler;
+  readonly adminTables: AdminTableProvider;
   readonly onEvent: (event: RouterEvent) => void;
-  /** The SQL classifier and the caches of each database. Classification depends on the database's functions and views. */
+  /**
+   * The SQL classifier and the caches of each database. Classification depends on the database's functions and views.
+   */
   readonly databases: DatabaseRegistry;
   readonly pools: PoolManager;
   /** The lanes: backend connections on which the reads of many clients are multiplexed. */
-  readonly lanes: LaneManager;
+  readonly lanes: MultiplexedLaneManager;
   readonly parameterStatusCache: ParameterStatusCache;
   readonly longReads: {
-    /** Call this before DDL. Takes locks on the primary on behalf of the reads that are running on replicas, so that the DDL waits for those reads. Returns null if there are no such reads. */
-    protectFromDdl(): Promise<void> | null;
+    /**
+     * Call this before DDL. Takes locks on the primary on behalf of the reads that are running on replicas, so that the
+     * DDL waits for those reads. Returns null if there are no such reads.
+     */
+    protectReadsFromDdl(): Promise<void> | null;
   };
   /** The routers of the other workers. */
-  readonly peers: { broadcast(message: PeerMessage): void };
+  readonly peers: { broadcast(message: RouterPeerMessage): void };
 }

@@ -7,7 +7,7 @@ import { StatementRefused } from '../backend/errors.ts';
 import { LoginRefused } from '../backend/login.ts';
 import type { ReportedParameters } from '../backend/reported-parameters.ts';
 import type { SettingsSet } from '../backend/settings-set.ts';
-import { holdQueueFullError, noServerError, RouterFailure } from '../errors.ts';
+import { noServerAvailableError, RouterFailure, tooManyWaitingForPrimaryError } from '../errors.ts';
 import type { SessionBackends } from './session-backends.ts';
 import type { SessionContext } from './session-context.ts';
 
@@ -20,7 +20,7 @@ const TRANSIENT_LOGIN_ERRORS: ReadonlySet<string> = new Set(['57P01', '57P02', '
  * Returns true for an error that waiting will not fix, such as a wrong password, a missing database or an unknown
  * setting.
  */
-export function isPermanentError(error: unknown): error is LoginRefused | StatementRefused | RouterFailure {
+export function isPermanentLoginError(error: unknown): error is LoginRefused | StatementRefused | RouterFailure {
   if (error instanceof LoginRefused) return !TRANSIENT_LOGIN_ERRORS.has(error.fields.code);
   return error instanceof StatementRefused || error instanceof RouterFailure;
 }
@@ -29,8 +29,8 @@ export function isPermanentError(error: unknown): error is LoginRefused | Statem
 export function encodeStartupError(error: Error): Buffer {
   const hasFields =
     error instanceof RouterFailure || error instanceof LoginRefused || error instanceof StatementRefused;
-  const { fields } = hasFields ? error : noServerError(error.message);
-  return new RouterFailure({ ...fields, severity: 'FATAL' }).frame();
+  const { fields } = hasFields ? error : noServerAvailableError(error.message);
+  return new RouterFailure({ ...fields, severity: 'FATAL' }).toErrorResponse();
 }
 
 /**
@@ -38,22 +38,23 @@ export function encodeStartupError(error: Error): Buffer {
  * replica, so that logins continue without a primary just as reads do. Throws `RouterFailure`, or the error with which
  * a server rejected the login or the settings.
  */
-export async function getStartupParameters(
+export async function getInitialParameterStatus(
   context: SessionContext,
   backends: SessionBackends,
   settings: SettingsSet,
   isClientGone: () => boolean,
 ): Promise<ReportedParameters> {
   const { user } = backends;
-  if (user.logins === 'own') return await fetchStartupParameters(context, backends, settings, isClientGone);
+  if (user.connectionSharing === 'dedicated')
+    return await fetchInitialParameterStatus(context, backends, settings, isClientGone);
   const cached = context.parameterStatusCache.find(user, settings);
   if (cached !== null) return cached;
-  const parameters = await fetchStartupParameters(context, backends, settings, isClientGone);
+  const parameters = await fetchInitialParameterStatus(context, backends, settings, isClientGone);
   context.parameterStatusCache.store(user, settings, parameters);
   return parameters;
 }
 
-async function fetchStartupParameters(
+async function fetchInitialParameterStatus(
   context: SessionContext,
   backends: SessionBackends,
   settings: SettingsSet,
@@ -61,7 +62,7 @@ async function fetchStartupParameters(
 ): Promise<ReportedParameters> {
   const deadline = performance.now() + context.options.holdTimeoutMs;
   for (;;) {
-    const { topology } = context.watch;
+    const { topology } = context.topologyTracker;
     let failure: Error | null = null;
     const primary =
       topology.primary.kind === 'open' ? [{ server: topology.primary.server, role: 'primary' as const }] : [];
@@ -75,22 +76,25 @@ async function fetchStartupParameters(
           (await backends.acquire(server, role, topology.term));
         try {
           await applySettings(connection, settings);
-          // Send an empty query, because an idle backend reports parameters changed by a configuration reload only in response to a query.
+          // Send an empty query, because an idle backend reports parameters changed by a configuration reload only in
+          // response to a query.
           await connection.query('');
           return connection.parameters;
         } finally {
-          // Do not pool a replica connection that has client settings. A replica accepts some settings, such as a serializable default isolation level, under which every later query fails.
+          // Do not pool a replica connection that has client settings. A replica accepts some settings, such as a
+          // serializable default isolation level, under which every later query fails.
           if (role === 'replica' && settings.values.size > 0) connection.destroy(new Error('used for a greeting only'));
-          else if (backends.user.logins === 'shared') backends.release(connection);
+          else if (backends.user.connectionSharing === 'shared') backends.release(connection);
         }
       } catch (error) {
-        if (isPermanentError(error)) throw error;
+        if (isPermanentLoginError(error)) throw error;
         failure ??= error as Error;
       }
     }
     const remainingMs = deadline - performance.now();
-    if (remainingMs <= 0 || isClientGone()) throw noServerError(failure?.message ?? context.watch.reason);
-    if (!context.watch.canHoldMore) throw holdQueueFullError();
-    await context.watch.nextTopology(Math.min(remainingMs, RECONNECT_DELAY_MS)).over;
+    if (remainingMs <= 0 || isClientGone())
+      throw noServerAvailableError(failure?.message ?? context.topologyTracker.noPrimaryReason);
+    if (!context.topologyTracker.canHoldMore) throw tooManyWaitingForPrimaryError();
+    await context.topologyTracker.waitForNextTopology(Math.min(remainingMs, RECONNECT_DELAY_MS)).finished;
   }
 }

@@ -1,12 +1,15 @@
-// Manages a router's lanes (backend connections on which the reads of many clients are multiplexed), and decides which reads may use them.
+// Manages a router's lanes (backend connections on which the reads of many clients are multiplexed), and decides which
+// reads may use them.
 //
-// Clients can share a backend only if they cannot observe the sharing. Lanes are therefore grouped by server, user, database and settings, and accept only plain reads whose earlier executions were quick and returned little data. A lane's connection is checked out from the ordinary pool, and goes back when it is idle or when other clients need it.
+// Clients can share a backend only if they cannot observe the sharing. Lanes are therefore grouped by server, user,
+// database and settings, and accept only plain reads whose earlier executions were quick and returned little data. A
+// lane's connection is checked out from the ordinary pool, and goes back when it is idle or when other clients need it.
 
 import { performance } from 'node:perf_hooks';
 import type { MemberId } from '@understudy/core/cluster';
 import type { RoutableServer, Topology } from '@understudy/core/routing';
 import type { CachedStatement } from '@understudy/core/sql';
-import { Frontend } from '@understudy/wire';
+import { FrontendMessageType } from '@understudy/wire';
 import { applySettings, resetSettings } from '../backend/apply-settings.ts';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SettingsSet } from '../backend/settings-set.ts';
@@ -18,15 +21,15 @@ import type { PoolManager } from '../pool/pool-manager.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import type { SendContext } from '../requests/send-request.ts';
-import { Lane, type LaneRead, type LaneReadListener } from './lane.ts';
+import { MultiplexedLane, type MultiplexedLaneRead, type MultiplexedReadListener } from './lane.ts';
 
 /** Maximum number of lanes to one server for the same user, database and settings. */
 const MAX_LANES = 4;
 /** Another lane is opened when the best available lane has this many reads in flight. */
-const CROWDED_DEPTH = 64;
+const EXTRA_LANE_DEPTH = 64;
 /** An idle lane goes back to the pool after this time. */
-const IDLE_MS = 1_000;
-const SWEEP_MS = 25;
+const LANE_IDLE_TIMEOUT_MS = 1_000;
+const SWEEP_INTERVAL_MS = 25;
 /**
  * A statement may be multiplexed once it has run this many times, and its mean duration and response size are within
  * the limits below.
@@ -40,14 +43,14 @@ const MAX_REQUEST_BYTES = 8 * 1024;
 const MAX_MESSAGES = 8;
 
 interface LaneGroup {
-  readonly lanes: Lane[];
+  readonly lanes: MultiplexedLane[];
   opening: PendingLane | null;
 }
 
 /** A read to multiplex, with the properties that select its lane. */
-export interface LaneSubmission {
+export interface MultiplexedReadSubmission {
   readonly request: ClientRequest;
-  readonly listener: LaneReadListener;
+  readonly listener: MultiplexedReadListener;
   readonly server: RoutableServer;
   readonly role: ServerRole;
   /** The election term of the current primary. Connections to the primary of an earlier term are not used. */
@@ -58,45 +61,48 @@ export interface LaneSubmission {
 }
 
 /** The group used by the last read to a server, with the properties that selected it. */
-interface CachedGroup extends Pick<LaneSubmission, 'role' | 'term' | 'user' | 'settings'> {
+interface CachedGroup extends Pick<MultiplexedReadSubmission, 'role' | 'term' | 'user' | 'settings'> {
   readonly key: string;
   readonly group: LaneGroup;
 }
 
 /** The most recent reads of the current event loop turn, which are sent to one lane in a single write. */
-interface Batch extends Pick<LaneSubmission, 'user' | 'settings'> {
-  readonly lane: Lane;
-  reads: number;
+interface Batch extends Pick<MultiplexedReadSubmission, 'user' | 'settings'> {
+  readonly lane: MultiplexedLane;
+  readCount: number;
 }
 
-const batchHasCapacity = ({ lane, reads }: Batch): boolean =>
-  reads + 1 <= lane.maxBatchSize && lane.depth < CROWDED_DEPTH;
+const batchHasCapacity = ({ lane, readCount }: Batch): boolean =>
+  readCount + 1 <= lane.maxBatchSize && lane.depth < EXTRA_LANE_DEPTH;
 
 /** Returns the lane with the fewest reads among those with capacity, or null if none has capacity. */
-function findLeastLoadedLane({ lanes }: LaneGroup, nowMs: number): Lane | null {
-  let best: Lane | null = null;
+function findLeastLoadedLane({ lanes }: LaneGroup, nowMs: number): MultiplexedLane | null {
+  let best: MultiplexedLane | null = null;
   for (const lane of lanes) if (lane.hasCapacity(nowMs) && (best === null || lane.depth < best.depth)) best = lane;
   return best;
 }
 
-function groupKey({ server: { id, host, port }, role, term, user, settings }: LaneSubmission): string {
+function groupKey({ server: { id, host, port }, role, term, user, settings }: MultiplexedReadSubmission): string {
   return `${id} ${host} ${port} ${role === 'primary' ? term : ''} ${user.signature} ${settings.signature}`;
 }
 
 /** A lane that is being opened. */
 interface PendingLane {
-  readonly acquisition: PendingCheckout;
-  readonly done: Promise<LaneOpenOutcome>;
+  readonly checkout: PendingCheckout;
+  readonly result: Promise<MultiplexedLaneOpenResult>;
 }
 
-/** Result of opening a lane. `cancelled` means that the router gave up the attempt, which implies nothing about the server's health. */
-export type LaneOpenOutcome = 'open' | 'withdrawn' | 'failed';
+/**
+ * Result of opening a lane. `cancelled` means that the router gave up the attempt, which implies nothing about the
+ * server's health.
+ */
+export type MultiplexedLaneOpenResult = 'open' | 'cancelled' | 'failed';
 
 /**
  * Exchanges the connection for a new one if earlier clients defined custom setting names on it, which the lane's
  * clients must not see.
  */
-async function replaceIfForeignSettingNames(
+async function replaceIfOtherClientsDefinedSettings(
   connection: BackendConnection,
   { values }: SettingsSet,
   pool: BackendPool,
@@ -108,11 +114,14 @@ async function replaceIfForeignSettingNames(
 
 /** Applies the lane's settings, after resetting any that server-side code may have changed without an audit. */
 async function prepareConnection(connection: BackendConnection, settings: SettingsSet): Promise<void> {
-  if (connection.dirty) await resetSettings(connection);
+  if (connection.mayHaveUntrackedSettings) await resetSettings(connection);
   await applySettings(connection, settings);
 }
 
-/** A session that sets one of these timeouts uses no lane, because the server would not count the time that a read spends queued behind other clients' reads. */
+/**
+ * A session that sets one of these timeouts uses no lane, because the server would not count the time that a read
+ * spends queued behind other clients' reads.
+ */
 const TIMEOUT_SETTINGS = ['statement_timeout', 'transaction_timeout'] as const;
 
 /**
@@ -122,8 +131,8 @@ const TIMEOUT_SETTINGS = ['statement_timeout', 'transaction_timeout'] as const;
 export function canMultiplex(request: ClientRequest, settings: SettingsSet): boolean {
   if (
     !request.complete ||
-    request.needsOwnConnection ||
-    request.sent > 0 ||
+    request.needsDedicatedConnection ||
+    request.sentMessageCount > 0 ||
     request.bytes > MAX_REQUEST_BYTES ||
     request.messages.length > MAX_MESSAGES
   )
@@ -131,24 +140,24 @@ export function canMultiplex(request: ClientRequest, settings: SettingsSet): boo
   if (
     request.statements.length !== 1 ||
     request.effects.length > 0 ||
-    request.runsUnknown ||
-    request.demand !== 'replica'
+    request.runsUnknownSql ||
+    request.destination !== 'replica'
   )
     return false;
   for (const text of request.texts)
-    if (!text.parsed.plainRead || !isQuick(text) || readsConnectionAddress(text)) return false;
+    if (!text.parsed.isMultiplexable || !isQuickAndSmall(text) || readsConnectionAddress(text)) return false;
   for (const name of TIMEOUT_SETTINGS) if (settings.values.has(name)) return false;
   // The client receives server log messages, which would reveal the router's names for prepared statements.
   if (settings.receivesLogMessages) return false;
   return request.kind === 'query' || (request.kind === 'extended' && request.messages.every(isStatelessMessage));
 }
 
-function isQuick({ runStats }: CachedStatement): boolean {
+function isQuickAndSmall({ runStats }: CachedStatement): boolean {
   return (
-    runStats.runs >= MIN_RUNS &&
-    runStats.meanMs <= MAX_MEAN_MS &&
-    runStats.meanBytes <= MAX_MEAN_BYTES &&
-    !runStats.refusedReadOnly
+    runStats.runCount >= MIN_RUNS &&
+    runStats.meanDurationMs <= MAX_MEAN_MS &&
+    runStats.meanResponseBytes <= MAX_MEAN_BYTES &&
+    !runStats.failedAsReadOnly
   );
 }
 
@@ -164,27 +173,31 @@ function readsConnectionAddress({ parsed }: CachedStatement): boolean {
 /** Returns true for messages that belong to a single read and leave no state on the connection. */
 function isStatelessMessage({ type, statement, chunk, end }: ClientRequest['messages'][number]): boolean {
   switch (type) {
-    case Frontend.parse:
-    case Frontend.bind:
-    case Frontend.describe:
+    case FrontendMessageType.parse:
+    case FrontendMessageType.bind:
+    case FrontendMessageType.describe:
       return (
         statement !== null &&
         statement.state !== 'refused' &&
         statement.conflictsWith === null &&
         statement.deallocates === null
       );
-    case Frontend.execute:
+    case FrontendMessageType.execute:
       // The last four bytes are the row limit. Zero fetches all rows.
       return statement !== null && chunk.readInt32BE(end - 4) === 0;
-    case Frontend.sync:
+    case FrontendMessageType.sync:
       return true;
     default:
       return false;
   }
 }
 
-/** Estimates how long a statement would have taken on an otherwise idle server. Under load, a statement mostly waits for a CPU. Without this correction, quick statements would look too slow for a lane, and would stay on dedicated connections, which add to the load. */
-export function estimateUnloadedMs(ms: number, busyConnections: number): number {
+/**
+ * Estimates how long a statement would have taken on an otherwise idle server. Under load, a statement mostly waits for
+ * a CPU. Without this correction, quick statements would look too slow for a lane, and would stay on dedicated
+ * connections, which add to the load.
+ */
+export function estimateDurationOnIdleServerMs(ms: number, busyConnections: number): number {
   return ms / Math.max(1, busyConnections / ASSUMED_CORES);
 }
 
@@ -192,24 +205,24 @@ export function estimateUnloadedMs(ms: number, busyConnections: number): number 
  * Records the duration and response size of one execution in the statement's moving averages, which span about eight
  * executions.
  */
-export function recordExecution(text: CachedStatement, ms: number, bytes: number): void {
+export function recordStatementRunStats(text: CachedStatement, ms: number, bytes: number): void {
   const { runStats } = text;
-  runStats.runs += 1;
-  const weight = 1 / Math.min(runStats.runs, 8);
-  runStats.meanMs += (ms - runStats.meanMs) * weight;
-  runStats.meanBytes += (bytes - runStats.meanBytes) * weight;
+  runStats.runCount += 1;
+  const weight = 1 / Math.min(runStats.runCount, 8);
+  runStats.meanDurationMs += (ms - runStats.meanDurationMs) * weight;
+  runStats.meanResponseBytes += (bytes - runStats.meanResponseBytes) * weight;
 }
 
 /** The lanes of a router, grouped by server, user, database and settings. */
-export class LaneManager {
+export class MultiplexedLaneManager {
   readonly #pools: PoolManager;
   readonly #options: RouterOptions;
   readonly #groups = new Map<string, LaneGroup>();
   readonly #lastGroup = new WeakMap<RoutableServer, CachedGroup>();
-  readonly #unflushed = new Set<Lane>();
+  readonly #unflushedLanes = new Set<MultiplexedLane>();
   /** Null while there are no lane groups. */
-  #sweeper: NodeJS.Timeout | null = null;
-  #flushing = false;
+  #sweepTimer: NodeJS.Timeout | null = null;
+  #isFlushScheduled = false;
   #batch: Batch | null = null;
 
   constructor(pools: PoolManager, options: RouterOptions) {
@@ -230,7 +243,7 @@ export class LaneManager {
    * Waiting matters: if reads fell back to dedicated connections meanwhile, a burst of clients would empty the pool
    * before the first lane had a connection. Returns null if no lane has capacity and none is being opened.
    */
-  send(submission: LaneSubmission): LaneRead | Promise<LaneOpenOutcome> | null {
+  send(submission: MultiplexedReadSubmission): MultiplexedLaneRead | Promise<MultiplexedLaneOpenResult> | null {
     if (this.#options.lanes === 'off') return null;
     const group = this.#findGroup(submission);
     const now = performance.now();
@@ -239,13 +252,13 @@ export class LaneManager {
       batchTarget !== null && group.lanes.includes(batchTarget) && batchTarget.hasCapacity(now)
         ? batchTarget
         : findLeastLoadedLane(group, now);
-    if (best === null || (best.depth >= CROWDED_DEPTH && group.lanes.length < MAX_LANES)) {
+    if (best === null || (best.depth >= EXTRA_LANE_DEPTH && group.lanes.length < MAX_LANES)) {
       this.#open(group, submission);
     }
-    if (best === null) return group.opening?.done ?? null;
+    if (best === null) return group.opening?.result ?? null;
     const read = best.send(submission.request, submission.listener, now);
-    if (this.#batch?.lane === best) this.#batch.reads += 1;
-    else this.#batch = { lane: best, user: submission.user, settings: submission.settings, reads: 1 };
+    if (this.#batch?.lane === best) this.#batch.readCount += 1;
+    else this.#batch = { lane: best, user: submission.user, settings: submission.settings, readCount: 1 };
     this.#flushSoon(best);
     return read;
   }
@@ -254,14 +267,14 @@ export class LaneManager {
    * Returns the server for which a batch with this user and these settings is being collected, if the batch can take
    * another read. Otherwise returns null.
    */
-  batchTarget(user: PoolUser, settings: SettingsSet): MemberId | null {
+  getBatchServer(user: PoolUser, settings: SettingsSet): MemberId | null {
     const batch = this.#batch;
     if (batch === null || batch.user !== user || !batch.settings.equals(settings)) return null;
     return batchHasCapacity(batch) ? batch.lane.connection.member : null;
   }
 
   /** Most reads to a server use the same group as the previous one, so that group is cached. */
-  #findGroup(submission: LaneSubmission): LaneGroup {
+  #findGroup(submission: MultiplexedReadSubmission): LaneGroup {
     const last = this.#lastGroup.get(submission.server);
     if (
       last !== undefined &&
@@ -283,68 +296,69 @@ export class LaneManager {
     if (group === undefined) {
       group = { lanes: [], opening: null };
       this.#groups.set(key, group);
-      this.#sweeper ??= setInterval(() => this.#sweep(), SWEEP_MS).unref();
+      this.#sweepTimer ??= setInterval(() => this.#sweep(), SWEEP_INTERVAL_MS).unref();
     }
     return group;
   }
 
   /** Flushes at the end of this turn of the event loop, so that each lane needs only one write. */
-  #flushSoon(lane: Lane): void {
-    this.#unflushed.add(lane);
-    if (this.#flushing) return;
-    this.#flushing = true;
+  #flushSoon(lane: MultiplexedLane): void {
+    this.#unflushedLanes.add(lane);
+    if (this.#isFlushScheduled) return;
+    this.#isFlushScheduled = true;
     setImmediate(() => {
-      this.#flushing = false;
+      this.#isFlushScheduled = false;
       this.#batch = null;
-      for (const unflushed of this.#unflushed) unflushed.connection.out.flush();
-      this.#unflushed.clear();
+      for (const unflushed of this.#unflushedLanes) unflushed.connection.writeBuffer.flush();
+      this.#unflushedLanes.clear();
     });
   }
 
   /** Checks out a connection from the pool and turns it into a lane. */
-  #open(group: LaneGroup, { server, role, term, user, settings, sendContext }: LaneSubmission): void {
+  #open(group: LaneGroup, { server, role, term, user, settings, sendContext }: MultiplexedReadSubmission): void {
     if (group.opening !== null) return;
     const pool = this.#pools.getPool(server, role, term, user);
     if (!pool.canSpareForLane) return;
-    const acquisition = pool.acquire('socket');
-    const done = acquisition.connection
-      .then(async (taken): Promise<LaneOpenOutcome> => {
-        const connection = await replaceIfForeignSettingNames(taken, settings, pool);
+    const checkout = pool.acquire('unix-socket');
+    const result = checkout.connection
+      .then(async (checkedOut): Promise<MultiplexedLaneOpenResult> => {
+        const connection = await replaceIfOtherClientsDefinedSettings(checkedOut, settings, pool);
         connection.owner = connection.pool;
         await prepareConnection(connection, settings).catch((error: unknown) => {
           connection.destroy(error as Error);
           throw error;
         });
-        if (connection.lost) return 'failed';
+        if (connection.isLost) return 'failed';
         group.lanes.push(this.#createLane(connection, group, sendContext));
         return 'open';
       })
-      // If the lane cannot be opened, the waiting reads fall back to dedicated connections. Any error is reported to the client from there.
+      // If the lane cannot be opened, the waiting reads fall back to dedicated connections. Any error is reported to
+      // the client from there.
       .catch((error: unknown) =>
-        error instanceof CheckoutSuperseded || error instanceof RouterFailure ? 'withdrawn' : 'failed',
+        error instanceof CheckoutSuperseded || error instanceof RouterFailure ? 'cancelled' : 'failed',
       )
       .finally(() => {
         group.opening = null;
       });
-    group.opening = { acquisition, done };
+    group.opening = { checkout, result };
   }
 
-  #createLane(connection: BackendConnection, group: LaneGroup, sendContext: SendContext): Lane {
-    const drop = (lane: Lane): void => this.#drop(lane, group);
-    const onEmpty = (lane: Lane): void => {
-      if (!lane.closing && !connection.pool?.lanesMustYield) return;
+  #createLane(connection: BackendConnection, group: LaneGroup, sendContext: SendContext): MultiplexedLane {
+    const drop = (lane: MultiplexedLane): void => this.#drop(lane, group);
+    const onEmpty = (lane: MultiplexedLane): void => {
+      if (!lane.isClosing && !connection.pool?.lanesMustReleaseConnection) return;
       drop(lane);
       this.#pools.release(connection);
     };
     connection.pool?.adjustLaneCount(1);
-    return new Lane(connection, sendContext, onEmpty, drop);
+    return new MultiplexedLane(connection, sendContext, onEmpty, drop);
   }
 
-  #drop(lane: Lane, group: LaneGroup): void {
-    this.#unflushed.delete(lane);
-    const at = group.lanes.indexOf(lane);
-    if (at < 0) return;
-    group.lanes.splice(at, 1);
+  #drop(lane: MultiplexedLane, group: LaneGroup): void {
+    this.#unflushedLanes.delete(lane);
+    const index = group.lanes.indexOf(lane);
+    if (index < 0) return;
+    group.lanes.splice(index, 1);
     lane.connection.pool?.adjustLaneCount(-1);
   }
 
@@ -353,9 +367,9 @@ export class LaneManager {
     const now = performance.now();
     for (const [key, group] of this.#groups) {
       for (const lane of group.lanes.slice()) {
-        lane.shedIfStalled(now);
-        if (now - lane.connection.openedAtMs > this.#options.serverLifetimeMs) lane.closing = true;
-        if (lane.depth > 0 || (now - lane.emptySinceMs < IDLE_MS && !this.#isNeededByPool(lane))) continue;
+        lane.evictQueuedReadsIfStalled(now);
+        if (now - lane.connection.openedAtMs > this.#options.serverLifetimeMs) lane.isClosing = true;
+        if (lane.depth > 0 || (now - lane.emptySinceMs < LANE_IDLE_TIMEOUT_MS && !this.#isNeededByPool(lane))) continue;
         this.#drop(lane, group);
         this.#pools.release(lane.connection);
       }
@@ -368,7 +382,7 @@ export class LaneManager {
    * Returns true if clients are waiting for a connection of this pool, or for a free slot on its server. Checking once
    * per sweep is often enough.
    */
-  #isNeededByPool({ connection }: Lane): boolean {
+  #isNeededByPool({ connection }: MultiplexedLane): boolean {
     return connection.pool?.isExhausted ?? false;
   }
 
@@ -376,21 +390,22 @@ export class LaneManager {
     for (const group of this.#groups.values()) {
       for (const lane of group.lanes.slice()) {
         const { member, role, term } = lane.connection;
-        const stays = role === 'primary' ? term >= topology.term : topology.replicas.some(r => r.id === member);
-        if (!stays) lane.destroy(new Error(`${member} is no ${role} any more`));
+        const isServerInRole =
+          role === 'primary' ? term >= topology.term : topology.replicas.some(r => r.id === member);
+        if (!isServerInRole) lane.destroy(new Error(`${member} is no ${role} any more`));
       }
     }
   }
 
   #stopSweeper(): void {
-    if (this.#sweeper !== null) clearInterval(this.#sweeper);
-    this.#sweeper = null;
+    if (this.#sweepTimer !== null) clearInterval(this.#sweepTimer);
+    this.#sweepTimer = null;
   }
 
   stop(): void {
     this.#stopSweeper();
     for (const group of this.#groups.values()) {
-      group.opening?.acquisition.cancel();
+      group.opening?.checkout.cancel();
       for (const lane of group.lanes.slice()) lane.destroy(new Error('the proxy stops'));
     }
     this.#groups.clear();

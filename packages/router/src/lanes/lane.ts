@@ -8,47 +8,57 @@
 // the head of the line.
 
 import { performance } from 'node:perf_hooks';
-import { Backend, type ErrorFields, ProtocolError, readErrorFields } from '@understudy/wire';
+import { BackendMessageType, type ErrorFields, ProtocolError, readErrorFields } from '@understudy/wire';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
 import { Deque } from '../backend/deque.ts';
-import type { ResponseProgress } from '../backend/pending-responses.ts';
-import { restoreNamesInError } from '../backend/prepared-statements.ts';
+import type { ResponseStatus } from '../backend/pending-responses.ts';
+import { restoreClientStatementNamesInError } from '../backend/prepared-statements.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
-import { markForReparse, RESULT_CHANGED_ERROR } from '../requests/prepare.ts';
+import { markForReparse, RESULT_TYPE_CHANGED_ERROR } from '../requests/prepare.ts';
 import { isReplicaSpecificError } from '../requests/replica-errors.ts';
 import { type SendContext, sendRequest } from '../requests/send-request.ts';
 
-/** Receives the outcome of a multiplexed read. Exactly one method is called per read, and none after {@link MultiplexedLaneRead.listener} was set to null. */
-export interface LaneReadListener {
+/**
+ * Receives the outcome of a multiplexed read. Exactly one method is called per read, and none after {@link
+ * MultiplexedLaneRead.listener} was set to null.
+ */
+export interface MultiplexedReadListener {
   /** The response is complete, including ReadyForQuery. `serviceMs` is the time the backend spent on the read. */
-  onLaneResponse(read: LaneRead, from: BackendConnection, serviceMs: number): void;
+  onLaneResponse(read: MultiplexedLaneRead, from: BackendConnection, serviceMs: number): void;
   /** The server rejected the read with an error that another server may not return. */
-  onLaneRefusal(read: LaneRead, from: BackendConnection, cause: ErrorFields): void;
+  onLaneRefusal(read: MultiplexedLaneRead, from: BackendConnection, cause: ErrorFields): void;
   /** The read was removed from the lane and must be retried on a dedicated connection. */
-  onLaneEviction(read: LaneRead, from: BackendConnection, reason: LaneEvictionReason): void;
+  onLaneEviction(read: MultiplexedLaneRead, from: BackendConnection, reason: ReadEvictionReason): void;
 }
 
-/** Why a read was removed from its lane. `lost`: the connection was lost. `shed`: the read was queued behind a slow one. `too-large`: its response exceeded the buffer limit. `anew`: it failed after its Parse was answered from the cache, so a backend must parse it again. These values appear in the retry statistics. */
-export type LaneEvictionReason = 'lost' | 'shed' | 'too-large' | 'anew';
+/**
+ * Why a read was removed from its lane. `lost`: the connection was lost. `shed`: the read was queued behind a slow one.
+ * `too-large`: its response exceeded the buffer limit. `anew`: it failed after its Parse was answered from the cache,
+ * so a backend must parse it again. These values appear in the retry statistics.
+ */
+export type ReadEvictionReason = 'lost' | 'shed' | 'too-large' | 'anew';
 
 /**
  * One read on a lane. The response is buffered here until it is complete, so that the read can be retried elsewhere
  * without the client noticing.
  */
-export interface LaneRead {
+export interface MultiplexedLaneRead {
   readonly request: ClientRequest;
   /**
    * Null once the client has received another response or has disconnected. The rest of the response is then discarded.
    */
-  listener: LaneReadListener | null;
+  listener: MultiplexedReadListener | null;
   readonly sentAtMs: number;
-  /** The buffered response. The latest range of bytes is still in `chunk`, `start` and `end`, so that adjacent messages can be merged into one buffer. */
-  readonly parts: Buffer[];
+  /**
+   * The buffered response. The latest range of bytes is still in `chunk`, `start` and `end`, so that adjacent messages
+   * can be merged into one buffer.
+   */
+  readonly responseBuffers: Buffer[];
   chunk: Buffer | null;
   start: number;
   end: number;
   bytes: number;
-  refusal: ErrorFields | null;
+  replicaError: ErrorFields | null;
 }
 
 /**
@@ -59,42 +69,46 @@ const MAX_RESPONSE_BYTES = 256 * 1024;
 /** Bounds of the depth limit, which is the number of reads a lane may have in flight. */
 const MIN_DEPTH = 4;
 const MAX_DEPTH = 256;
-/** A read should complete within this time, so the depth limit is this time divided by the backend's mean service time per read. Queueing time is deliberately ignored: when reads queue because the machine is saturated, moving them to dedicated connections would only lower throughput. */
+/**
+ * A read should complete within this time, so the depth limit is this time divided by the backend's mean service time
+ * per read. Queueing time is deliberately ignored: when reads queue because the machine is saturated, moving them to
+ * dedicated connections would only lower throughput.
+ */
 const TARGET_LATENCY_MS = 50;
 /** Service time assumed before the lane has measured any read. */
 const INITIAL_SERVICE_MS = 1;
 /** Weight of the newest read in the moving average. */
-const SERVICE_WEIGHT = 1 / 16;
+const SERVICE_TIME_WEIGHT = 1 / 16;
 /**
  * Reads from one turn of the event loop share a lane as long as the backend can finish them within this time. More
  * reads are better spread over several backends.
  */
-const BATCH_MS = 4;
+const MAX_BATCH_MS = 4;
 /** When the first read has blocked the lane for this long, the reads behind it are retried elsewhere. */
-const STALL_MS = 100;
+const STALL_THRESHOLD_MS = 100;
 
 /**
  * A backend connection shared by the autocommit reads of many clients. Any response that does not match the order of
  * the reads exactly destroys the connection, because the next row could belong to another client.
  */
-export class Lane implements BackendConnectionOwner {
+export class MultiplexedLane implements BackendConnectionOwner {
   readonly connection: BackendConnection;
   readonly #sendContext: SendContext;
-  readonly #reads = new Deque<LaneRead>();
-  readonly #onEmpty: (lane: Lane) => void;
-  readonly #onClosed: (lane: Lane) => void;
+  readonly #reads = new Deque<MultiplexedLaneRead>();
+  readonly #onEmpty: (lane: MultiplexedLane) => void;
+  readonly #onClosed: (lane: MultiplexedLane) => void;
   /** When the first read reached the head of the queue. */
   #headSinceMs = 0;
-  #serviceMs = INITIAL_SERVICE_MS;
+  #meanServiceMs = INITIAL_SERVICE_MS;
   /** The lane accepts no new reads, and closes when those in flight have completed. */
-  closing = false;
+  isClosing = false;
   emptySinceMs: number = performance.now();
 
   constructor(
     connection: BackendConnection,
     sendContext: SendContext,
-    onEmpty: (lane: Lane) => void,
-    onClosed: (lane: Lane) => void,
+    onEmpty: (lane: MultiplexedLane) => void,
+    onClosed: (lane: MultiplexedLane) => void,
   ) {
     this.connection = connection;
     this.#sendContext = sendContext;
@@ -108,29 +122,30 @@ export class Lane implements BackendConnectionOwner {
   }
 
   hasCapacity(nowMs: number): boolean {
-    if (this.closing || this.connection.lost || this.#reads.size >= computeMaxDepth(this.#serviceMs)) return false;
+    if (this.isClosing || this.connection.isLost || this.#reads.size >= computeMaxDepth(this.#meanServiceMs))
+      return false;
     // A client is waiting for a dedicated connection. Let the lane drain, so that its connection can be handed over.
-    if (this.connection.pool?.lanesMustYield) return false;
-    return this.#reads.size === 0 || nowMs - this.#headSinceMs < STALL_MS;
+    if (this.connection.pool?.lanesMustReleaseConnection) return false;
+    return this.#reads.size === 0 || nowMs - this.#headSinceMs < STALL_THRESHOLD_MS;
   }
 
   /** The number of reads that the backend can complete within {@link MAX_BATCH_MS}. */
   get maxBatchSize(): number {
-    return BATCH_MS / this.#serviceMs;
+    return MAX_BATCH_MS / this.#meanServiceMs;
   }
 
   /** Appends a read to the pipeline. The caller must flush the connection. */
-  send(request: ClientRequest, listener: LaneReadListener, nowMs: number): LaneRead {
-    const read: LaneRead = {
+  send(request: ClientRequest, listener: MultiplexedReadListener, nowMs: number): MultiplexedLaneRead {
+    const read: MultiplexedLaneRead = {
       request,
       listener,
       sentAtMs: nowMs,
-      parts: [],
+      responseBuffers: [],
       chunk: null,
       start: 0,
       end: 0,
       bytes: 0,
-      refusal: null,
+      replicaError: null,
     };
     if (this.#reads.size === 0) this.#headSinceMs = nowMs;
     this.#reads.push(read);
@@ -139,12 +154,12 @@ export class Lane implements BackendConnectionOwner {
   }
 
   /** Evicts all reads behind the first one if that has run for {@link STALL_THRESHOLD_MS} or longer. */
-  shedIfStalled(nowMs: number): void {
-    if (this.#reads.size === 0 || nowMs - this.#headSinceMs < STALL_MS) return;
-    let first = true;
+  evictQueuedReadsIfStalled(nowMs: number): void {
+    if (this.#reads.size === 0 || nowMs - this.#headSinceMs < STALL_THRESHOLD_MS) return;
+    let isFirst = true;
     for (const read of this.#reads) {
-      if (!first) evict(read, this.connection, 'shed');
-      first = false;
+      if (!isFirst) evict(read, this.connection, 'shed');
+      isFirst = false;
     }
   }
 
@@ -155,7 +170,7 @@ export class Lane implements BackendConnectionOwner {
 
   onResponse(
     _from: BackendConnection,
-    answer: ResponseProgress,
+    progress: ResponseStatus,
     type: number,
     chunk: Buffer,
     start: number,
@@ -163,18 +178,18 @@ export class Lane implements BackendConnectionOwner {
   ): void {
     const read = this.#reads.peek();
     if (read === undefined) return this.destroy(new ProtocolError('an answer that no read waits for'));
-    switch (answer) {
-      case 'within':
-      case 'completes':
+    switch (progress) {
+      case 'partial':
+      case 'completed':
         return this.#buffer(read, chunk, start, end);
-      case 'fails':
+      case 'failed':
         return this.#onError(read, chunk, start, end);
       case 'ready':
         return this.#onReady(read, type, chunk, start, end);
     }
   }
 
-  #buffer(read: LaneRead, chunk: Buffer, start: number, end: number): void {
+  #buffer(read: MultiplexedLaneRead, chunk: Buffer, start: number, end: number): void {
     if (read.listener === null) return;
     read.bytes += end - start;
     if (read.bytes > MAX_RESPONSE_BYTES) {
@@ -186,41 +201,41 @@ export class Lane implements BackendConnectionOwner {
       read.end = end;
       return;
     }
-    closeRange(read);
+    appendPendingRange(read);
     read.chunk = chunk;
     read.start = start;
     read.end = end;
   }
 
-  #onError(read: LaneRead, chunk: Buffer, start: number, end: number): void {
+  #onError(read: MultiplexedLaneRead, chunk: Buffer, start: number, end: number): void {
     const fields = readErrorFields(chunk, start, end);
     // The server is closing the connection. `onLost` handles the consequences.
     if (fields.severity === 'FATAL' || fields.severity === 'PANIC') return;
     if (markForReparse(read.request)) return evict(read, this.connection, 'anew');
     if (isReplicaSpecificError(fields)) {
-      read.refusal = fields;
+      read.replicaError = fields;
       return;
     }
-    const renamed = restoreNamesInError(fields, read.request.messages);
-    if (renamed === null) this.#buffer(read, chunk, start, end);
-    else this.#buffer(read, renamed, 0, renamed.length);
+    const withClientNames = restoreClientStatementNamesInError(fields, read.request.messages);
+    if (withClientNames === null) this.#buffer(read, chunk, start, end);
+    else this.#buffer(read, withClientNames, 0, withClientNames.length);
   }
 
-  #onReady(read: LaneRead, type: number, chunk: Buffer, start: number, end: number): void {
-    if (type !== Backend.readyForQuery || this.connection.status !== 'I') {
+  #onReady(read: MultiplexedLaneRead, type: number, chunk: Buffer, start: number, end: number): void {
+    if (type !== BackendMessageType.readyForQuery || this.connection.status !== 'I') {
       return this.destroy(new ProtocolError('a read left a transaction open'));
     }
     const now = performance.now();
     const serviceMs = now - this.#headSinceMs;
     this.#buffer(read, chunk, start, end);
-    closeRange(read);
+    appendPendingRange(read);
     this.#reads.shift();
     this.#headSinceMs = now;
-    this.#serviceMs += (serviceMs - this.#serviceMs) * SERVICE_WEIGHT;
+    this.#meanServiceMs += (serviceMs - this.#meanServiceMs) * SERVICE_TIME_WEIGHT;
     if (this.#reads.size === 0) this.emptySinceMs = now;
     const { listener } = read;
     read.listener = null;
-    const refusal = read.request.resultTypeChanged ? RESULT_CHANGED_ERROR : read.refusal;
+    const refusal = read.request.resultTypeChanged ? RESULT_TYPE_CHANGED_ERROR : read.replicaError;
     if (listener !== null && refusal !== null) listener.onLaneRefusal(read, this.connection, refusal);
     else if (listener !== null) listener.onLaneResponse(read, this.connection, serviceMs);
     if (this.#reads.size === 0) this.#onEmpty(this);
@@ -228,7 +243,7 @@ export class Lane implements BackendConnectionOwner {
 
   onAsyncMessage(_from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void {
     const read = this.#reads.peek();
-    if (type === Backend.noticeResponse && read !== undefined) this.#buffer(read, chunk, start, end);
+    if (type === BackendMessageType.noticeResponse && read !== undefined) this.#buffer(read, chunk, start, end);
   }
 
   onChunkEnd(): void {}
@@ -236,7 +251,7 @@ export class Lane implements BackendConnectionOwner {
   onDrain(): void {}
 
   onLost(): void {
-    this.closing = true;
+    this.isClosing = true;
     this.#onClosed(this);
     for (const read of this.#reads.clear()) evict(read, this.connection, 'lost');
   }
@@ -247,14 +262,14 @@ function computeMaxDepth(serviceMs: number): number {
   return Math.min(MAX_DEPTH, Math.max(MIN_DEPTH, TARGET_LATENCY_MS / serviceMs));
 }
 
-function closeRange(read: LaneRead): void {
+function appendPendingRange(read: MultiplexedLaneRead): void {
   const { chunk, start, end } = read;
   if (chunk === null) return;
-  read.parts.push(start === 0 && end === chunk.length ? chunk : chunk.subarray(start, end));
+  read.responseBuffers.push(start === 0 && end === chunk.length ? chunk : chunk.subarray(start, end));
   read.chunk = null;
 }
 
-function evict(read: LaneRead, from: BackendConnection, reason: LaneEvictionReason): void {
+function evict(read: MultiplexedLaneRead, from: BackendConnection, reason: ReadEvictionReason): void {
   const { listener } = read;
   read.listener = null;
   listener?.onLaneEviction(read, from, reason);

@@ -17,17 +17,23 @@ interface LoginTarget {
 type InternalConnectOptions = Pick<RouterOptions, 'serverTls' | 'connectTimeoutMs'> &
   Partial<Pick<RouterOptions, 'connect'>>;
 
-/** Opens an internal connection as the router's role, trying each configured database in turn. `search_path` is set to pg_catalog, whatever the role or database specifies. `member` is the server ID to record on the connection, and `signal` aborts the attempt. Rejects like {@link BackendConnection.open}. */
-export async function connectAsRouter(
+/**
+ * Opens an internal connection as the router's role, trying each configured database in turn. `search_path` is set to
+ * pg_catalog, whatever the role or database specifies. `member` is the server ID to record on the connection, and
+ * `signal` aborts the attempt. Rejects like {@link BackendConnection.open}.
+ */
+export async function connectAsRouterRole(
   address: ServerAddress,
   { router, ...options }: Pick<RouterOptions, 'router'> & InternalConnectOptions,
-  extra: { readonly member?: string; readonly signal?: AbortSignal } = {},
+  attempt: { readonly member?: string; readonly signal?: AbortSignal } = {},
 ): Promise<BackendConnection> {
   const { user, otherDatabases = [] } = router;
   let firstError: unknown = null;
   for (const database of [router.database, ...otherDatabases]) {
     try {
-      return await tryEachPassword(router, credential => open(address, { user, database, credential }, options, extra));
+      return await tryEachPassword(router, credential =>
+        openInternalConnection(address, { user, database, credential }, options, attempt),
+      );
     } catch (error) {
       firstError ??= error;
       if (!(error instanceof LoginRefused && DATABASE_UNAVAILABLE_CODES.has(error.fields.code))) throw error;
@@ -54,16 +60,16 @@ export async function tryEachPassword(
 const DATABASE_UNAVAILABLE_CODES: ReadonlySet<string> = new Set(['3D000', '42501', '55000']);
 
 /** Opens an internal connection as a client's role, for a database that the router's role may not connect to. */
-export function connectAsClient(
+export function connectAsClientRole(
   address: ServerAddress,
   { user, keys }: ClientIdentity,
   database: string,
   options: InternalConnectOptions,
 ): Promise<BackendConnection> {
-  return open(address, { user, database, credential: { kind: 'keys', keys } }, options, {});
+  return openInternalConnection(address, { user, database, credential: { kind: 'keys', keys } }, options, {});
 }
 
-function open(
+function openInternalConnection(
   address: ServerAddress,
   { user, database, credential }: LoginTarget,
   { serverTls, connect = null, connectTimeoutMs }: InternalConnectOptions,
@@ -80,7 +86,8 @@ function open(
       ['application_name', 'understudy router'],
       ['client_encoding', 'UTF8'],
       ['search_path', 'pg_catalog'],
-      // With JIT on, the server would spend seconds compiling the catalog queries, because the planner overestimates their cost.
+      // With JIT on, the server would spend seconds compiling the catalog queries, because the planner overestimates
+      // their cost.
       ['jit', 'off'],
     ]),
     credential,

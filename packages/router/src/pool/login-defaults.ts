@@ -3,8 +3,8 @@
 
 import type { BackendConnection } from '../backend/connection.ts';
 import { LoginRefused } from '../backend/login.ts';
-import { decodeHexText, hexEncodeSql, SettingsSet } from '../backend/settings-set.ts';
-import { PEER_INFO_COLUMNS, recordPeerInfo } from '../backend/transaction-id.ts';
+import { decodeHexText, hexEncodeSqlExpression, SettingsSet } from '../backend/settings-set.ts';
+import { CONNECTION_INFO_COLUMNS, recordConnectionInfo } from '../backend/transaction-id.ts';
 
 const DATABASE_OID_SQL =
   '(SELECT d.oid FROM pg_catalog.pg_database AS d WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database())';
@@ -12,8 +12,11 @@ const DATABASE_OID_SQL =
 const ROLE_SETTINGS_SQL = `SELECT * FROM pg_catalog.pg_db_role_setting AS s
   WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, ${DATABASE_OID_SQL}])
     AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, (SELECT r.oid FROM pg_catalog.pg_roles AS r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER)])`;
-/** Selects a hash of those entries (the version of the defaults), the database's OID, and the columns that {@link recordConnectionInfo} parses. */
-const VERSION_SQL = `SELECT pg_catalog.hashtextextended(pg_catalog.json_agg(s ORDER BY s.setdatabase, s.setrole)::pg_catalog.text, 0), ${DATABASE_OID_SQL}, ${PEER_INFO_COLUMNS}
+/**
+ * Selects a hash of those entries (the version of the defaults), the database's OID, and the columns that {@link
+ * recordConnectionInfo} parses.
+ */
+const DEFAULTS_VERSION_SQL = `SELECT pg_catalog.hashtextextended(pg_catalog.json_agg(s ORDER BY s.setdatabase, s.setrole)::pg_catalog.text, 0), ${DATABASE_OID_SQL}, ${CONNECTION_INFO_COLUMNS}
   FROM (${ROLE_SETTINGS_SQL}) AS s`;
 /**
  * Selects the login default of every user-settable setting, and whether it comes from ALTER ROLE or ALTER DATABASE
@@ -23,7 +26,7 @@ const VERSION_SQL = `SELECT pg_catalog.hashtextextended(pg_catalog.json_agg(s OR
  * not in pg_settings and are added separately; for custom settings, later entries take precedence. Settings of an
  * extension that is not loaded yet are excluded, because they may be superuser-only.
  */
-const VALUES_SQL = `SELECT pg_catalog.json_object_agg(name, pg_catalog.json_build_array(value, is_given, is_custom) ORDER BY of_role, of_database) FROM (
+const DEFAULT_VALUES_SQL = `SELECT pg_catalog.json_object_agg(name, pg_catalog.json_build_array(value, is_given, is_custom) ORDER BY of_role, of_database) FROM (
   SELECT pg_catalog.lower(s.name), s.reset_val, s.source OPERATOR(pg_catalog.=) ANY ('{global,database,user,database user}'::pg_catalog.text[]), false, false, false
     FROM pg_catalog.pg_settings AS s
     WHERE s.context OPERATOR(pg_catalog.=) 'user' AND s.name !~ '^(transaction_(isolation|read_only|deferrable)$|role$|seed$|session_authorization$)'
@@ -36,7 +39,7 @@ const VALUES_SQL = `SELECT pg_catalog.json_object_agg(name, pg_catalog.json_buil
   ) AS found (name, value, is_given, is_custom, of_role, of_database)`;
 
 /** Thrown when the database name that a client logged in to now refers to a different database. */
-export class DatabaseReplaced extends LoginRefused {
+export class DatabaseReplacedError extends LoginRefused {
   constructor() {
     super({
       severity: 'FATAL',
@@ -53,18 +56,26 @@ interface DefaultsSnapshot {
   readonly values: DefaultValues;
 }
 
-/** The default settings that the first connection of a pool user (a group of clients with equivalent logins) had. On a direct connection, a client keeps its defaults after ALTER ROLE … SET or ALTER DATABASE … SET. But pooled connections that are opened after such a change have the new defaults, so this class computes the settings that restore the original ones. */
+/**
+ * The default settings that the first connection of a pool user (a group of clients with equivalent logins) had. On a
+ * direct connection, a client keeps its defaults after ALTER ROLE … SET or ALTER DATABASE … SET. But pooled connections
+ * that are opened after such a change have the new defaults, so this class computes the settings that restore the
+ * original ones.
+ */
 export class LoginDefaults {
-  #first: DefaultsSnapshot | null = null;
+  #original: DefaultsSnapshot | null = null;
   #overrides: SettingsSet = SettingsSet.EMPTY;
   #latest: DefaultsSnapshot | null = null;
-  readonly #shared: LoginDefaults | null;
+  readonly #parent: LoginDefaults | null;
   /** True if a connection of a derived pool (see the constructor) had other defaults than the original ones. */
-  #haveChangedElsewhere = false;
+  #changedInDerivedPool = false;
 
-  /** @param parent Given for a derived pool, whose connections log in with one client's own settings. It holds the defaults of that client's original login, and is notified when this pool finds that the defaults have changed. */
-  constructor(shared: LoginDefaults | null = null) {
-    this.#shared = shared;
+  /**
+   * @param parent Given for a derived pool, whose connections log in with one client's own settings. It holds the
+   *   defaults of that client's original login, and is notified when this pool finds that the defaults have changed.
+   */
+  constructor(parent: LoginDefaults | null = null) {
+    this.#parent = parent;
   }
 
   /** Settings to apply to connections opened after a change, to restore the original defaults. */
@@ -74,7 +85,7 @@ export class LoginDefaults {
 
   /** True if some connections have other defaults than the first login. Not all such differences can be overridden. */
   get haveChanged(): boolean {
-    return this.#haveChangedElsewhere || this.#latest?.version !== this.#first?.version;
+    return this.#changedInDerivedPool || this.#latest?.version !== this.#original?.version;
   }
 
   /**
@@ -83,49 +94,53 @@ export class LoginDefaults {
    * @param expectedDatabaseOid OID of the database that the pool's clients logged in to, or '' if unknown.
    * @throws DatabaseReplacedError, the server's error, or the error that closed the connection.
    */
-  async inspect(connection: BackendConnection, database: string): Promise<void> {
-    const [[version = null, databaseOid, ...peer] = []] = await connection.query(VERSION_SQL);
-    if (database !== '' && databaseOid !== database) {
+  async readFromConnection(connection: BackendConnection, expectedDatabaseOid: string): Promise<void> {
+    const [[version = null, databaseOid, ...connectionInfo] = []] = await connection.query(DEFAULTS_VERSION_SQL);
+    if (expectedDatabaseOid !== '' && databaseOid !== expectedDatabaseOid) {
       connection.end();
-      throw new DatabaseReplaced();
+      throw new DatabaseReplacedError();
     }
-    // Record the network path now. If the connection is lost during its first commit, the router needs that path to decide whether it received all of the backend's output.
-    recordPeerInfo(connection, peer);
-    const known = [this.#first, this.#latest].find(found => found?.version === version);
-    const { values } = known ?? (await this.#loadSnapshot(connection, version));
+    // Record the network path now. If the connection is lost during its first commit, the router needs that path to
+    // decide whether it received all of the backend's output.
+    recordConnectionInfo(connection, connectionInfo);
+    const knownSnapshot = [this.#original, this.#latest].find(snapshot => snapshot?.version === version);
+    const { values } = knownSnapshot ?? (await this.#loadSnapshot(connection, version));
     for (const [name, [, isExplicit]] of Object.entries(values)) if (isExplicit) connection.loginSettingNames.add(name);
   }
 
   async #loadSnapshot(connection: BackendConnection, version: string | null): Promise<DefaultsSnapshot> {
     const values = JSON.parse(
-      decodeHexText((await connection.query(`SELECT ${hexEncodeSql(VALUES_SQL)}`))[0]?.[0]) ?? '{}',
+      decodeHexText((await connection.query(`SELECT ${hexEncodeSqlExpression(DEFAULT_VALUES_SQL)}`))[0]?.[0]) ?? '{}',
     ) as DefaultValues;
     this.#latest = { version, values };
-    this.#first ??= this.#latest;
+    this.#original ??= this.#latest;
     // Keep the earlier overrides, because connections opened between two changes may still exist.
-    this.#overrides = this.#overrides.with(diffLoginDefaults(this.#first.values, values));
-    if (this.#shared !== null) this.#shared.#onDerivedSnapshot(this.#latest);
+    this.#overrides = this.#overrides.with(diffLoginDefaults(this.#original.values, values));
+    if (this.#parent !== null) this.#parent.#onDerivedSnapshot(this.#latest);
     return this.#latest;
   }
 
   #onDerivedSnapshot({ version, values }: DefaultsSnapshot): void {
-    if (this.#first === null || this.#first.version === version) return;
-    this.#haveChangedElsewhere = true;
-    // Always treat DateStyle as explicitly set. The client's DateStyle may specify only the output format or only the field order. The other component then comes from the role's or database's default, although pg_settings.source does not show that.
-    const now: DefaultValues = { ...values, datestyle: [values['datestyle']?.[0] ?? null, true] };
-    this.#overrides = this.#overrides.with(diffLoginDefaults(this.#first.values, now));
+    if (this.#original === null || this.#original.version === version) return;
+    this.#changedInDerivedPool = true;
+    // Always treat DateStyle as explicitly set. The client's DateStyle may specify only the output format or only the
+    // field order. The other component then comes from the role's or database's default, although pg_settings.source
+    // does not show that.
+    const current: DefaultValues = { ...values, datestyle: [values['datestyle']?.[0] ?? null, true] };
+    this.#overrides = this.#overrides.with(diffLoginDefaults(this.#original.values, current));
   }
 }
 
 /** Returns the settings that restore the `original` defaults on a connection whose defaults are `current`. */
-export function diffLoginDefaults(first: DefaultValues, now: DefaultValues): ReadonlyMap<string, string> {
-  const found = new Map<string, string>();
-  for (const [name, [value, wasExplicit]] of Object.entries(first)) {
+export function diffLoginDefaults(original: DefaultValues, current: DefaultValues): ReadonlyMap<string, string> {
+  const overrides = new Map<string, string>();
+  for (const [name, [value, wasExplicit]] of Object.entries(original)) {
     // A custom setting disappears when its default is removed.
-    const [other, isExplicit] = now[name] ?? [name.includes('.') ? null : value, false];
-    if (value !== null && other !== value && (wasExplicit || isExplicit)) found.set(name, value);
+    const [currentValue, isExplicit] = current[name] ?? [name.includes('.') ? null : value, false];
+    if (value !== null && currentValue !== value && (wasExplicit || isExplicit)) overrides.set(name, value);
   }
   // A custom setting that did not exist originally cannot be undefined again, so it is set to ''.
-  for (const [name, [, , isCustom]] of Object.entries(now)) if (isCustom && !(name in first)) found.set(name, '');
-  return found;
+  for (const [name, [, , isCustom]] of Object.entries(current))
+    if (isCustom && !(name in original)) overrides.set(name, '');
+  return overrides;
 }

@@ -1,18 +1,26 @@
-// Queries the login profile: the server-side properties (role, database and their default settings) that determine what a new session looks like. Clients share a pool only if their profiles match.
+// Queries the login profile: the server-side properties (role, database and their default settings) that determine what
+// a new session looks like. Clients share a pool only if their profiles match.
 
 /** The server-side properties of a login, as opposed to the parameters that the client sends. */
 export interface LoginProfile {
-  /** A hash that stays the same as long as a login produces an equivalent session: the same role and database OIDs, ALTER ROLE … SET and ALTER DATABASE … SET entries, preloaded libraries and right to connect. A connection opened before the hash changed must not serve a client that logged in afterwards. */
+  /**
+   * A hash that stays the same as long as a login produces an equivalent session: the same role and database OIDs,
+   * ALTER ROLE … SET and ALTER DATABASE … SET entries, preloaded libraries and right to connect. A connection opened
+   * before the hash changed must not serve a client that logged in afterwards.
+   */
   readonly signature: string;
   /** OID of the role. A role that was dropped and recreated has a different one. */
-  readonly role: string;
+  readonly roleOid: string;
   /** OID of the database, or '' if unknown. */
-  readonly database: string;
+  readonly databaseOid: string;
   /** A login event trigger (PostgreSQL 17) can make every session different. */
   readonly hasLoginTrigger: boolean;
   /** True if ALTER ROLE … SET or ALTER DATABASE … SET specifies a DateStyle. */
   readonly hasDateStyle: boolean;
-  /** The time at which the server last loaded its configuration, as text. A reload may change the values that the server sends in ParameterStatus messages at login. */
+  /**
+   * The time at which the server last loaded its configuration, as text. A reload may change the values that the server
+   * sends in ParameterStatus messages at login.
+   */
   readonly configLoadTime: string;
   /** Number of connection slots that the server reserves for roles like this one. */
   readonly reservedSlots: number;
@@ -26,8 +34,8 @@ export interface LoginProfile {
 /** Used if the role or database does not exist, or if no server was queried. The server reports any error at login. */
 export const UNKNOWN_LOGIN_PROFILE: LoginProfile = {
   signature: '',
-  role: '',
-  database: '',
+  roleOid: '',
+  databaseOid: '',
   hasLoginTrigger: false,
   hasDateStyle: false,
   configLoadTime: '',
@@ -36,7 +44,7 @@ export const UNKNOWN_LOGIN_PROFILE: LoginProfile = {
 };
 
 /** Number of columns in {@link LOGIN_PROFILE_COLUMNS}. */
-const COLUMNS = 8;
+const COLUMN_COUNT = 8;
 
 /**
  * The select list that {@link parseLoginProfile} parses. `r` must be a pg_roles row and `d` a pg_database row, possibly
@@ -68,15 +76,17 @@ export const LOGIN_PROFILE_COLUMNS = `
 
 /** Parses the last columns of a row. Returns {@link UNKNOWN_LOGIN_PROFILE} if there is no row. */
 export function parseLoginProfile(row: readonly (string | null)[] | undefined): LoginProfile {
-  if (row === undefined || row.length < COLUMNS) return UNKNOWN_LOGIN_PROFILE;
-  const [signature, role, database, trigger, dateStyle, loaded, reserved, routerSettings] = row.slice(-COLUMNS);
+  if (row === undefined || row.length < COLUMN_COUNT) return UNKNOWN_LOGIN_PROFILE;
+  const [signature, role, database, trigger, dateStyle, configLoadTime, reserved, routerSettings] = row.slice(
+    -COLUMN_COUNT,
+  );
   return {
     signature: signature ?? '',
-    role: role ?? '',
-    database: database ?? '',
+    roleOid: role ?? '',
+    databaseOid: database ?? '',
     hasLoginTrigger: trigger === 't',
     hasDateStyle: dateStyle === 't',
-    configLoadTime: loaded ?? '',
+    configLoadTime: configLoadTime ?? '',
     reservedSlots: Number(reserved ?? 0),
     routerSettings: routerSettings == null ? [] : (JSON.parse(routerSettings) as string[]),
   };

@@ -8,7 +8,10 @@ import type { PoolUser } from './pool-users.ts';
 
 export type ServerRole = 'primary' | 'replica';
 
-/** Identifies a pool. Its backends are on one server and differ only in what SET can change. `term` is a number that increases with each change of primary. */
+/**
+ * Identifies a pool. Its backends are on one server and differ only in what SET can change. `term` is a number that
+ * increases with each change of primary.
+ */
 export interface PoolKey {
   readonly server: RoutableServer;
   readonly role: ServerRole;
@@ -16,54 +19,65 @@ export interface PoolKey {
   readonly user: PoolUser;
 }
 
-/** Resolves to true once the replica `member` has replayed every commit made before the barrier was created, or to false on timeout. */
-export type ReplayCheck = (member: string, barrier: ReadBarrier) => Promise<boolean>;
+/**
+ * Resolves to true once the replica `member` has replayed every commit made before the barrier was created, or to false
+ * on timeout.
+ */
+export type WaitForReplicaReplay = (member: string, barrier: ReadBarrier) => Promise<boolean>;
 
 /** Thrown when a pool checkout is canceled or the topology has changed. The caller must route its request again. */
 export class CheckoutSuperseded extends Error {
   override readonly name: string = 'CheckoutSuperseded';
 }
 
-/** Thrown when a replica may not have replayed a recent change to the role or its settings yet. A login there could then give a different session than on the primary. */
-export class ReplicaBehindLogin extends CheckoutSuperseded {
+/**
+ * Thrown when a replica may not have replayed a recent change to the role or its settings yet. A login there could then
+ * give a different session than on the primary.
+ */
+export class ReplicaLacksRoleChangesError extends CheckoutSuperseded {
   constructor(member: string) {
     super(`${member} has not replayed yet what a login finds on the primary`);
   }
 }
 
 /**
- * Opens a connection that any client of the pool can use. On a replica, it first waits until recent changes to the role and its settings have been replayed. It also records how the connection's defaults differ from those of the pool's other connections.
+ * Opens a connection that any client of the pool can use. On a replica, it first waits until recent changes to the role
+ * and its settings have been replayed. It also records how the connection's defaults differ from those of the pool's
+ * other connections.
  *
  * Rejects with ReplicaLacksRoleChangesError, DatabaseReplacedError, or any error of {@link BackendConnection.open}.
  */
 export async function openPooledConnection(
   { server, role, term, user }: PoolKey,
-  via: 'address' | 'socket',
+  transport: 'tcp' | 'unix-socket',
   options: RouterOptions,
-  hasReplayed: ReplayCheck,
+  waitForReplay: WaitForReplicaReplay,
   signal: AbortSignal,
 ): Promise<BackendConnection> {
-  if (role === 'replica' && user.loginBarrier !== null && !(await hasReplayed(server.id, user.loginBarrier)))
-    throw new ReplicaBehindLogin(server.id);
+  if (role === 'replica' && user.loginBarrier !== null && !(await waitForReplay(server.id, user.loginBarrier)))
+    throw new ReplicaLacksRoleChangesError(server.id);
   const connection = await BackendConnection.open({
-    address: via === 'socket' ? server : { host: server.host, port: server.port },
+    address: transport === 'unix-socket' ? server : { host: server.host, port: server.port },
     member: server.id,
     role,
     term,
-    parameters: new Map([['user', user.identity.user], ['database', user.database], ...user.fixedParameters]),
+    parameters: new Map([['user', user.identity.user], ['database', user.database], ...user.startupParameters]),
     credential: { kind: 'keys', keys: user.identity.keys },
     tls: options.serverTls,
     connect: options.connect,
     timeoutMs: options.connectTimeoutMs,
     signal,
   });
-  if (user.logins === 'shared') await inspectDefaults(connection, user, options.connectTimeoutMs, signal);
-  if (connection.lost) throw new Error('the connection was lost right after the login');
+  if (user.connectionSharing === 'shared') await readLoginDefaults(connection, user, options.connectTimeoutMs, signal);
+  if (connection.isLost) throw new Error('the connection was lost right after the login');
   return connection;
 }
 
-/** Reads the default settings of a new connection. This counts as part of opening it, so the connection is destroyed if the pool closes or the connect timeout expires. */
-async function inspectDefaults(
+/**
+ * Reads the default settings of a new connection. This counts as part of opening it, so the connection is destroyed if
+ * the pool closes or the connect timeout expires.
+ */
+async function readLoginDefaults(
   connection: BackendConnection,
   user: PoolUser,
   timeoutMs: number,
@@ -74,7 +88,7 @@ async function inspectDefaults(
   signal.addEventListener('abort', abort);
   if (signal.aborted) abort();
   try {
-    await user.defaults.inspect(connection, user.profile.database);
+    await user.defaults.readFromConnection(connection, user.profile.databaseOid);
   } catch (error) {
     // A restricted role may not be allowed to run these queries. It then keeps whatever defaults the connection has.
     if (!(error instanceof StatementRefused)) throw error;

@@ -4,12 +4,12 @@ import { performance } from 'node:perf_hooks';
 import type { PoolUsage, RoutableServer, Topology } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { RouterOptions } from '../options.ts';
-import type { ReplayCheck, ServerRole } from './open-connection.ts';
-import { BackendPool, type ServerBudget } from './pool.ts';
+import type { ServerRole, WaitForReplicaReplay } from './open-connection.ts';
+import { BackendPool, type ServerConnectionBudget } from './pool.ts';
 import type { PoolUser } from './pool-users.ts';
 
 /** One row of `SHOW understudy.pools`. */
-export interface PoolReport {
+export interface PoolStatsRow {
   readonly server: string;
   readonly role: ServerRole;
   readonly user: string;
@@ -26,33 +26,36 @@ export interface PoolReport {
 const WARM_CONNECTIONS = 2;
 const WARM_POOLS = 16;
 
-/** The pools of all servers. They are keyed by server, role, pool user (a group of clients with equivalent logins) and, for a primary, the term (a number that increases with each change of primary). */
+/**
+ * The pools of all servers. They are keyed by server, role, pool user (a group of clients with equivalent logins) and,
+ * for a primary, the term (a number that increases with each change of primary).
+ */
 export class PoolManager {
   readonly #options: RouterOptions;
   readonly #pools = new Map<string, BackendPool>();
-  readonly #budgets = new Map<string, ServerBudget>();
-  readonly #hasReplayed: ReplayCheck;
+  readonly #budgets = new Map<string, ServerConnectionBudget>();
+  readonly #waitForReplay: WaitForReplicaReplay;
   /**
    * Users that had a pool on the previous primary. Their connections to the next primary are opened before it starts
    * taking writes.
    */
   readonly #usersToWarm = new Map<string, PoolUser>();
-  #reaper: NodeJS.Timeout;
+  #idleSweepTimer: NodeJS.Timeout;
 
-  constructor(options: RouterOptions, hasReplayed: ReplayCheck) {
+  constructor(options: RouterOptions, waitForReplay: WaitForReplicaReplay) {
     this.#options = options;
-    this.#hasReplayed = hasReplayed;
-    this.#reaper = this.#startReaper();
+    this.#waitForReplay = waitForReplay;
+    this.#idleSweepTimer = this.#startIdleSweep();
   }
 
-  #startReaper(): NodeJS.Timeout {
-    return setInterval(() => this.#reap(), Math.max(100, this.#options.serverIdleMs / 4)).unref();
+  #startIdleSweep(): NodeJS.Timeout {
+    return setInterval(() => this.#sweepIdle(), Math.max(100, this.#options.serverIdleMs / 4)).unref();
   }
 
   /** Applies changed options. */
   onOptions(): void {
-    clearInterval(this.#reaper);
-    this.#reaper = this.#startReaper();
+    clearInterval(this.#idleSweepTimer);
+    this.#idleSweepTimer = this.#startIdleSweep();
     for (const pool of this.#pools.values()) pool.onOptions();
   }
 
@@ -60,19 +63,20 @@ export class PoolManager {
     const key = `${server.id} ${server.host} ${server.port} ${role} ${role === 'primary' ? term : 0} ${user.signature}`;
     let pool = this.#pools.get(key);
     if (pool === undefined) {
-      // A new pool often means that a role's settings have changed, so that new clients no longer use its old pool. Close the idle connections that the old pool no longer needs.
-      for (const other of this.#pools.values()) other.trim();
-      pool = new BackendPool({ server, role, term, user }, this.#options, this.#getBudget(server), this.#hasReplayed);
+      // A new pool often means that a role's settings have changed, so that new clients no longer use its old pool.
+      // Close the idle connections that the old pool no longer needs.
+      for (const other of this.#pools.values()) other.closeSurplusIdle();
+      pool = new BackendPool({ server, role, term, user }, this.#options, this.#getBudget(server), this.#waitForReplay);
       this.#pools.set(key, pool);
     }
     return pool;
   }
 
-  #getBudget({ host, port }: RoutableServer): ServerBudget {
+  #getBudget({ host, port }: RoutableServer): ServerConnectionBudget {
     const key = `${host} ${port}`;
     let budget = this.#budgets.get(key);
     if (budget === undefined) {
-      budget = { used: 0, pools: new Set() };
+      budget = { connectionCount: 0, pools: new Set() };
       this.#budgets.set(key, budget);
     }
     return budget;
@@ -89,17 +93,18 @@ export class PoolManager {
       if (isCurrent) continue;
       this.#pools.delete(key);
       pool.close();
-      if (role === 'primary' && user.logins === 'shared' && this.#usersToWarm.size < WARM_POOLS)
+      if (role === 'primary' && user.connectionSharing === 'shared' && this.#usersToWarm.size < WARM_POOLS)
         this.#usersToWarm.set(user.signature, user);
     }
     const { primary, term } = topology;
-    const next = primary.kind === 'absent' ? primary.next : primary.server;
-    if (next !== undefined) this.#warm(next, term);
+    const nextPrimary = primary.kind === 'absent' ? primary.next : primary.server;
+    if (nextPrimary !== undefined) this.#warm(nextPrimary, term);
   }
 
   /** Opening a connection takes longer than a write, so connect to the new primary while it is still being promoted. */
   #warm(server: RoutableServer, term: number): void {
-    for (const user of this.#usersToWarm.values()) this.getPool(server, 'primary', term, user).warm(WARM_CONNECTIONS);
+    for (const user of this.#usersToWarm.values())
+      this.getPool(server, 'primary', term, user).openInAdvance(WARM_CONNECTIONS);
     this.#usersToWarm.clear();
   }
 
@@ -117,9 +122,12 @@ export class PoolManager {
   /**
    * Closes all idle connections, and marks the others to be closed on release.
    *
-   * PostgreSQL drops, renames, moves or copies a database only if no other session is connected to it, and waits five seconds for them to leave (CountOtherDBBackends in procarray.c). The router's unused connections must not block that. This includes connections that become free a moment later, such as those shared by multiplexed reads and those being cleaned after their client left.
+   * PostgreSQL drops, renames, moves or copies a database only if no other session is connected to it, and waits five
+   * seconds for them to leave (CountOtherDBBackends in procarray.c). The router's unused connections must not block
+   * that. This includes connections that become free a moment later, such as those shared by multiplexed reads and
+   * those being cleaned after their client left.
    */
-  closeIdle(): void {
+  invalidateAllConnections(): void {
     for (const pool of this.#pools.values()) pool.invalidateConnections();
   }
 
@@ -134,7 +142,7 @@ export class PoolManager {
     }));
   }
 
-  report(): PoolReport[] {
+  report(): PoolStatsRow[] {
     return [...this.#pools.values()].map(pool => {
       const { server, role, user } = pool.key;
       const { identity, database } = user;
@@ -151,16 +159,16 @@ export class PoolManager {
   }
 
   stop(): void {
-    clearInterval(this.#reaper);
+    clearInterval(this.#idleSweepTimer);
     for (const pool of this.#pools.values()) pool.close();
     this.#pools.clear();
   }
 
-  #reap(): void {
-    const before = performance.now() - this.#options.serverIdleMs;
+  #sweepIdle(): void {
+    const idleCutoffMs = performance.now() - this.#options.serverIdleMs;
     for (const [key, pool] of this.#pools) {
-      pool.closeIdle(before);
-      if (!pool.unused) continue;
+      pool.closeIdle(idleCutoffMs);
+      if (!pool.isUnused) continue;
       this.#pools.delete(key);
       pool.close();
     }

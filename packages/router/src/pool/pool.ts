@@ -1,14 +1,21 @@
-// A transaction-mode connection pool for one user and database on one server. It queues waiting sessions, enforces the per-pool and per-server limits, and closes connections that cannot be reused. Connections are checked out by sessions, and by lanes, which multiplex the reads of many clients on one connection.
+// A transaction-mode connection pool for one user and database on one server. It queues waiting sessions, enforces the
+// per-pool and per-server limits, and closes connections that cannot be reused. Connections are checked out by
+// sessions, and by lanes, which multiplex the reads of many clients on one connection.
 
 import { performance } from 'node:perf_hooks';
-import type { BackendConnection, OwningPool, SequenceOwner } from '../backend/connection.ts';
+import type { BackendConnection, ConnectionOwningPool, SequenceUsingSession } from '../backend/connection.ts';
 import { Deque } from '../backend/deque.ts';
 import { LoginRefused } from '../backend/login.ts';
 import type { SettingsSet } from '../backend/settings-set.ts';
 import { poolQueueFullError } from '../errors.ts';
 import type { RouterOptions } from '../options.ts';
-import { CheckoutSuperseded, openPooledConnection, type PoolKey, type ReplayCheck } from './open-connection.ts';
-import { ReservedSlots } from './reserved-slots.ts';
+import {
+  CheckoutSuperseded,
+  openPooledConnection,
+  type PoolKey,
+  type WaitForReplicaReplay,
+} from './open-connection.ts';
+import { ReservedConnectionSlots } from './reserved-slots.ts';
 import { type CheckoutMode, PoolWaiter } from './waiter.ts';
 
 /** A pending checkout of a connection. */
@@ -19,8 +26,8 @@ export interface PendingCheckout {
 }
 
 /** Counts the connections of all pools of one server, which share the `maxServerConnections` limit. */
-export interface ServerBudget {
-  used: number;
+export interface ServerConnectionBudget {
+  connectionCount: number;
   readonly pools: Set<BackendPool>;
 }
 
@@ -28,8 +35,11 @@ export interface ServerBudget {
  * Maximum number of connections being opened at once. Each costs the server a new process, and the first few usually
  * clear a burst of waiters. If more are needed, they are still opened as fast as the server can start them.
  */
-const MAX_OPENING = 4;
-/** Up to this pool size, each writing session gets the same connection every time, so that an application with few clients can use currval() and lastval() as on a direct connection. */
+const MAX_CONCURRENT_OPENS = 4;
+/**
+ * Up to this pool size, each writing session gets the same connection every time, so that an application with few
+ * clients can use currval() and lastval() as on a direct connection.
+ */
 const DEFAULT_AFFINITY_CONNECTIONS = 8;
 /**
  * Lanes give up a connection when a session has waited this long and they hold more than one in `CONNECTIONS_PER_LANE`
@@ -39,9 +49,15 @@ const LANE_YIELD_AFTER_MS = 250;
 const CONNECTIONS_PER_LANE = 8;
 /** After a server reports too many connections, no new one is opened for this long. */
 const REFUSAL_BACKOFF_MS = 500;
-/** A closed connection counts against the server's limits until its backend has exited. After closing one to make room, the pool waits this long before it opens another. */
+/**
+ * A closed connection counts against the server's limits until its backend has exited. After closing one to make room,
+ * the pool waits this long before it opens another.
+ */
 const BACKEND_EXIT_MS = 20;
-/** If a client's role can no longer log in, no new connection can be opened for it. The client then waits this long for an existing connection. The wait is limited because other sessions may never release theirs. */
+/**
+ * If a client's role can no longer log in, no new connection can be opened for it. The client then waits this long for
+ * an existing connection. The wait is limited because other sessions may never release theirs.
+ */
 const REVOKED_LOGIN_WAIT_MS = 1_000;
 const TOO_MANY_CONNECTIONS = '53300';
 /**
@@ -56,33 +72,38 @@ const acceptAny = (): boolean => true;
  * The connections of one user to one database on one server. Sessions check them out for a request or transaction, and
  * waiters are served in FIFO order.
  */
-export class BackendPool implements OwningPool {
+export class BackendPool implements ConnectionOwningPool {
   readonly key: PoolKey;
   /** All open connections, idle or checked out. */
   readonly connections: Set<BackendConnection> = new Set();
   readonly #options: RouterOptions;
-  readonly #budget: ServerBudget;
-  readonly #hasReplayed: ReplayCheck;
+  readonly #budget: ServerConnectionBudget;
+  readonly #waitForReplay: WaitForReplicaReplay;
   /** Idle connections, the most recently used last. */
   readonly #idle: BackendConnection[] = [];
-  readonly #waiting = new Deque<PoolWaiter>();
-  readonly #opening = new Set<AbortController>();
+  readonly #waiters = new Deque<PoolWaiter>();
+  readonly #pendingOpens = new Set<AbortController>();
   /** Connections opened since the last {@link invalidateConnections}. */
-  #valid = new WeakSet<BackendConnection>();
+  #reusableConnections = new WeakSet<BackendConnection>();
   #size = 0;
   #closed = false;
   /** Guards against reentrancy: closing a connection calls `serveWaiters` again. */
-  #serving = false;
-  #refusedUntilMs = 0;
+  #isServingWaiters = false;
+  #openBackoffUntilMs = 0;
   #laneCount = 0;
   #hasSequenceAffinity = false;
-  readonly #reserved = new ReservedSlots(() => this.serve());
+  readonly #reservedSlots = new ReservedConnectionSlots(() => this.serveWaiters());
 
-  constructor(key: PoolKey, options: RouterOptions, budget: ServerBudget, hasReplayed: ReplayCheck) {
+  constructor(
+    key: PoolKey,
+    options: RouterOptions,
+    budget: ServerConnectionBudget,
+    waitForReplay: WaitForReplicaReplay,
+  ) {
     this.key = key;
     this.#options = options;
     this.#budget = budget;
-    this.#hasReplayed = hasReplayed;
+    this.#waitForReplay = waitForReplay;
     budget.pools.add(this);
   }
 
@@ -97,20 +118,25 @@ export class BackendPool implements OwningPool {
 
   /** Number of checked-out connections. */
   get busyCount(): number {
-    return this.#size - this.#idle.length - this.#opening.size;
+    return this.#size - this.#idle.length - this.#pendingOpens.size;
   }
 
   get waitingCount(): number {
-    return this.#waiting.size;
+    return this.#waiters.size;
   }
 
-  /** True if lanes should give a connection back for waiting sessions. Normally they need not: a short queue clears quickly, and closing a lane would add all its reads to the queue. They must if they hold more than half of the pool, or if they hold a sizable share and a session has waited long. */
-  get lanesMustYield(): boolean {
-    const first = this.#waiting.peek();
-    if (first === undefined) return false;
+  /**
+   * True if lanes should give a connection back for waiting sessions. Normally they need not: a short queue clears
+   * quickly, and closing a lane would add all its reads to the queue. They must if they hold more than half of the
+   * pool, or if they hold a sizable share and a session has waited long.
+   */
+  get lanesMustReleaseConnection(): boolean {
+    const firstWaiter = this.#waiters.peek();
+    if (firstWaiter === undefined) return false;
     if (this.#laneCount * 2 > this.#size) return true;
     return (
-      this.#laneCount * CONNECTIONS_PER_LANE > this.#size && performance.now() - first.sinceMs > LANE_YIELD_AFTER_MS
+      this.#laneCount * CONNECTIONS_PER_LANE > this.#size &&
+      performance.now() - firstWaiter.queuedAtMs > LANE_YIELD_AFTER_MS
     );
   }
 
@@ -120,19 +146,22 @@ export class BackendPool implements OwningPool {
 
   /** True if clients are waiting in this pool, or in another pool because the server's limit is reached. */
   get isExhausted(): boolean {
-    if (this.#waiting.size > 0) return true;
-    if (this.#budget.used < this.#options.maxServerConnections) return false;
+    if (this.#waiters.size > 0) return true;
+    if (this.#budget.connectionCount < this.#options.maxServerConnections) return false;
     for (const pool of this.#budget.pools) if (pool.waitingCount > 0) return true;
     return false;
   }
 
-  get unused(): boolean {
-    return this.#size === 0 && this.#waiting.size === 0;
+  get isUnused(): boolean {
+    return this.#size === 0 && this.#waiters.size === 0;
   }
 
-  /** True if a connection can be given to a lane without starving sessions that need a dedicated one. Even if sessions are waiting, a small share of the pool may go to lanes, because each lane takes many reads out of the queue. */
+  /**
+   * True if a connection can be given to a lane without starving sessions that need a dedicated one. Even if sessions
+   * are waiting, a small share of the pool may go to lanes, because each lane takes many reads out of the queue.
+   */
   get canSpareForLane(): boolean {
-    if (this.#waiting.size > 0) return (this.#laneCount + 1) * CONNECTIONS_PER_LANE <= this.#size;
+    if (this.#waiters.size > 0) return (this.#laneCount + 1) * CONNECTIONS_PER_LANE <= this.#size;
     return this.#idle.length > 0 || this.#size < this.#options.poolSize / 2;
   }
 
@@ -144,37 +173,45 @@ export class BackendPool implements OwningPool {
     settings: SettingsSet,
     isSuitable: (connection: BackendConnection) => boolean = acceptAny,
   ): BackendConnection | null {
-    if (this.#waiting.size > 0) return null;
+    if (this.#waiters.size > 0) return null;
     return (
-      this.#pop('address', settings, isSuitable) ?? this.#pop('address', null, isSuitable) ?? this.#pop('address', null)
+      this.#takeIdle('tcp', settings, isSuitable) ??
+      this.#takeIdle('tcp', null, isSuitable) ??
+      this.#takeIdle('tcp', null)
     );
   }
 
-  /** Like {@link tryAcquire}, for a session that uses sequences. The values of currval() and lastval() are stored per backend, so this prefers the session's previous connection, then a connection whose values no connected session may still need. May return null despite idle connections, if opening a new one is better. */
+  /**
+   * Like {@link tryAcquire}, for a session that uses sequences. The values of currval() and lastval() are stored per
+   * backend, so this prefers the session's previous connection, then a connection whose values no connected session may
+   * still need. May return null despite idle connections, if opening a new one is better.
+   */
   tryAcquireWithAffinity(
-    session: SequenceOwner,
+    session: SequenceUsingSession,
     settings: SettingsSet,
     isSuitable: (connection: BackendConnection) => boolean,
   ): BackendConnection | null {
-    if (this.#waiting.size > 0) return null;
-    const isOwn = (connection: BackendConnection): boolean =>
+    if (this.#waiters.size > 0) return null;
+    const wasLastUsedBySession = (connection: BackendConnection): boolean =>
       connection.sequenceOwner === session && isSuitable(connection);
-    const isFree = ({ sequenceOwner }: BackendConnection): boolean => sequenceOwner === null || sequenceOwner.hasEnded;
+    const hasNoSequenceOwner = ({ sequenceOwner }: BackendConnection): boolean =>
+      sequenceOwner === null || sequenceOwner.hasEnded;
     const found =
-      this.#pop('address', null, isOwn) ??
-      this.#pop('address', settings, c => isFree(c) && isSuitable(c)) ??
-      this.#pop('address', null, isFree);
+      this.#takeIdle('tcp', null, wasLastUsedBySession) ??
+      this.#takeIdle('tcp', settings, c => hasNoSequenceOwner(c) && isSuitable(c)) ??
+      this.#takeIdle('tcp', null, hasNoSequenceOwner);
     if (found !== null || this.#size < this.#affinityLimit) return found;
-    // The sequence values of another session must be overwritten. Sessions read them soon after writing, so the connection that has been idle the longest is the safest choice.
-    const at = this.#hasSequenceAffinity ? this.#idle.findIndex(({ address }) => address.socket === undefined) : -1;
-    return at < 0 ? this.tryAcquire(settings, isSuitable) : (this.#idle.splice(at, 1)[0] ?? null);
+    // The sequence values of another session must be overwritten. Sessions read them soon after writing, so the
+    // connection that has been idle the longest is the safest choice.
+    const index = this.#hasSequenceAffinity ? this.#idle.findIndex(({ address }) => address.socket === undefined) : -1;
+    return index < 0 ? this.tryAcquire(settings, isSuitable) : (this.#idle.splice(index, 1)[0] ?? null);
   }
 
   /** Up to this pool size, each connection is reserved for the session that last wrote on it. */
   get #affinityLimit(): number {
     const { poolSize, maxServerConnections } = this.#options;
-    const share = Math.floor(Math.min(poolSize, maxServerConnections) / 2);
-    return this.#hasSequenceAffinity ? share : Math.min(share, DEFAULT_AFFINITY_CONNECTIONS);
+    const halfOfLimit = Math.floor(Math.min(poolSize, maxServerConnections) / 2);
+    return this.#hasSequenceAffinity ? halfOfLimit : Math.min(halfOfLimit, DEFAULT_AFFINITY_CONNECTIONS);
   }
 
   enableSequenceAffinity(): void {
@@ -186,35 +223,35 @@ export class BackendPool implements OwningPool {
   }
 
   /** Removes and returns the most recently used idle connection that matches, or null. */
-  #pop(
+  #takeIdle(
     mode: CheckoutMode,
     settings: SettingsSet | null,
     isSuitable: (connection: BackendConnection) => boolean = acceptAny,
   ): BackendConnection | null {
-    const fits = (connection: BackendConnection): boolean =>
-      (connection.address.socket === undefined || mode === 'socket') &&
+    const matches = (connection: BackendConnection): boolean =>
+      (connection.address.socket === undefined || mode === 'unix-socket') &&
       (settings === null || connection.appliedSettings === settings) &&
       isSuitable(connection);
-    const at = this.#idle.findLastIndex(fits);
-    return at < 0 ? null : (this.#idle.splice(at, 1)[0] ?? null);
+    const index = this.#idle.findLastIndex(matches);
+    return index < 0 ? null : (this.#idle.splice(index, 1)[0] ?? null);
   }
 
   /**
    * Queues for a connection. The promise rejects with RouterFailure (queue full or timeout), LoginRefused,
    * CheckoutSuperseded or a connection error.
    */
-  acquire(mode: CheckoutMode = 'address'): PendingCheckout {
+  acquire(mode: CheckoutMode = 'tcp'): PendingCheckout {
     if (this.#closed) return { connection: Promise.reject(new CheckoutSuperseded()), cancel: () => undefined };
-    if (this.#waiting.size >= this.#options.maxWaiting)
+    if (this.#waiters.size >= this.#options.maxWaiting)
       return { connection: Promise.reject(poolQueueFullError()), cancel: () => undefined };
     const waiter = new PoolWaiter(mode, this.#options.queueTimeoutMs, () => this.#size);
-    this.#waiting.push(waiter);
-    this.serve();
+    this.#waiters.push(waiter);
+    this.serveWaiters();
     return { connection: waiter.connection, cancel: () => waiter.fail(new CheckoutSuperseded()) };
   }
 
   /** Opens connections in advance. */
-  warm(count: number): void {
+  openInAdvance(count: number): void {
     for (let i = 0; i < count; i++) {
       this.acquire().connection.then(
         connection => this.release(connection),
@@ -227,23 +264,28 @@ export class BackendPool implements OwningPool {
   release(connection: BackendConnection): void {
     connection.owner = this;
     connection.isNew = false;
-    if (connection.lost) return;
+    if (connection.isLost) return;
     if (connection.pendingCancels > 0) {
       // A cancel request in flight must not hit the next client's statement.
       connection.onCancelsDone = () => this.release(connection);
       return;
     }
-    if (this.key.user.logins === 'own') {
+    if (this.key.user.connectionSharing === 'dedicated') {
       // No other client may use a dedicated connection, and its own client does not check it out again, so close it.
       connection.end();
       return;
     }
-    // A replica connection on which user-defined code has run is closed rather than reset. This is rare, because such code runs on a replica only if a client forces it.
-    const unclean =
-      !this.#valid.has(connection) || !connection.idle || (connection.role === 'replica' && connection.dirty);
-    // The pool is over its limits if it uses reserved slots or a limit was lowered. Surplus connections are closed as soon as they are released.
-    const tooMany = this.#size > this.#options.poolSize || this.#budget.used > this.#options.maxServerConnections;
-    if (this.#closed || unclean || tooMany) {
+    // A replica connection on which user-defined code has run is closed rather than reset. This is rare, because such
+    // code runs on a replica only if a client forces it.
+    const isUnusable =
+      !this.#reusableConnections.has(connection) ||
+      !connection.isIdle ||
+      (connection.role === 'replica' && connection.mayHaveUntrackedSettings);
+    // The pool is over its limits if it uses reserved slots or a limit was lowered. Surplus connections are closed as
+    // soon as they are released.
+    const isOverLimit =
+      this.#size > this.#options.poolSize || this.#budget.connectionCount > this.#options.maxServerConnections;
+    if (this.#closed || isUnusable || isOverLimit) {
       connection.destroy(new Error('the connection cannot be used again'));
       return;
     }
@@ -251,81 +293,96 @@ export class BackendPool implements OwningPool {
       connection.end();
       return;
     }
-    connection.prepared.hasTempObjects = false;
+    connection.statementCache.hasTempObjects = false;
     connection.socket.resume();
     connection.idleSinceMs = performance.now();
     this.#idle.push(connection);
-    this.serve();
+    this.serveWaiters();
   }
 
   /** Hands idle connections to waiters, and opens new ones if the limits allow. */
-  serve(): void {
-    if (this.#serving) return;
-    this.#serving = true;
-    while (this.#serveFirst());
-    this.#serving = false;
+  serveWaiters(): void {
+    if (this.#isServingWaiters) return;
+    this.#isServingWaiters = true;
+    while (this.#serveFirstWaiter());
+    this.#isServingWaiters = false;
   }
 
   /** Tries to serve the first waiter. Returns true if the caller should continue with the next. */
-  #serveFirst(): boolean {
-    const waiter = this.#waiting.peek();
+  #serveFirstWaiter(): boolean {
+    const waiter = this.#waiters.peek();
     if (waiter === undefined) return false;
     if (waiter.isDone) {
-      this.#waiting.shift();
+      this.#waiters.shift();
       return true;
     }
-    const isFull = this.#budget.used >= this.#options.maxServerConnections;
-    if (waiter.mode === 'prefer-new' && (isFull || !this.#hasRoom())) waiter.mode = 'address';
-    const free = this.#popIdleFor(waiter.mode);
-    if (free === null && (this.#opening.size >= MAX_OPENING || !(this.#hasRoom() || this.#evictToMakeRoom())))
+    const isFull = this.#budget.connectionCount >= this.#options.maxServerConnections;
+    if (waiter.mode === 'prefer-new' && (isFull || !this.#hasRoom())) waiter.mode = 'tcp';
+    const idleConnection = this.#takeIdleForMode(waiter.mode);
+    if (
+      idleConnection === null &&
+      (this.#pendingOpens.size >= MAX_CONCURRENT_OPENS || !(this.#hasRoom() || this.#evictToMakeRoom()))
+    )
       return false;
-    this.#waiting.shift();
-    if (free === null) void this.#open(waiter);
-    else waiter.fulfill(free);
+    this.#waiters.shift();
+    if (idleConnection === null) void this.#open(waiter);
+    else waiter.fulfill(idleConnection);
     return true;
   }
 
-  /** Takes an idle connection of the requested kind, or returns null. `unix-socket` falls back to TCP only if the server has no Unix socket. */
-  #popIdleFor(mode: CheckoutMode): BackendConnection | null {
+  /**
+   * Takes an idle connection of the requested kind, or returns null. `unix-socket` falls back to TCP only if the server
+   * has no Unix socket.
+   */
+  #takeIdleForMode(mode: CheckoutMode): BackendConnection | null {
     if (mode === 'new' || mode === 'prefer-new') return null;
-    if (mode === 'address' || this.key.server.socket === undefined) return this.#pop(mode, null);
-    const at = this.#idle.findLastIndex(({ address }) => address.socket !== undefined);
-    return at < 0 ? null : (this.#idle.splice(at, 1)[0] ?? null);
+    if (mode === 'tcp' || this.key.server.socket === undefined) return this.#takeIdle(mode, null);
+    const index = this.#idle.findLastIndex(({ address }) => address.socket !== undefined);
+    return index < 0 ? null : (this.#idle.splice(index, 1)[0] ?? null);
   }
 
-  /** Closes an idle connection to make room for a new one. Called when no idle connection is of the kind that the first waiter needs. Returns true if there is room now. */
+  /**
+   * Closes an idle connection to make room for a new one. Called when no idle connection is of the kind that the first
+   * waiter needs. Returns true if there is room now.
+   */
   #evictToMakeRoom(): boolean {
-    return !this.#closed && performance.now() >= this.#refusedUntilMs && this.evictIdle() && this.#hasRoom();
+    return !this.#closed && performance.now() >= this.#openBackoffUntilMs && this.evictIdle() && this.#hasRoom();
   }
 
   /** Applies changed options, which may raise or lower the limits. */
   onOptions(): void {
     for (let surplus = this.#size - this.#options.poolSize; surplus > 0 && this.#idle.length > 0; surplus--)
       this.#idle.shift()?.end();
-    this.serve();
+    this.serveWaiters();
   }
 
-  /** True if the pool may keep `count` idle connections. If the role has changed and new clients use another pool, this one keeps at most one idle connection per remaining client. */
+  /**
+   * True if the pool may keep `count` idle connections. If the role has changed and new clients use another pool, this
+   * one keeps at most one idle connection per remaining client.
+   */
   #mayKeepIdle(count: number): boolean {
-    const { isCurrent, clients } = this.key.user;
-    return isCurrent || count <= clients;
+    const { isCurrent, clientCount } = this.key.user;
+    return isCurrent || count <= clientCount;
   }
 
   /** Closes idle connections that no client can use. */
-  trim(): void {
+  closeSurplusIdle(): void {
     while (this.#idle.length > 0 && !this.#mayKeepIdle(this.#idle.length)) this.#idle.shift()?.end();
   }
 
-  /** True if the connection has exceeded its lifetime. If the role has changed since the pool's clients logged in, connections never expire, because a replacement would give those clients a different session. */
+  /**
+   * True if the connection has exceeded its lifetime. If the role has changed since the pool's clients logged in,
+   * connections never expire, because a replacement would give those clients a different session.
+   */
   #isExpired({ openedAtMs }: BackendConnection): boolean {
     return this.key.user.isCurrent && performance.now() - openedAtMs > this.#options.serverLifetimeMs;
   }
 
   /** Closes connections that have been idle since before `idleCutoffMs`, and those that exceed their lifetime. */
-  closeIdle(beforeMs: number): void {
+  closeIdle(idleCutoffMs: number): void {
     for (const connection of this.#idle.filter(idle => this.#isExpired(idle))) connection.end();
-    this.trim();
-    while (this.#idle.length > 0 && (this.#idle[0] as BackendConnection).idleSinceMs < beforeMs)
+    this.closeSurplusIdle();
+    while (this.#idle.length > 0 && (this.#idle[0] as BackendConnection).idleSinceMs < idleCutoffMs)
       this.#idle.shift()?.end();
   }
 
@@ -339,27 +396,27 @@ export class BackendPool implements OwningPool {
   /** Closes the pool and fails all waiters, typically because the server's role has changed. */
   close(): void {
     this.#closed = true;
-    for (const abort of this.#opening) abort.abort();
+    for (const abort of this.#pendingOpens) abort.abort();
     for (const connection of this.#idle.splice(0)) connection.end();
-    for (const waiter of this.#waiting.clear()) waiter.fail(new CheckoutSuperseded());
+    for (const waiter of this.#waiters.clear()) waiter.fail(new CheckoutSuperseded());
     this.#budget.pools.delete(this);
   }
 
   #hasRoom(): boolean {
     const { poolSize, maxServerConnections } = this.#options;
-    if (this.#closed || performance.now() < this.#refusedUntilMs) return false;
-    const isAtLimit = this.#size >= poolSize || this.#budget.used >= maxServerConnections;
-    const first = this.#waiting.peek();
+    if (this.#closed || performance.now() < this.#openBackoffUntilMs) return false;
+    const isAtLimit = this.#size >= poolSize || this.#budget.connectionCount >= maxServerConnections;
+    const firstWaiter = this.#waiters.peek();
     const reservedSlots =
-      isAtLimit && first !== undefined
-        ? this.#reserved.availableSlots(first.sinceMs, this.key.user.profile.reservedSlots)
+      isAtLimit && firstWaiter !== undefined
+        ? this.#reservedSlots.availableSlots(firstWaiter.queuedAtMs, this.key.user.profile.reservedSlots)
         : 0;
     if (this.#size >= poolSize + reservedSlots) return false;
     for (const other of this.#budget.pools) {
       if (other === this || other.waitingCount > 0) continue;
-      while (this.#budget.used >= maxServerConnections && other.evictIdle());
+      while (this.#budget.connectionCount >= maxServerConnections && other.evictIdle());
     }
-    return this.#budget.used < maxServerConnections + reservedSlots;
+    return this.#budget.connectionCount < maxServerConnections + reservedSlots;
   }
 
   /**
@@ -378,14 +435,14 @@ export class BackendPool implements OwningPool {
 
   async #open(waiter: PoolWaiter): Promise<void> {
     const abort = new AbortController();
-    this.#opening.add(abort);
+    this.#pendingOpens.add(abort);
     this.#adjustSize(1);
     try {
-      const mode = waiter.mode === 'socket' ? 'socket' : 'address';
-      const connection = await openPooledConnection(this.key, mode, this.#options, this.#hasReplayed, abort.signal);
+      const mode = waiter.mode === 'unix-socket' ? 'unix-socket' : 'tcp';
+      const connection = await openPooledConnection(this.key, mode, this.#options, this.#waitForReplay, abort.signal);
       connection.pool = this;
       this.connections.add(connection);
-      this.#valid.add(connection);
+      this.#reusableConnections.add(connection);
       connection.onClosed = () => this.#onConnectionClosed(connection);
       if (waiter.isDone || this.#closed) this.release(connection);
       else waiter.fulfill(connection);
@@ -393,56 +450,64 @@ export class BackendPool implements OwningPool {
       this.#adjustSize(-1);
       this.#onOpenFailed(waiter, error as Error);
     } finally {
-      this.#opening.delete(abort);
-      this.serve();
+      this.#pendingOpens.delete(abort);
+      this.serveWaiters();
     }
   }
 
-  /** Handles a failure to open a connection. The waiter is queued again if an existing connection may serve it or room could be made. Otherwise it fails with the error. */
+  /**
+   * Handles a failure to open a connection. The waiter is queued again if an existing connection may serve it or room
+   * could be made. Otherwise it fails with the error.
+   */
   #onOpenFailed(waiter: PoolWaiter, error: Error): void {
     if (waiter.mode === 'prefer-new' && !this.#closed && this.#size > this.#laneCount) {
-      waiter.mode = 'address';
-      this.#waiting.unshiftAll([waiter]);
-      return this.serve();
+      waiter.mode = 'tcp';
+      this.#waiters.unshiftAll([waiter]);
+      return this.serveWaiters();
     }
     const code = error instanceof LoginRefused ? error.fields.code : null;
-    // As in PostgreSQL, clients stay logged in when their password or privileges are revoked. No new connection can be opened for them, so they wait for one of the existing connections.
+    // As in PostgreSQL, clients stay logged in when their password or privileges are revoked. No new connection can be
+    // opened for them, so they wait for one of the existing connections.
     const waitsForExisting =
       LOGIN_REVOKED_CODES.has(code) &&
       this.#size > this.#laneCount &&
-      performance.now() - waiter.sinceMs < REVOKED_LOGIN_WAIT_MS;
+      performance.now() - waiter.queuedAtMs < REVOKED_LOGIN_WAIT_MS;
     const isFull = code === TOO_MANY_CONNECTIONS || waitsForExisting;
     const hasMadeRoom = isFull && !this.#closed && this.#evictFromRelatedPool();
     if (this.#closed) waiter.fail(new CheckoutSuperseded());
     else if (isFull && (hasMadeRoom || this.#size > 0)) {
       const pauseMs = hasMadeRoom ? BACKEND_EXIT_MS : REFUSAL_BACKOFF_MS;
-      this.#refusedUntilMs = performance.now() + pauseMs;
-      // Add a millisecond, because a timer can fire that much early. The backoff would then still apply, and nothing would serve the waiters afterwards.
-      setTimeout(() => this.serve(), pauseMs + 1).unref();
-      this.#waiting.unshiftAll([waiter]);
+      this.#openBackoffUntilMs = performance.now() + pauseMs;
+      // Add a millisecond, because a timer can fire that much early. The backoff would then still apply, and nothing
+      // would serve the waiters afterwards.
+      setTimeout(() => this.serveWaiters(), pauseMs + 1).unref();
+      this.#waiters.unshiftAll([waiter]);
     } else waiter.fail(error);
-    this.serve();
+    this.serveWaiters();
   }
 
-  /** Ensures that no currently open connection is handed out again. When a server dies, its backends exit one by one, so a request sent to a surviving backend would be lost too. Only a new connection shows that the server is alive. */
+  /**
+   * Ensures that no currently open connection is handed out again. When a server dies, its backends exit one by one, so
+   * a request sent to a surviving backend would be lost too. Only a new connection shows that the server is alive.
+   */
   invalidateConnections(): void {
-    this.#valid = new WeakSet();
+    this.#reusableConnections = new WeakSet();
     this.closeIdle(Number.POSITIVE_INFINITY);
   }
 
   #onConnectionClosed(connection: BackendConnection): void {
     this.connections.delete(connection);
-    const at = this.#idle.indexOf(connection);
-    if (at >= 0) this.#idle.splice(at, 1);
+    const index = this.#idle.indexOf(connection);
+    if (index >= 0) this.#idle.splice(index, 1);
     else if (connection.closedUnexpectedly) for (const pool of this.#budget.pools) pool.invalidateConnections();
     this.#adjustSize(-1);
     // Waiters in any pool of this server may have been blocked by its connection limit.
-    for (const pool of this.#budget.pools) pool.serve();
+    for (const pool of this.#budget.pools) pool.serveWaiters();
   }
 
   #adjustSize(change: 1 | -1): void {
     this.#size += change;
-    this.#budget.used += change;
+    this.#budget.connectionCount += change;
   }
 
   // ---- Events of idle connections, which have no session to receive them

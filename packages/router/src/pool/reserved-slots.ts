@@ -10,7 +10,7 @@ const UNLOCKED_FOR_MS = 10_000;
  * Decides when a pool may use its role's reserved connection slots. They stay unused as long as ordinary connections
  * are released quickly.
  */
-export class ReservedSlots {
+export class ReservedConnectionSlots {
   /** Called when the reserved slots may have become available, so that the pool tries to serve its waiters again. */
   readonly #onUnlock: () => void;
   #timer: NodeJS.Timeout | null = null;

@@ -8,55 +8,56 @@ import { poolQueueTimeoutError } from '../errors.ts';
  * The kind of connection that a checkout asks for.
  *
  * - `tcp`: a TCP connection.
- * - `unix-socket`: a Unix socket connection if possible. It is cheaper for both ends, but inet_server_port() and similar functions return null on it, so it is used only for multiplexed reads.
+ * - `unix-socket`: a Unix socket connection if possible. It is cheaper for both ends, but inet_server_port() and
+ *   similar functions return null on it, so it is used only for multiplexed reads.
  * - `new`: a TCP connection that has never been used.
  * - `prefer-new`: like `new`, unless the server has no room for another connection.
  */
-export type CheckoutMode = 'address' | 'socket' | 'new' | 'prefer-new';
+export type CheckoutMode = 'tcp' | 'unix-socket' | 'new' | 'prefer-new';
 
 /** A pending request for a pooled connection, with a timeout. */
 export class PoolWaiter {
   /** The pool may relax the mode if it cannot be satisfied. */
   mode: CheckoutMode;
-  readonly sinceMs: number = performance.now();
+  readonly queuedAtMs: number = performance.now();
   /** Rejects with RouterFailure on timeout, or with the error passed to {@link fail}. */
   readonly connection: Promise<BackendConnection>;
   readonly #timer: NodeJS.Timeout;
-  #settle: {
+  #resolvers: {
     readonly resolve: (connection: BackendConnection) => void;
     readonly reject: (error: Error) => void;
   } | null = null;
 
   /** @param getPoolSize Returns the pool's size, for the timeout error message. */
-  constructor(mode: CheckoutMode, timeoutMs: number, poolSize: () => number) {
+  constructor(mode: CheckoutMode, timeoutMs: number, getPoolSize: () => number) {
     this.mode = mode;
     this.connection = new Promise((resolve, reject) => {
-      this.#settle = { resolve, reject };
+      this.#resolvers = { resolve, reject };
     });
-    this.#timer = setTimeout(() => this.fail(poolQueueTimeoutError(timeoutMs, poolSize())), timeoutMs);
+    this.#timer = setTimeout(() => this.fail(poolQueueTimeoutError(timeoutMs, getPoolSize())), timeoutMs);
   }
 
   /** True once the waiter has been fulfilled or has failed. */
   get isDone(): boolean {
-    return this.#settle === null;
+    return this.#resolvers === null;
   }
 
   fulfill(connection: BackendConnection): void {
     connection.owner = null;
-    this.#finish()?.resolve(connection);
+    this.#takeResolvers()?.resolve(connection);
   }
 
   fail(error: Error): void {
-    this.#finish()?.reject(error);
+    this.#takeResolvers()?.reject(error);
   }
 
-  #finish(): {
+  #takeResolvers(): {
     readonly resolve: (connection: BackendConnection) => void;
     readonly reject: (error: Error) => void;
   } | null {
-    const settle = this.#settle;
-    this.#settle = null;
+    const resolvers = this.#resolvers;
+    this.#resolvers = null;
     clearTimeout(this.#timer);
-    return settle;
+    return resolvers;
   }
 }

@@ -1,8 +1,16 @@
-// Resolves in-doubt commits: the connection to the primary was lost after a commit was sent and before it was confirmed.
+// Resolves in-doubt commits: the connection to the primary was lost after a commit was sent and before it was
+// confirmed.
 //
-// The router obtains the transaction ID before the commit (see `trackCommit`). After a loss it waits for a primary and calls pg_xact_status() there. That call alone is not safe: if the transaction's WAL never reached the new primary, or was not flushed before a restart, the same ID may since have been assigned to another transaction. Each promotion and restart therefore records a transaction ID boundary, below which IDs were assigned before that event. An ID at or above the boundary was rolled back, and an ID below it can be looked up. Without a usable boundary the status is unknown.
+// The router obtains the transaction ID before the commit (see `trackCommit`). After a loss it waits for a primary and
+// calls pg_xact_status() there. That call alone is not safe: if the transaction's WAL never reached the new primary, or
+// was not flushed before a restart, the same ID may since have been assigned to another transaction. Each promotion and
+// restart therefore records a transaction ID boundary, below which IDs were assigned before that event. An ID at or
+// above the boundary was rolled back, and an ID below it can be looked up. Without a usable boundary the status is
+// unknown.
 //
-// If the same server is still running and only the connection was lost, the commit may be visible but not yet replicated. The router then makes a synchronous commit of its own before it reports success, which ensures that the standbys have the earlier commit too.
+// If the same server is still running and only the connection was lost, the commit may be visible but not yet
+// replicated. The router then makes a synchronous commit of its own before it reports success, which ensures that the
+// standbys have the earlier commit too.
 
 import { performance } from 'node:perf_hooks';
 import {
@@ -12,19 +20,19 @@ import {
   type Topology,
 } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
-import { requestPeerInfo } from '../backend/transaction-id.ts';
+import { requestConnectionInfo } from '../backend/transaction-id.ts';
 import { restoreListenChannels } from '../frontend/listen.ts';
-import type { SessionParts } from '../frontend/session-parts.ts';
+import type { SessionComponents } from '../frontend/session-components.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
 
 export type CommitStatus =
   | { readonly kind: 'committed' | 'rolled-back' }
   /** `reason` is a human-readable explanation. */
-  | { readonly kind: 'unknown'; readonly why: string };
+  | { readonly kind: 'unknown'; readonly reason: string };
 
 const COMMITTED: CommitStatus = { kind: 'committed' };
-export const ROLLED_BACK: CommitStatus = { kind: 'rolled-back' };
-const unknown = (why: string): CommitStatus => ({ kind: 'unknown', why });
+export const ROLLED_BACK_STATUS: CommitStatus = { kind: 'rolled-back' };
+const unknownStatus = (reason: string): CommitStatus => ({ kind: 'unknown', reason });
 
 /**
  * Determines whether a lost commit took effect, by querying the next primary, or the same one once it is back. Retries
@@ -32,26 +40,27 @@ const unknown = (why: string): CommitStatus => ({ kind: 'unknown', why });
  */
 export async function resolveCommitStatus(
   commit: LostCommit,
-  { context, backends, state }: SessionParts,
+  { context, backends, state }: SessionComponents,
   deadlineAtMs: number,
 ): Promise<CommitStatus> {
-  const { id } = commit;
-  // A transaction without an ID had written nothing, so it can be reported as committed. The exception is a WITH HOLD cursor, whose query runs during the commit and may write.
-  if (id === null)
-    return commit.mayWriteAtCommit ? unknown('a cursor WITH HOLD may have written at the commit') : COMMITTED;
+  const { xid } = commit;
+  // A transaction without an ID had written nothing, so it can be reported as committed. The exception is a WITH HOLD
+  // cursor, whose query runs during the commit and may write.
+  if (xid === null)
+    return commit.mayWriteAtCommit ? unknownStatus('a cursor WITH HOLD may have written at the commit') : COMMITTED;
   for (;;) {
-    if (backends.hasEnded) return unknown('its client is gone');
-    const { topology } = context.watch;
-    const written = { ...commit, id };
-    const lookup = planCommitStatusCheck(written, topology, context.watch.xidBoundaries);
-    if (lookup.kind === 'rolled-back' || lookup.kind === 'unknown') return lookup;
-    if (lookup.kind !== 'wait') {
-      const status = await queryPrimary(written, lookup.kind, topology, { backends, state }).catch(() => null);
+    if (backends.hasEnded) return unknownStatus('its client is gone');
+    const { topology } = context.topologyTracker;
+    const inDoubtCommit = { ...commit, xid };
+    const plan = planCommitStatusCheck(inDoubtCommit, topology, context.topologyTracker.xidBoundaries);
+    if (plan.kind === 'rolled-back' || plan.kind === 'unknown') return plan;
+    if (plan.kind !== 'wait') {
+      const status = await queryPrimary(inDoubtCommit, plan.kind, topology, { backends, state }).catch(() => null);
       if (status !== null) return status;
     }
     const remainingMs = deadlineAtMs - performance.now();
-    if (remainingMs <= 0) return unknown('no primary could be asked in time');
-    await context.watch.nextTopology(Math.min(remainingMs, RETRY_INTERVAL_MS)).over;
+    if (remainingMs <= 0) return unknownStatus('no primary could be asked in time');
+    await context.topologyTracker.waitForNextTopology(Math.min(remainingMs, RETRY_INTERVAL_MS)).finished;
   }
 }
 
@@ -60,20 +69,20 @@ const RETRY_INTERVAL_MS = 100;
 
 async function queryPrimary(
   commit: InDoubtCommit,
-  mode: 'ask' | 'ask-again',
+  mode: 'query-status' | 'check-same-primary',
   topology: Topology,
-  { backends, state }: Pick<SessionParts, 'backends' | 'state'>,
+  { backends, state }: Pick<SessionComponents, 'backends' | 'state'>,
 ): Promise<CommitStatus | null> {
   const { term, primary } = topology;
   if (primary.kind !== 'open') return null;
-  const current = backends.primary;
+  const checkedOut = backends.primary;
   const connection =
-    current !== null && !current.lost && current.term === term
-      ? current
+    checkedOut !== null && !checkedOut.isLost && checkedOut.term === term
+      ? checkedOut
       : await backends.acquire(primary.server, 'primary', term);
-  if (connection !== current) await restoreListenChannels(connection, state.pins.channels);
-  return mode === 'ask'
-    ? await queryXactStatus(commit.id, connection)
+  if (connection !== checkedOut) await restoreListenChannels(connection, state.pins.channels);
+  return mode === 'query-status'
+    ? await queryXactStatus(commit.xid, connection)
     : await queryOnSamePrimary(commit, connection, topology);
 }
 
@@ -81,7 +90,7 @@ async function queryPrimary(
  * Commits a WAL record and waits for the synchronous standbys. It sets synchronous_commit, because the connection may
  * have another client's setting.
  */
-const WAIT_FOR_REPLICAS = `SELECT pg_catalog.set_config('synchronous_commit', 'on', true), pg_catalog.pg_logical_emit_message(true, 'understudy', '')`;
+const WAIT_FOR_REPLICAS_SQL = `SELECT pg_catalog.set_config('synchronous_commit', 'on', true), pg_catalog.pg_logical_emit_message(true, 'understudy', '')`;
 
 /**
  * Queries the status when the primary has not changed: the server restarted, or only the connection was lost. Returns
@@ -92,15 +101,16 @@ async function queryOnSamePrimary(
   connection: BackendConnection,
   { restart }: Topology,
 ): Promise<CommitStatus | null> {
-  requestPeerInfo(connection);
+  requestConnectionInfo(connection);
   await connection.query('SELECT 1');
-  const lookup = planCommitStatusCheckOnSamePrimary(commit, connection.incarnation, restart);
-  if (lookup.kind === 'rolled-back' || lookup.kind === 'unknown') return lookup;
-  if (lookup.kind === 'wait') return null;
-  const status = await queryXactStatus(commit.id, connection);
-  // The server has not restarted, so the commit may be visible locally but not yet replicated. Make another synchronous commit: WAL is replicated in order, so once that is acknowledged, the standbys have the first commit too.
-  if (status?.kind === 'committed' && connection.incarnation?.startedAtMs === commit.incarnation?.startedAtMs)
-    await connection.query(WAIT_FOR_REPLICAS);
+  const plan = planCommitStatusCheckOnSamePrimary(commit, connection.serverIncarnation, restart);
+  if (plan.kind === 'rolled-back' || plan.kind === 'unknown') return plan;
+  if (plan.kind === 'wait') return null;
+  const status = await queryXactStatus(commit.xid, connection);
+  // The server has not restarted, so the commit may be visible locally but not yet replicated. Make another synchronous
+  // commit: WAL is replicated in order, so once that is acknowledged, the standbys have the first commit too.
+  if (status?.kind === 'committed' && connection.serverIncarnation?.startedAtMs === commit.serverRun?.startedAtMs)
+    await connection.query(WAIT_FOR_REPLICAS_SQL);
   return status;
 }
 
@@ -111,10 +121,10 @@ async function queryXactStatus(id: string, connection: BackendConnection): Promi
     case 'committed':
       return COMMITTED;
     case 'aborted':
-      return ROLLED_BACK;
+      return ROLLED_BACK_STATUS;
     case 'in progress':
       return null;
     default:
-      return unknown('the new primary does not know it any more');
+      return unknownStatus('the new primary does not know it any more');
   }
 }

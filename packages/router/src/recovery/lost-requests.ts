@@ -4,7 +4,7 @@
 
 import { isEndOfTransaction } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
-import { outcomeUnknownError, type RouterFailure, readInterruptedError, rolledBackError } from '../errors.ts';
+import { commitOutcomeUnknownError, type RouterFailure, readInterruptedError, rolledBackError } from '../errors.ts';
 import {
   type ClientRequest,
   mayCommit,
@@ -23,14 +23,19 @@ export interface LostRequest {
 }
 
 /** How to handle one lost request. */
-export type LossOutcome =
+export type LostRequestOutcome =
   /** Retry the request: it had no lasting effect, and the client has seen none of its response. */
-  | { readonly kind: 'again' }
-  /** Fail the request. `status` goes into the ReadyForQuery, and is 'E' while the client believes that a transaction is open. */
+  | { readonly kind: 'retry' }
+  /**
+   * Fail the request. `status` goes into the ReadyForQuery, and is 'E' while the client believes that a transaction is
+   * open.
+   */
   | { readonly kind: 'failed'; readonly failure: RouterFailure; readonly status: TransactionStatus };
 
 /**
- * Returns one outcome for each request that was in flight on a lost server, in order. The requests are classified together: if any of them commits, the outcome of all is unknown, because the server may have run them all before it failed.
+ * Returns one outcome for each request that was in flight on a lost server, in order. The requests are classified
+ * together: if any of them commits, the outcome of all is unknown, because the server may have run them all before it
+ * failed.
  *
  * @param status transaction status before the first request
  * @param transactionHasWritten whether the open transaction may have written before these requests
@@ -40,31 +45,31 @@ export type LossOutcome =
 export function classifyLostRequests(
   lost: readonly LostRequest[],
   status: TransactionStatus,
-  wrote: boolean,
+  transactionHasWritten: boolean,
   role: 'primary' | 'replica' = 'primary',
   reason: string = 'a statement was under way',
-): LossOutcome[] {
+): LostRequestOutcome[] {
   if (status === 'I' && lost.every(l => isSafeToRetry(l.request, role))) {
     return lost.map(l =>
-      l.responseStarted ? { kind: 'failed', failure: readInterruptedError(), status: 'I' } : { kind: 'again' },
+      l.responseStarted ? { kind: 'failed', failure: readInterruptedError(), status: 'I' } : { kind: 'retry' },
     );
   }
   // A read-only transaction that has returned nothing yet restarts on another server.
   if (role === 'replica' && status === 'I' && lost.every(l => !l.responseStarted && l.request.complete))
-    return lost.map(() => ({ kind: 'again' }));
-  let before = status;
+    return lost.map(() => ({ kind: 'retry' }));
+  let statusBefore = status;
   let isOutcomeUnknown = false;
   // If the backend aborted the first request, it did not start any of the others.
   for (const { request } of lost[0]?.abortedByFatal === true || role === 'replica' ? [] : lost) {
-    isOutcomeUnknown ||= mayCommit(request, before, wrote || before !== 'I');
-    before = predictTransactionStatus(request, before);
+    isOutcomeUnknown ||= mayCommit(request, statusBefore, transactionHasWritten || statusBefore !== 'I');
+    statusBefore = predictTransactionStatus(request, statusBefore);
   }
   let currentStatus = status;
   return lost.map(({ request }) => {
     const inTransaction = currentStatus !== 'I';
     currentStatus = predictTransactionStatus(request, currentStatus);
     const failure = isOutcomeUnknown
-      ? outcomeUnknownError(reason)
+      ? commitOutcomeUnknownError(reason)
       : inTransaction || currentStatus !== 'I' || !isRead(request)
         ? rolledBackError(reason)
         : readInterruptedError();
@@ -72,7 +77,11 @@ export function classifyLostRequests(
   });
 }
 
-/** Returns true if the requests start with BEGIN and all belong to that transaction. This happens when a driver pipelines BEGIN with the first statement. There is no recorded transaction to replay yet, so the requests are simply resent, provided that they have no effects outside the database (see `SessionRecovery.verifyLostBegin`). */
+/**
+ * Returns true if the requests start with BEGIN and all belong to that transaction. This happens when a driver
+ * pipelines BEGIN with the first statement. There is no recorded transaction to replay yet, so the requests are simply
+ * resent, provided that they have no effects outside the database (see `SessionRecovery.verifyLostBegin`).
+ */
 export function isSingleNewTransaction(lost: readonly LostRequest[]): boolean {
   const [first] = lost;
   return (
@@ -97,5 +106,5 @@ function isSafeToRetry(request: ClientRequest, role: 'primary' | 'replica'): boo
 }
 
 function isRead(request: ClientRequest): boolean {
-  return request.kind !== 'function' && request.demand === 'replica' && request.complete;
+  return request.kind !== 'function' && request.destination === 'replica' && request.complete;
 }

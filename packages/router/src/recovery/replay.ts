@@ -11,19 +11,25 @@
 // transaction had no effects outside the database.
 
 import { onlyReadsCommittedRows, type SqlClassifier, type Statement } from '@understudy/core/sql';
-import { Backend } from '@understudy/wire';
+import { BackendMessageType } from '@understudy/wire';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
-import type { ResponseProgress } from '../backend/pending-responses.ts';
-import { type ClientRequest, isReplayable, mayWrite, reclassify, usesPortalLater } from '../requests/client-request.ts';
+import type { ResponseStatus } from '../backend/pending-responses.ts';
+import {
+  type ClientRequest,
+  isReplayable,
+  leavesPortalInUse,
+  mayWrite,
+  reclassifyRequest,
+} from '../requests/client-request.ts';
 import { type SendContext, sendRequest } from '../requests/send-request.ts';
 import type { OpenTransaction, RecordedRequest } from '../state/open-transaction.ts';
-import { digestError, ResponseDigest } from '../state/response-digest.ts';
-import { preserveSequenceValues } from '../state/sequence-values.ts';
+import { addErrorToDigest, ResponseDigest } from '../state/response-digest.ts';
+import { rewriteInsertsToReuseSequenceValues } from '../state/sequence-values.ts';
 
 const FAILING_QUERY = `SELECT 'this transaction had failed on another server'::pg_catalog.int4`;
 
 /** Puts the connection's open transaction into the failed state, unless it is there already. */
-export async function abortTransaction(connection: BackendConnection): Promise<void> {
+export async function forceTransactionIntoFailedState(connection: BackendConnection): Promise<void> {
   if (connection.status !== 'E') await connection.query(FAILING_QUERY).catch(() => undefined);
 }
 
@@ -33,7 +39,7 @@ export function areAllReplayable(
   classifier: SqlClassifier,
 ): boolean {
   return recorded.every(({ request }) => {
-    reclassify(request, classifier);
+    reclassifyRequest(request, classifier);
     return isReplayable(request);
   });
 }
@@ -43,11 +49,13 @@ export type ReplayOutcome =
   /** Every response matched, so the transaction can continue. */
   | { readonly kind: 'same' }
   /** A response differed. `index` is the request's position in {@link OpenTransaction.recorded}. */
-  | { readonly kind: 'differs'; readonly at: number }
-  | { readonly kind: 'lost'; readonly why: Error };
+  | { readonly kind: 'differs'; readonly index: number }
+  | { readonly kind: 'lost'; readonly cause: Error };
 
 /**
- * Replays the recorded requests on an idle connection, and compares the responses with those that the client received. The connection's owner is restored afterwards. Unless the outcome is `same`, the caller must discard the connection, because a partly replayed transaction may be open on it.
+ * Replays the recorded requests on an idle connection, and compares the responses with those that the client received.
+ * The connection's owner is restored afterwards. Unless the outcome is `same`, the caller must discard the connection,
+ * because a partly replayed transaction may be open on it.
  *
  * @param sequenceMode whether inserted rows reuse the sequence values that the client has seen
  * @param purpose `end` if a read-only transaction is replayed only so that the client can commit or roll it back. Its
@@ -63,13 +71,14 @@ export async function replayTransaction(
   let { recorded } = transaction;
   let rewritten: ReadonlyMap<RecordedRequest, ClientRequest> = new Map();
   try {
-    if (sequenceMode === 'reuse') rewritten = await preserveSequenceValues(recorded, connection);
+    if (sequenceMode === 'reuse') rewritten = await rewriteInsertsToReuseSequenceValues(recorded, connection);
     transaction.hasReusedSequenceValues = rewritten.size > 0;
     if (transaction.modes !== null) {
       queueBegin(transaction, connection);
-      const mayChangeModes = recorded.some(({ request }) => request.statements.some(setsModes));
-      // After a transaction's first query, PostgreSQL rejects changes to its modes. If the original transaction had run a query, use a SELECT here, so that the same holds even if that query is not replayed.
-      const hasRunQuery = !mayChangeModes && recorded.some(({ request }) => request.demand === 'replica');
+      const mayChangeModes = recorded.some(({ request }) => request.statements.some(setsTransactionModes));
+      // After a transaction's first query, PostgreSQL rejects changes to its modes. If the original transaction had run
+      // a query, use a SELECT here, so that the same holds even if that query is not replayed.
+      const hasRunQuery = !mayChangeModes && recorded.some(({ request }) => request.destination === 'replica');
       const [isolation] = await connection.query(
         hasRunQuery ? `SELECT pg_catalog.current_setting('transaction_isolation')` : 'SHOW transaction_isolation',
       );
@@ -77,29 +86,38 @@ export async function replayTransaction(
         recorded = dropLeadingReads(recorded);
     }
   } catch (error) {
-    return { kind: 'lost', why: error as Error };
+    return { kind: 'lost', cause: error as Error };
   }
   if (recorded.length === 0) return { kind: 'same' };
   const requests = recorded.map(each => rewritten.get(each) ?? each.request);
-  // If the first request contains the BEGIN, send that request alone. If it failed before opening the transaction, requests pipelined behind it would run in autocommit mode.
+  // If the first request contains the BEGIN, send that request alone. If it failed before opening the transaction,
+  // requests pipelined behind it would run in autocommit mode.
   const lastUnbatchedIndex = transaction.modes === null ? 1 : 0;
   const batchStarts = recorded.flatMap(({ followsFailure }, i) =>
     i <= lastUnbatchedIndex || followsFailure ? [i] : [],
   );
-  for (const [i, from] of batchStarts.entries()) {
-    const to = batchStarts[i + 1];
-    if (recorded[from]?.followsFailure && !connection.lost) await abortTransaction(connection);
-    if (connection.lost) break;
-    const outcome = await replayBatch(requests.slice(from, to), recorded.slice(from, to), connection, sendContext);
+  for (const [i, batchStart] of batchStarts.entries()) {
+    const batchEnd = batchStarts[i + 1];
+    if (recorded[batchStart]?.followsFailure && !connection.isLost) await forceTransactionIntoFailedState(connection);
+    if (connection.isLost) break;
+    const outcome = await replayBatch(
+      requests.slice(batchStart, batchEnd),
+      recorded.slice(batchStart, batchEnd),
+      connection,
+      sendContext,
+    );
     if (outcome.kind === 'differs')
-      return { kind: 'differs', at: transaction.recorded.indexOf(recorded[from + outcome.at] as RecordedRequest) };
+      return {
+        kind: 'differs',
+        index: transaction.recorded.indexOf(recorded[batchStart + outcome.index] as RecordedRequest),
+      };
     if (outcome.kind === 'lost') return outcome;
   }
-  return connection.lost ? { kind: 'lost', why: new Error('the connection was lost') } : { kind: 'same' };
+  return connection.isLost ? { kind: 'lost', cause: new Error('the connection was lost') } : { kind: 'same' };
 }
 
 /** Returns true if the statement may change the transaction's modes. A nested BEGIN can do that too. */
-function setsModes(statement: Statement): boolean {
+function setsTransactionModes(statement: Statement): boolean {
   if (statement.kind === 'transaction') return statement.control.kind === 'begin';
   return (
     statement.kind === 'session' &&
@@ -107,14 +125,17 @@ function setsModes(statement: Statement): boolean {
   );
 }
 
-/** Drops the plain reads before the first write. At READ COMMITTED, their results were correct when they were returned, and no later statement shares their snapshot. */
+/**
+ * Drops the plain reads before the first write. At READ COMMITTED, their results were correct when they were returned,
+ * and no later statement shares their snapshot.
+ */
 function dropLeadingReads(recorded: readonly RecordedRequest[]): readonly RecordedRequest[] {
   const firstWrite = recorded.findIndex(({ request }) => mayWrite(request));
   return recorded.filter(
     ({ request }, i) =>
       (firstWrite >= 0 && i >= firstWrite) ||
       !request.texts.every(text => onlyReadsCommittedRows(text.parsed)) ||
-      usesPortalLater(request),
+      leavesPortalInUse(request),
   );
 }
 
@@ -129,57 +150,57 @@ function replayBatch(
     connection.owner = new ReplayVerifier(recorded, outcome => {
       connection.owner = owner;
       // The previous owner must learn that the connection is lost.
-      if (outcome.kind === 'lost') owner?.onLost(connection, outcome.why);
+      if (outcome.kind === 'lost') owner?.onLost(connection, outcome.cause);
       resolve(outcome);
     });
     // Pipeline all requests. If any response differs, the whole transaction is rolled back anyway.
     for (const request of requests) {
-      request.sent = 0;
+      request.sentMessageCount = 0;
       sendRequest(request, connection, sendContext);
     }
-    connection.out.flush();
+    connection.writeBuffer.flush();
   });
 }
 
 /** Owns the connection during a replay, and compares each response's digest with the recorded one. */
 class ReplayVerifier implements BackendConnectionOwner {
   readonly #recorded: readonly RecordedRequest[];
-  readonly #settle: (outcome: ReplayOutcome) => void;
+  readonly #onOutcome: (outcome: ReplayOutcome) => void;
   #index = 0;
   #digest = new ResponseDigest();
 
-  constructor(recorded: readonly RecordedRequest[], settle: (outcome: ReplayOutcome) => void) {
+  constructor(recorded: readonly RecordedRequest[], onOutcome: (outcome: ReplayOutcome) => void) {
     this.#recorded = recorded;
-    this.#settle = settle;
+    this.#onOutcome = onOutcome;
   }
 
   onResponse(
     _from: BackendConnection,
-    answer: ResponseProgress,
+    progress: ResponseStatus,
     type: number,
     chunk: Buffer,
     start: number,
     end: number,
   ): void {
-    if (answer === 'fails') digestError(this.#digest, chunk, start, end);
-    else if (type !== Backend.readyForQuery) this.#digest.add(chunk, start, end);
+    if (progress === 'failed') addErrorToDigest(this.#digest, chunk, start, end);
+    else if (type !== BackendMessageType.readyForQuery) this.#digest.add(chunk, start, end);
     else this.#finishRequest();
   }
 
   #finishRequest(): void {
     if (this.#digest.value !== this.#recorded[this.#index]?.digest)
-      return this.#settle({ kind: 'differs', at: this.#index });
+      return this.#onOutcome({ kind: 'differs', index: this.#index });
     this.#digest = new ResponseDigest();
     this.#index += 1;
-    if (this.#index === this.#recorded.length) this.#settle({ kind: 'same' });
+    if (this.#index === this.#recorded.length) this.#onOutcome({ kind: 'same' });
   }
 
   onAsyncMessage(): void {}
   onChunkEnd(): void {}
   onDrain(): void {}
 
-  onLost(_from: BackendConnection, why: Error): void {
-    this.#settle({ kind: 'lost', why });
+  onLost(_from: BackendConnection, cause: Error): void {
+    this.#onOutcome({ kind: 'lost', cause });
   }
 }
 

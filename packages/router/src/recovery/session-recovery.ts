@@ -1,50 +1,63 @@
-// The asynchronous steps of recovering a session after its server was lost. `OutcomeHandler` marks and requeues the
-// affected requests. When one reaches the head of the queue, the dispatcher calls the matching method here to resolve
-// its commit, check that it may be retried, or replay its transaction.
+// The asynchronous steps of recovering a session after its server was lost. `RequestOutcomeHandler` marks and requeues
+// the affected requests. When one reaches the head of the queue, the dispatcher calls the matching method here to
+// resolve its commit, check that it may be retried, or replay its transaction.
 
 import { performance } from 'node:perf_hooks';
 import { isEndOfTransaction } from '@understudy/core/sql';
 import { backend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { didBackendCrash } from '../backend/crash-detection.ts';
-import { backendCrashedError, outcomeUnknownError, replayFailedError, rolledBackError } from '../errors.ts';
-import { MAX_ATTEMPTS } from '../frontend/in-flight-queue.ts';
+import {
+  backendCrashedError,
+  commitOutcomeUnknownError,
+  rolledBackError,
+  transactionReplayFailedError,
+} from '../errors.ts';
+import { MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
-import type { SessionParts } from '../frontend/session-parts.ts';
-import { type ClientRequest, referencedStatements, unresolvedNames } from '../requests/client-request.ts';
-import { tagOnlyResult } from '../requests/local-response.ts';
+import type { SessionComponents } from '../frontend/session-components.ts';
+import { type ClientRequest, getUnresolvedCatalogNames, referencedStatements } from '../requests/client-request.ts';
+import { commandTagResult } from '../requests/local-response.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
 import type { OpenTransaction, RecordedRequest } from '../state/open-transaction.ts';
-import { formatFingerprint } from '../stats/statement-sampler.ts';
-import { type CommitStatus, ROLLED_BACK, resolveCommitStatus } from './commit-status.ts';
-import { lostRequestMayHaveWritten, mayHaveChangedSession } from './lost-session-state.ts';
-import { abortTransaction, areAllReplayable, replayTransaction } from './replay.ts';
+import { formatStatementFingerprint } from '../stats/statement-sampler.ts';
+import { type CommitStatus, ROLLED_BACK_STATUS, resolveCommitStatus } from './commit-status.ts';
+import { lostRequestMayHaveWritten, mayHaveChangedSessionState } from './lost-session-state.ts';
+import { areAllReplayable, forceTransactionIntoFailedState, replayTransaction } from './replay.ts';
 
-/** Polling interval while waiting for a new primary's catalog. The catalog is needed to rule out that a statement had effects outside the database. */
+/**
+ * Polling interval while waiting for a new primary's catalog. The catalog is needed to rule out that a statement had
+ * effects outside the database.
+ */
 const CATALOG_POLL_MS = 200;
 
 /** Recovers the request at the head of a session's queue after its server, or its transaction's server, was lost. */
 export class SessionRecovery {
-  readonly #parts: SessionParts;
-  readonly #wait: RequestWaiter;
+  readonly #components: SessionComponents;
+  readonly #waiter: RequestWaiter;
 
-  constructor(parts: SessionParts, wait: RequestWaiter) {
-    this.#parts = parts;
-    this.#wait = wait;
+  constructor(components: SessionComponents, waiter: RequestWaiter) {
+    this.#components = components;
+    this.#waiter = waiter;
   }
 
-  /** Fails the request if its backend crashed while running it. Otherwise a query that exhausts memory, for example, would be retried and crash one server after another. */
+  /**
+   * Fails the request if its backend crashed while running it. Otherwise a query that exhausts memory, for example,
+   * would be retried and crash one server after another.
+   */
   async failIfCausedCrash(
     request: ClientRequest,
     { server, atMs, primaryTerm }: NonNullable<ClientRequest['crashSuspicion']>,
   ): Promise<void> {
-    const { watch } = this.#parts.context;
-    const isReplaced = (): boolean =>
-      primaryTerm !== null && watch.topology.term > primaryTerm && watch.topology.primary.kind === 'open';
-    const isCause = await didBackendCrash(server, atMs, isReplaced);
+    const { topologyTracker } = this.#components.context;
+    const isPrimaryReplaced = (): boolean =>
+      primaryTerm !== null &&
+      topologyTracker.topology.term > primaryTerm &&
+      topologyTracker.topology.primary.kind === 'open';
+    const causedCrash = await didBackendCrash(server, atMs, isPrimaryReplaced);
     request.crashSuspicion = null;
-    if (isCause && (request.lostCommit === null || request.lostCommit.isRolledBack))
-      this.#wait.fail(request, backendCrashedError());
+    if (causedCrash && (request.lostCommit === null || request.lostCommit.isRolledBack))
+      this.#waiter.fail(request, backendCrashedError());
   }
 
   /**
@@ -52,38 +65,41 @@ export class SessionRecovery {
    * rolled-back request in the queue to be retried.
    */
   async resolveLostCommit(request: ClientRequest, commit: LostCommit): Promise<void> {
-    const { context, state, client, responder, queue } = this.#parts;
-    const status = commit.isRolledBack ? ROLLED_BACK : await this.#resolveStatus(request, commit);
+    const { context, state, client, responder, queue } = this.#components;
+    const status = commit.isRolledBack ? ROLLED_BACK_STATUS : await this.#resolveStatus(request, commit);
     const hasSideEffects =
       status.kind === 'committed' &&
-      (await mayHaveChangedSession([...(state.transaction?.unauditedRequests ?? []), request], this.#parts));
+      (await mayHaveChangedSessionState([...(state.transaction?.unauditedRequests ?? []), request], this.#components));
     if (queue.head !== request) return;
     request.lostCommit = null;
     context.stats.countRetry(`commit-${status.kind}`);
-    if (status.kind === 'unknown') state.pins.transactionEnded('unknown');
+    if (status.kind === 'unknown') state.pins.recordTransactionEnd('unknown');
     if (status.kind !== 'committed' && state.pins.revertUncommittedChannels()) this.#discardPrimaryConnection();
-    const obstacle = status.kind === 'rolled-back' ? await this.#findRetryObstacle(request) : '';
-    if (obstacle === null) return;
+    const noRetryReason = status.kind === 'rolled-back' ? await this.#findNoRetryReason(request) : '';
+    if (noRetryReason === null) return;
     if (status.kind === 'committed') {
-      context.freshness.noteCommit(state.causality);
+      context.freshness.recordCommit(state.causality);
       state.applyResolvedCommit(request, hasSideEffects);
       if (state.pins.revertUncommittedChannels()) this.#discardPrimaryConnection();
-      if (commit.response === null) responder.sendResults(request, [tagOnlyResult('COMMIT')]);
-      else for (const part of [...commit.response, backend.READY_FOR_QUERY.I]) client.add(part);
+      if (commit.response === null) responder.sendResults(request, [commandTagResult('COMMIT')]);
+      else for (const message of [...commit.response, backend.READY_FOR_QUERY.I]) client.add(message);
     } else {
       state.markLossReported('I');
       responder.sendError(
         request,
-        status.kind === 'unknown' ? outcomeUnknownError(status.why) : rolledBackError(obstacle),
+        status.kind === 'unknown' ? commitOutcomeUnknownError(status.reason) : rolledBackError(noRetryReason),
         'I',
       );
     }
-    queue.markServed(request);
+    queue.markDispatched(request);
   }
 
-  /** Closes the connection that was used to query the commit status. It listens on the channels from before the session's uncommitted LISTEN and UNLISTEN commands were reverted. */
+  /**
+   * Closes the connection that was used to query the commit status. It listens on the channels from before the
+   * session's uncommitted LISTEN and UNLISTEN commands were reverted.
+   */
   #discardPrimaryConnection(): void {
-    const { backends } = this.#parts;
+    const { backends } = this.#components;
     const { primary } = backends;
     if (primary === null) return;
     backends.detach(primary);
@@ -91,77 +107,102 @@ export class SessionRecovery {
     primary.destroy(new Error('it listens on other channels than its session'));
   }
 
-  /** Resolves the commit status, allowing for writes outside the database. A write to a foreign table, for example, assigns no local transaction ID, and is committed on the remote server before the local transaction. If there may have been such a write, a missing or rolled-back ID proves nothing, and the status is unknown. */
+  /**
+   * Resolves the commit status, allowing for writes outside the database. A write to a foreign table, for example,
+   * assigns no local transaction ID, and is committed on the remote server before the local transaction. If there may
+   * have been such a write, a missing or rolled-back ID proves nothing, and the status is unknown.
+   */
   async #resolveStatus(request: ClientRequest, commit: LostCommit): Promise<CommitStatus> {
-    const { state, catalog } = this.#parts;
+    const { state, catalog } = this.#components;
     const { transaction } = state;
-    const deadlineAtMs = this.#holdDeadline(request);
-    const status = await resolveCommitStatus(commit, this.#parts, deadlineAtMs);
-    if (commit.id !== null && status.kind !== 'rolled-back') return status;
-    const why =
-      transaction?.replayObstacle ??
-      (await this.#findExternalEffect([...(transaction?.recorded ?? []), { request }], deadlineAtMs));
-    return why === null || (commit.id !== null && catalog.facts.snapshot?.hasForeignTables === false)
+    const deadlineAtMs = this.#waitDeadlineMs(request);
+    const status = await resolveCommitStatus(commit, this.#components, deadlineAtMs);
+    if (commit.xid !== null && status.kind !== 'rolled-back') return status;
+    const externalEffectReason =
+      transaction?.replayDisabledReason ??
+      (await this.#findExternalEffectReason([...(transaction?.recorded ?? []), { request }], deadlineAtMs));
+    return externalEffectReason === null || (commit.xid !== null && catalog.facts.snapshot?.hasForeignTables === false)
       ? status
-      : { kind: 'unknown', why };
+      : { kind: 'unknown', reason: externalEffectReason };
   }
 
-  /** Checks whether functions called by completed requests may have changed settings on the lost server before the router could read them back. If so, the client's next request fails, so that it does not run with the wrong settings. */
+  /**
+   * Checks whether functions called by completed requests may have changed settings on the lost server before the
+   * router could read them back. If so, the client's next request fails, so that it does not run with the wrong
+   * settings.
+   */
   async checkUnauditedRequests(): Promise<void> {
-    const { state } = this.#parts;
-    if (await mayHaveChangedSession(state.unauditedRequests.splice(0), this.#parts)) state.settingsLost();
+    const { state } = this.#components;
+    if (await mayHaveChangedSessionState(state.unauditedRequests.splice(0), this.#components))
+      state.recordSettingsLost();
   }
 
-  /** Uses the next primary's catalog to check that a lost request that looked like a read did not write. If it may have written, it fails with an unknown outcome. */
+  /**
+   * Uses the next primary's catalog to check that a lost request that looked like a read did not write. If it may have
+   * written, it fails with an unknown outcome.
+   */
   async verifyLostRead(request: ClientRequest): Promise<void> {
-    const isUnknown = await lostRequestMayHaveWritten(request, this.#parts);
+    const mayHaveWritten = await lostRequestMayHaveWritten(request, this.#components);
     request.isUnverifiedRead = false;
-    if (isUnknown) this.#wait.fail(request, outcomeUnknownError('it may have written by way of a view or a function'));
+    if (mayHaveWritten)
+      this.#waiter.fail(request, commitOutcomeUnknownError('it may have written by way of a view or a function'));
   }
 
-  /** Checks a transaction whose requests were all in flight, including its BEGIN, when the primary was lost. The requests are resent only if they have no effects outside the database. Otherwise the first one fails. */
+  /**
+   * Checks a transaction whose requests were all in flight, including its BEGIN, when the primary was lost. The
+   * requests are resent only if they have no effects outside the database. Otherwise the first one fails.
+   */
   async verifyLostBegin(begin: ClientRequest): Promise<void> {
-    const { context, queue } = this.#parts;
-    const sent = [...queue].filter(request => request === begin || request.attempts > 0).map(request => ({ request }));
-    const obstacle = await this.#findExternalEffect(sent, this.#holdDeadline(begin));
+    const { context, queue } = this.#components;
+    const sentRequests = [...queue]
+      .filter(request => request === begin || request.attempts > 0)
+      .map(request => ({ request }));
+    const noRetryReason = await this.#findExternalEffectReason(sentRequests, this.#waitDeadlineMs(begin));
     begin.isLostBegin = false;
-    if (obstacle === null) return;
+    if (noRetryReason === null) return;
     context.stats.countRetry('given-up');
-    this.#wait.fail(begin, rolledBackError(obstacle));
+    this.#waiter.fail(begin, rolledBackError(noRetryReason));
   }
 
-  /** Returns the time (monotonic clock) until which recovery may wait on behalf of the request. This is the same limit as for waiting for a primary. */
-  #holdDeadline(request: ClientRequest): number {
-    return request.arrivedAtMs + this.#parts.context.options.holdTimeoutMs;
+  /**
+   * Returns the time (monotonic clock) until which recovery may wait on behalf of the request. This is the same limit
+   * as for waiting for a primary.
+   */
+  #waitDeadlineMs(request: ClientRequest): number {
+    return request.arrivedAtMs + this.#components.context.options.holdTimeoutMs;
   }
 
   /** Returns why a request that was rolled back with the lost primary cannot be retried, or null if it can. */
-  async #findRetryObstacle(request: ClientRequest): Promise<string | null> {
-    const { transaction, hasPendingLoss, routerSettings } = this.#parts.state;
+  async #findNoRetryReason(request: ClientRequest): Promise<string | null> {
+    const { transaction, hasUnresolvedLoss, routerSettings } = this.#components.state;
     if (routerSettings.continuity !== 'on') return `understudy.continuity is ${routerSettings.continuity}`;
-    if (hasPendingLoss) return 'state of the session was lost with the primary';
-    if (transaction !== null && transaction.replayObstacle !== null) return transaction.replayObstacle;
-    if (request.attempts >= MAX_ATTEMPTS) return 'it was lost with several servers';
-    return await this.#findExternalEffect([...(transaction?.recorded ?? []), { request }], this.#holdDeadline(request));
+    if (hasUnresolvedLoss) return 'state of the session was lost with the primary';
+    if (transaction !== null && transaction.replayDisabledReason !== null) return transaction.replayDisabledReason;
+    if (request.attempts >= MAX_REQUEST_ATTEMPTS) return 'it was lost with several servers';
+    return await this.#findExternalEffectReason(
+      [...(transaction?.recorded ?? []), { request }],
+      this.#waitDeadlineMs(request),
+    );
   }
 
   /**
    * Returns why these requests may have had effects that a rollback does not undo, or null if all can be replayed.
    * Waits for the catalog, which may not have been loaded before the primary was lost.
    */
-  async #findExternalEffect(
-    done: readonly Pick<RecordedRequest, 'request'>[],
+  async #findExternalEffectReason(
+    requests: readonly Pick<RecordedRequest, 'request'>[],
     deadlineAtMs: number,
   ): Promise<string | null> {
-    const { classifier, catalog } = this.#parts;
+    const { classifier, catalog } = this.#components;
     // The cached catalog may be older than the one under which the requests ran.
-    const usedStaleCatalog = catalog.facts.snapshot !== null && done.some(({ request }) => request.usedStaleCatalog);
-    while (!areAllReplayable(done, classifier) || (usedStaleCatalog && catalog.isStale)) {
-      const unknown = done.flatMap(({ request }) => unresolvedNames(request));
-      if (catalog.areKnownMissing(unknown) && !catalog.isStale)
+    const usedStaleCatalog =
+      catalog.facts.snapshot !== null && requests.some(({ request }) => request.usedStaleCatalog);
+    while (!areAllReplayable(requests, classifier) || (usedStaleCatalog && catalog.isStale)) {
+      const unknownNames = requests.flatMap(({ request }) => getUnresolvedCatalogNames(request));
+      if (catalog.areKnownMissing(unknownNames) && !catalog.isStale)
         return 'it may have done what reaches beyond the database';
       if (performance.now() > deadlineAtMs) return 'it was not known in time where its statements lead';
-      catalog.touch(unknown);
+      catalog.recordUse(unknownNames);
       await catalog.waitForLoad(CATALOG_POLL_MS);
     }
     return null;
@@ -169,9 +210,9 @@ export class SessionRecovery {
 
   /** Waits until a catalog snapshot is loaded or the deadline passes. */
   async #awaitCatalog(deadlineAtMs: number): Promise<void> {
-    const { catalog } = this.#parts;
+    const { catalog } = this.#components;
     while (catalog.facts.snapshot === null && performance.now() < deadlineAtMs) {
-      catalog.touch([]);
+      catalog.recordUse([]);
       await catalog.waitForLoad(CATALOG_POLL_MS);
     }
   }
@@ -181,24 +222,26 @@ export class SessionRecovery {
    * client received. Otherwise the request fails.
    */
   async replayOn(request: ClientRequest, transaction: OpenTransaction, connection: BackendConnection): Promise<void> {
-    const { sendContext, backends, state, catalog, queue } = this.#parts;
+    const { sendContext, backends, state, catalog, queue } = this.#components;
     // The lost server may have executed every request of the transaction that was sent to it.
-    const sent = [...queue].filter(each => each.attempts > 0 && (each === request || each.inTransaction));
-    const toReplay = [...transaction.recorded, ...sent.map(each => ({ request: each }))];
-    const obstacle = transaction.hasBeenOnPrimary
-      ? await this.#findExternalEffect(toReplay, this.#holdDeadline(request))
+    const sentRequests = [...queue].filter(each => each.attempts > 0 && (each === request || each.inTransaction));
+    const toReplay = [...transaction.recorded, ...sentRequests.map(each => ({ request: each }))];
+    const noRetryReason = transaction.hasBeenOnPrimary
+      ? await this.#findExternalEffectReason(toReplay, this.#waitDeadlineMs(request))
       : null;
-    if (obstacle !== null) {
-      this.#parts.context.stats.countRetry('given-up');
-      return this.#wait.fail(request, rolledBackError(obstacle));
+    if (noRetryReason !== null) {
+      this.#components.context.stats.countRetry('given-up');
+      return this.#waiter.fail(request, rolledBackError(noRetryReason));
     }
-    if (transaction.recorded.some(({ rows }) => rows.length > 0)) await this.#awaitCatalog(this.#holdDeadline(request));
+    if (transaction.recorded.some(({ returnedRows }) => returnedRows.length > 0))
+      await this.#awaitCatalog(this.#waitDeadlineMs(request));
     // If the session ended during the waits above, its connection was released and may belong to another client by now.
-    if (backends.hasEnded || connection.lost) return;
-    // Reusing the original sequence values is safe only if no function in the database calls currval() or lastval(). Such a function would get a value that differs from the one in the replayed row.
+    if (backends.hasEnded || connection.isLost) return;
+    // Reusing the original sequence values is safe only if no function in the database calls currval() or lastval().
+    // Such a function would get a value that differs from the one in the replayed row.
     const sequenceMode = catalog.facts.snapshot?.readsSequenceState === false ? 'reuse' : 'regenerate';
     const [first] = referencedStatements(request);
-    const onlyEnds =
+    const onlyEndsTransaction =
       !transaction.hasBeenOnPrimary &&
       first !== undefined &&
       request.statements[0] === first &&
@@ -208,34 +251,36 @@ export class SessionRecovery {
       connection,
       sendContext,
       sequenceMode,
-      onlyEnds ? 'end' : 'continue',
+      onlyEndsTransaction ? 'end' : 'continue',
     );
-    // The original transaction had failed. The failing statement may have been a read that the replay skipped, so fail the new transaction explicitly.
-    if (outcome.kind === 'same' && state.status === 'E') await abortTransaction(connection);
+    // The original transaction had failed. The failing statement may have been a read that the replay skipped, so fail
+    // the new transaction explicitly.
+    if (outcome.kind === 'same' && state.status === 'E') await forceTransactionIntoFailedState(connection);
     switch (outcome.kind) {
       case 'same':
-        if (connection.lost) return;
+        if (connection.isLost) return;
         transaction.connection = connection;
-        for (const effect of transaction.recorded.flatMap(done => done.request.effects))
+        for (const effect of transaction.recorded.flatMap(recorded => recorded.request.effects))
           if (effect.kind === 'listen' || effect.kind === 'unlisten') state.pins.applyEffect(effect);
         connection.sequenceOwner = transaction.hasReusedSequenceValues ? null : backends;
-        this.#parts.context.stats.countRetry('carried-over');
+        this.#components.context.stats.countRetry('carried-over');
         return;
       case 'differs': {
-        this.#parts.context.stats.countRetry('differs');
-        const text = transaction.recorded[outcome.at]?.request.texts[0];
+        this.#components.context.stats.countRetry('differs');
+        const text = transaction.recorded[outcome.index]?.request.texts[0];
         connection.destroy(new Error('a transaction was answered otherwise than before'));
-        this.#wait.fail(
+        this.#waiter.fail(
           request,
-          replayFailedError(
-            `statement ${outcome.at + 1} has another answer there${text ? `: ${formatFingerprint(text.fingerprint)}` : ''}`,
+          transactionReplayFailedError(
+            `statement ${outcome.index + 1} has another answer there${text ? `: ${formatStatementFingerprint(text.fingerprint)}` : ''}`,
           ),
         );
         return;
       }
       case 'lost':
         request.connectFailures += 1;
-        if (request.connectFailures >= MAX_ATTEMPTS) this.#wait.fail(request, replayFailedError(outcome.why.message));
+        if (request.connectFailures >= MAX_REQUEST_ATTEMPTS)
+          this.#waiter.fail(request, transactionReplayFailedError(outcome.cause.message));
         return;
       default:
         outcome satisfies never;

@@ -5,21 +5,21 @@ import type { ReadBarrier } from '@understudy/core/routing';
 import {
   type CachedStatement,
   getTransactionEndCommand,
-  groupMayCommit,
-  groupMayWrite,
-  type RouteDemand,
+  type QueryDestination,
   isQueryReplayable as repeats,
   type SessionEffect,
-  type SessionSideEffect,
+  type SideEffectLevel,
   type SqlClassifier,
   type Statement,
+  statementsMayCommitWrite,
+  statementsMayWrite,
   transactionStateAfter,
 } from '@understudy/core/sql';
-import { Frontend, frontend, type TransactionStatus } from '@understudy/wire';
-import type { PreparedStatement } from '../backend/prepared-statements.ts';
+import { FrontendMessageType, frontend, type TransactionStatus } from '@understudy/wire';
+import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import type { ServerAddress } from '../backend/socket.ts';
 import type { LostCommit } from './pending-commit.ts';
-import type { NameChange } from './statement-names.ts';
+import type { StatementNameChange } from './statement-names.ts';
 
 /** One client message, as a range of the chunk in which it arrived. */
 export interface ClientMessage {
@@ -31,11 +31,11 @@ export interface ClientMessage {
    * The statement that a Parse, Bind, Describe, Close or Execute refers to. Null if the client prepared no such
    * statement.
    */
-  readonly statement: PreparedStatement | null;
+  readonly statement: ClientPreparedStatement | null;
   /** The Describe or Close names a portal, not a statement. */
   readonly targetsPortal: boolean;
   /** The change that the message makes to the client's prepared statement names. Null if it changes none. */
-  readonly change: NameChange | null;
+  readonly nameChange: StatementNameChange | null;
 }
 
 /**
@@ -51,26 +51,34 @@ export interface ClientRequest {
   bytes: number;
   /** The Sync has arrived, or this kind of request needs none. */
   complete: boolean;
-  /** The request was split off at a Flush. The router ends it with a Sync on the backend, but sends the client no ReadyForQuery, because the client's own Sync is still to come. */
+  /**
+   * The request was split off at a Flush. The router ends it with a Sync on the backend, but sends the client no
+   * ReadyForQuery, because the client's own Sync is still to come.
+   */
   endsInFlush: boolean;
   /** The preceding part, split off at a Flush, while its outcome is still pending. */
   previousPart: ClientRequest | null;
   /** Number of messages already sent to a backend. */
-  sent: number;
-  /** The classified SQL texts that the request parses or executes, in order. One text may contain several statements. */
+  sentMessageCount: number;
+  /**
+   * The classified SQL texts that the request parses or executes, in order. One text may contain several statements.
+   */
   readonly texts: CachedStatement[];
   /** The texts that the request executes. */
   readonly executedTexts: CachedStatement[];
-  /** The classifier's generation when the first text was classified. If the generation has changed since, the request must be classified again. */
-  generation: number;
+  /**
+   * The classifier's generation when the first text was classified. If the generation has changed since, the request
+   * must be classified again.
+   */
+  classifierGeneration: number;
   /** The statements that the request executes. */
   readonly statements: Statement[];
   /** The effects that the executed statements have on the session. */
   readonly effects: SessionEffect[];
   /** The kind of server that the request needs. */
-  demand: RouteDemand;
+  destination: QueryDestination;
   /** The request executes a portal or function call whose text the router does not know. */
-  runsUnknown: boolean;
+  runsUnknownSql: boolean;
   /** Why the request must go to the primary from now on. Null if a replica is still allowed. */
   primaryReason: string | null;
   /** Arrival time on the monotonic clock. The limit on waiting for a primary (`holdTimeoutMs`) counts from here. */
@@ -84,19 +92,19 @@ export interface ClientRequest {
   /** For a request sent in parts: the number of messages that it had when `barrier` was last taken. */
   barrierMessageCount: number;
   /** When the request began to wait for a fresh replica, on the monotonic clock. 0 before that. */
-  beganAtMs: number;
+  replicaWaitStartMs: number;
   /** When the request began to wait for a primary. 0 if it is not waiting. */
-  heldAtMs: number;
+  primaryWaitStartMs: number;
   /** Bytes of this request that count toward the size of the session's queue. */
-  waitingBytes: number;
+  queuedBytes: number;
   /** How often the request was sent to a server. Repeated losses from the same server failure count once. */
   attempts: number;
   /** Number of failed attempts to get a connection for the request. */
   connectFailures: number;
   /** The server with which the request was last lost, and when that failure began (monotonic clock). */
-  lastLoss: { readonly member: string; readonly atMs: number } | null;
+  lastConnectionLoss: { readonly member: string; readonly atMs: number } | null;
   /** The request must not be multiplexed again. */
-  needsOwnConnection: boolean;
+  needsDedicatedConnection: boolean;
   /**
    * Set if the connection closed without an error while the request was running, so that the request may have crashed
    * the server. `primaryTerm` is null for a replica.
@@ -104,7 +112,10 @@ export interface ClientRequest {
   crashSuspicion: { readonly server: ServerAddress; readonly atMs: number; readonly primaryTerm: number | null } | null;
   /** The request's commit was lost with its server. Its status must be resolved before anything else. */
   lostCommit: LostCommit | null;
-  /** The request looks like a read, and was lost with a primary before the catalog confirmed that it writes nothing. That must be checked before a retry. */
+  /**
+   * The request looks like a read, and was lost with a primary before the catalog confirmed that it writes nothing.
+   * That must be checked before a retry.
+   */
   isUnverifiedRead: boolean;
   /** The request begins a transaction and was lost with a primary. It must be checked for replayability first. */
   isLostBegin: boolean;
@@ -126,18 +137,24 @@ export interface ClientRequest {
    * before the request is sent.
    */
   invalidStatement: {
-    readonly statement: PreparedStatement;
+    readonly statement: ClientPreparedStatement;
     readonly error: Buffer;
     readonly connection: object;
   } | null;
-  /** The request ran while the catalog cache was stale, so its classification is unreliable and it may have had any effect. */
+  /**
+   * The request ran while the catalog cache was stale, so its classification is unreliable and it may have had any
+   * effect.
+   */
   usedStaleCatalog: boolean;
   /** The request has already waited once for the catalog, and does not wait again. */
   hasWaitedForCatalog: boolean;
   /** COPY data or part of a long batch was sent and not retained, so the request cannot be replayed. */
   isTruncated: boolean;
-  /** The request is DDL, and has already waited until the router took locks on the primary on behalf of the reads running on replicas. */
-  hasWaitedForReads: boolean;
+  /**
+   * The request is DDL, and has already waited until the router took locks on the primary on behalf of the reads
+   * running on replicas.
+   */
+  hasWaitedForReplicaReads: boolean;
 }
 
 export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number): ClientRequest {
@@ -148,26 +165,26 @@ export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number):
     complete: kind !== 'extended',
     endsInFlush: false,
     previousPart: null,
-    sent: 0,
+    sentMessageCount: 0,
     texts: [],
     executedTexts: [],
-    generation: -1,
+    classifierGeneration: -1,
     statements: [],
     effects: [],
-    demand: 'session',
-    runsUnknown: false,
+    destination: 'session',
+    runsUnknownSql: false,
     primaryReason: null,
     arrivedAtMs,
     skipped: false,
     barrier: null,
     barrierMessageCount: 0,
-    beganAtMs: 0,
-    heldAtMs: 0,
-    waitingBytes: 0,
+    replicaWaitStartMs: 0,
+    primaryWaitStartMs: 0,
+    queuedBytes: 0,
     attempts: 0,
     connectFailures: 0,
-    lastLoss: null,
-    needsOwnConnection: false,
+    lastConnectionLoss: null,
+    needsDedicatedConnection: false,
     crashSuspicion: null,
     lostCommit: null,
     isUnverifiedRead: false,
@@ -180,57 +197,70 @@ export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number):
     usedStaleCatalog: false,
     hasWaitedForCatalog: false,
     isTruncated: false,
-    hasWaitedForReads: false,
+    hasWaitedForReplicaReads: false,
   };
 }
 
-/** Returns true if the request has only prepared and described statements so far. Statements can be prepared again on any backend, so the messages that execute them may go to another server. */
-export function onlyPrepares({ messages, sent }: ClientRequest): boolean {
+/**
+ * Returns true if the request has only prepared and described statements so far. Statements can be prepared again on
+ * any backend, so the messages that execute them may go to another server.
+ */
+export function onlyPreparesStatements({ messages, sentMessageCount }: ClientRequest): boolean {
   return (
-    sent === 0 &&
+    sentMessageCount === 0 &&
     messages.every(
-      ({ type, targetsPortal }) => type === Frontend.parse || (type === Frontend.describe && !targetsPortal),
+      ({ type, targetsPortal }) =>
+        type === FrontendMessageType.parse || (type === FrontendMessageType.describe && !targetsPortal),
     )
   );
 }
 
-/** When a server fails, each of its connections is lost separately, so a retry may hit another dead connection. Losses on the same server within this time count as one failure. */
+/**
+ * When a server fails, each of its connections is lost separately, so a retry may hit another dead connection. Losses
+ * on the same server within this time count as one failure.
+ */
 const SAME_FAILURE_WINDOW_MS = 1000;
 
-/** Records that the request's connection was lost. The number of attempts is limited, because a request during which one server after another fails may be causing the failures. A repeated loss from the same server failure does not count as an attempt. */
+/**
+ * Records that the request's connection was lost. The number of attempts is limited, because a request during which one
+ * server after another fails may be causing the failures. A repeated loss from the same server failure does not count
+ * as an attempt.
+ */
 export function recordConnectionLoss(request: ClientRequest, member: string, nowMs: number): void {
-  const { lastLoss } = request;
-  if (lastLoss?.member === member && nowMs - lastLoss.atMs < SAME_FAILURE_WINDOW_MS) request.attempts -= 1;
-  else request.lastLoss = { member, atMs: nowMs };
+  const { lastConnectionLoss } = request;
+  if (lastConnectionLoss?.member === member && nowMs - lastConnectionLoss.atMs < SAME_FAILURE_WINDOW_MS)
+    request.attempts -= 1;
+  else request.lastConnectionLoss = { member, atMs: nowMs };
 }
 
 /** Marks the unsent messages of a failed request as skipped, and reverts their changes to statement names. */
-export function skipUnsentMessages({ messages, sent }: ClientRequest): void {
-  for (const { type, statement, change } of messages.slice(sent)) {
-    if (type === Frontend.parse && statement?.state === 'pending') statement.state = 'refused';
-    change?.settle(false, 0);
+export function skipUnsentMessages({ messages, sentMessageCount }: ClientRequest): void {
+  for (const { type, statement, nameChange } of messages.slice(sentMessageCount)) {
+    if (type === FrontendMessageType.parse && statement?.state === 'pending') statement.state = 'refused';
+    nameChange?.reportOutcome(false, 0);
   }
 }
 
-const DEMAND_RANK: Readonly<Record<RouteDemand, number>> = { session: 0, replica: 1, router: 2, primary: 3 };
+const DESTINATION_RANK: Readonly<Record<QueryDestination, number>> = { session: 0, replica: 1, router: 2, primary: 3 };
 
 /** Returns the more restrictive of two destinations (the kinds of server that statements need). */
-export function strongerDemand(a: RouteDemand, b: RouteDemand): RouteDemand {
-  return DEMAND_RANK[a] >= DEMAND_RANK[b] ? a : b;
+export function stricterDestination(a: QueryDestination, b: QueryDestination): QueryDestination {
+  return DESTINATION_RANK[a] >= DESTINATION_RANK[b] ? a : b;
 }
 
 /** Adds a text to the request. `isExecuted` is false if the text is only prepared. */
 export function addStatementText(request: ClientRequest, text: CachedStatement, isExecuted: boolean): void {
-  const sql = text.parsed;
+  const parsed = text.parsed;
   if (request.executedTexts.length >= BATCH_THRESHOLD && isRepetition(request, text)) return;
-  if (!request.runsUnknown)
-    request.demand = request.texts.length === 0 ? sql.demand : mergeDemand(request.demand, sql.demand);
-  if (request.texts.length === 0) request.generation = text.factsGeneration;
+  if (!request.runsUnknownSql)
+    request.destination =
+      request.texts.length === 0 ? parsed.destination : mergeDestinations(request.destination, parsed.destination);
+  if (request.texts.length === 0) request.classifierGeneration = text.factsGeneration;
   request.texts.push(text);
   if (!isExecuted) return;
   request.executedTexts.push(text);
-  for (const statement of sql.statements) request.statements.push(statement);
-  for (const effect of sql.effects) request.effects.push(effect);
+  for (const statement of parsed.statements) request.statements.push(statement);
+  for (const effect of parsed.effects) request.effects.push(effect);
 }
 
 /** A request with this many executions counts as a batch, which may have millions of rows. */
@@ -241,56 +271,60 @@ const BATCH_THRESHOLD = 64;
  * Recording it again would add no information.
  */
 function isRepetition({ executedTexts }: ClientRequest, text: CachedStatement): boolean {
-  for (let at = executedTexts.length - 1; at >= executedTexts.length - BATCH_THRESHOLD; at--) {
-    const { effects, statements } = (executedTexts[at] as CachedStatement).parsed;
+  for (let i = executedTexts.length - 1; i >= executedTexts.length - BATCH_THRESHOLD; i--) {
+    const { effects, statements } = (executedTexts[i] as CachedStatement).parsed;
     if (effects.length > 0 || statements.some(({ kind }) => kind !== 'read' && kind !== 'write')) return false;
-    if (executedTexts[at] === text) return true;
+    if (executedTexts[i] === text) return true;
   }
   return false;
 }
 
-/** Frees the sent messages, except the first, of a batch that is too long to replay. Call this only after the client has seen part of the response, when a retry is impossible anyway. */
+/**
+ * Frees the sent messages, except the first, of a batch that is too long to replay. Call this only after the client has
+ * seen part of the response, when a retry is impossible anyway.
+ */
 export function dropSentMessages(request: ClientRequest): void {
   if (request.bytes <= MAX_RETAINED_BYTES) return;
-  request.messages.splice(1, request.sent - 1);
-  request.sent = 1;
+  request.messages.splice(1, request.sentMessageCount - 1);
+  request.sentMessageCount = 1;
   request.isTruncated = true;
 }
 
 /** Classifies the request again if the catalog has changed since it arrived or since its statements were prepared. */
-export function reclassify(request: ClientRequest, classifier: SqlClassifier): void {
-  if (request.generation === classifier.generation || request.texts.length === 0) return;
-  const [texts, runs] = [request.texts.splice(0), request.executedTexts.splice(0)];
+export function reclassifyRequest(request: ClientRequest, classifier: SqlClassifier): void {
+  if (request.classifierGeneration === classifier.generation || request.texts.length === 0) return;
+  const [texts, executedTexts] = [request.texts.splice(0), request.executedTexts.splice(0)];
   request.statements.length = 0;
   request.effects.length = 0;
   for (const text of texts) {
     classifier.reclassifyIfStale(text);
-    const isRun = runs[0] === text;
-    if (isRun) runs.shift();
-    addStatementText(request, text, isRun);
+    const isExecuted = executedTexts[0] === text;
+    if (isExecuted) executedTexts.shift();
+    addStatementText(request, text, isExecuted);
   }
 }
 
-function mergeDemand(a: RouteDemand, b: RouteDemand): RouteDemand {
+function mergeDestinations(a: QueryDestination, b: QueryDestination): QueryDestination {
   if (a === b) return a;
   // A read together with a session change: only the primary can serve both.
-  if (a === 'session' || b === 'session') return a === 'replica' || b === 'replica' ? 'primary' : strongerDemand(a, b);
-  return strongerDemand(a, b);
+  if (a === 'session' || b === 'session')
+    return a === 'replica' || b === 'replica' ? 'primary' : stricterDestination(a, b);
+  return stricterDestination(a, b);
 }
 
 /** Returns true if the text drops all prepared statements of the session (DEALLOCATE ALL, DISCARD ALL). */
-export function textDeallocatesAll(text: CachedStatement): boolean {
-  return text.parsed.effects.some(effectDeallocatesAll);
+export function containsDeallocateAll(text: CachedStatement): boolean {
+  return text.parsed.effects.some(isDeallocateAllEffect);
 }
 
-export const effectDeallocatesAll = (effect: SessionEffect): boolean =>
+export const isDeallocateAllEffect = (effect: SessionEffect): boolean =>
   (effect.kind === 'deallocate' && effect.name === null) || (effect.kind === 'discard' && effect.target === 'all');
 
 /**
  * Returns true if the request may write although it is not classified as a write: it ran with a stale catalog, uses
  * cursors, or counts as a read only because of a hint. Later reads must wait for such a request.
  */
-export function mayHaveHiddenWrite(request: ClientRequest): boolean {
+export function mayWriteUndetected(request: ClientRequest): boolean {
   if (request.usedStaleCatalog) return true;
   return request.texts.some(
     text =>
@@ -299,8 +333,11 @@ export function mayHaveHiddenWrite(request: ClientRequest): boolean {
   );
 }
 
-/** Returns true if the request's SQL contains only read statements. It may still write through the functions and views that it uses. */
-export function looksLikeRead({ complete, texts }: ClientRequest): boolean {
+/**
+ * Returns true if the request's SQL contains only read statements. It may still write through the functions and views
+ * that it uses.
+ */
+export function isSyntacticallyRead({ complete, texts }: ClientRequest): boolean {
   const isRead = ({ kind, reason }: Statement): boolean =>
     kind === 'read' || (kind === 'copy' && reason.code !== 'copy-in');
   return (
@@ -311,43 +348,53 @@ export function looksLikeRead({ complete, texts }: ClientRequest): boolean {
 }
 
 /** Returns the functions and relations that the request names and the catalog cache has not resolved yet. */
-export function unresolvedNames(request: ClientRequest): readonly string[] {
-  if (request.texts.every(({ parsed: sql }) => sql.unknownRelations.length === 0 && sql.unknownFunctions.length === 0))
-    return NONE;
-  return request.texts.flatMap(({ parsed: sql }) => [
-    ...sql.unknownRelations,
-    ...sql.unknownFunctions.map(({ schema, name }) => `${schema ?? ''}.${name}()`),
+export function getUnresolvedCatalogNames(request: ClientRequest): readonly string[] {
+  if (request.texts.every(({ parsed }) => parsed.unknownRelations.length === 0 && parsed.unknownFunctions.length === 0))
+    return NO_NAMES;
+  return request.texts.flatMap(({ parsed }) => [
+    ...parsed.unknownRelations,
+    ...parsed.unknownFunctions.map(({ schema, name }) => `${schema ?? ''}.${name}()`),
   ]);
 }
 
-const NONE: readonly string[] = [];
+const NO_NAMES: readonly string[] = [];
 
-/** Returns true if the statement is a DO block or a CALL, or if the catalog shows that it reaches user code through a function or relation (the reason codes ending in `-leads`). Apart from triggers, only such statements can have arbitrary effects. */
+/**
+ * Returns true if the statement is a DO block or a CALL, or if the catalog shows that it reaches user code through a
+ * function or relation (the reason codes ending in `-leads`). Apart from triggers, only such statements can have
+ * arbitrary effects.
+ */
 export function runsUserCode({ reason }: Statement): boolean {
   return reason.code === 'do-block' || reason.code === 'call' || reason.code.endsWith('-leads');
 }
 
-/** Returns the effects that the request may have on session state through functions and other code that is not visible in its SQL. */
-export function hiddenSideEffects(request: ClientRequest): SessionSideEffect {
+/**
+ * Returns the effects that the request may have on session state through functions and other code that is not visible
+ * in its SQL.
+ */
+export function getIndirectSessionEffects(request: ClientRequest): SideEffectLevel {
   if (request.texts.some(text => text.parsed.sideEffects === 'unknown')) return 'unknown';
-  const isUnknown = request.kind === 'function' || request.runsUnknown || request.usedStaleCatalog;
-  return isUnknown || request.texts.some(text => text.parsed.sideEffects === 'state') ? 'state' : 'nothing';
+  const runsUnseenCode = request.kind === 'function' || request.runsUnknownSql || request.usedStaleCatalog;
+  return runsUnseenCode || request.texts.some(text => text.parsed.sideEffects === 'state') ? 'state' : 'nothing';
 }
 
-/** Returns true if the request may change data. Only statements known to be reads, session commands and transaction control cannot. */
+/**
+ * Returns true if the request may change data. Only statements known to be reads, session commands and transaction
+ * control cannot.
+ */
 export function mayWrite(request: ClientRequest): boolean {
-  return request.kind === 'function' || request.runsUnknown || groupMayWrite(request);
+  return request.kind === 'function' || request.runsUnknownSql || statementsMayWrite(request);
 }
 
-const PLAIN_SETTINGS: ReadonlySet<SessionEffect['kind']> = new Set(['set', 'reset', 'reset-all']);
+const SET_OR_RESET_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set(['set', 'reset', 'reset-all']);
 
 /** Returns true if the request consists only of SET, RESET, SHOW and empty texts. */
-export function onlyTouchesSettings({ complete, texts }: ClientRequest): boolean {
-  const isPlain = (each: Statement): boolean =>
+export function isOnlySetOrShow({ complete, texts }: ClientRequest): boolean {
+  const isSetOrShow = (each: Statement): boolean =>
     each.kind === 'session'
-      ? PLAIN_SETTINGS.has(each.effect.kind)
+      ? SET_OR_RESET_EFFECTS.has(each.effect.kind)
       : each.kind === 'utility' && each.reason.code === 'show';
-  return complete && texts.length > 0 && texts.every(text => text.parsed.statements.every(isPlain));
+  return complete && texts.length > 0 && texts.every(text => text.parsed.statements.every(isSetOrShow));
 }
 
 /**
@@ -356,17 +403,17 @@ export function onlyTouchesSettings({ complete, texts }: ClientRequest): boolean
  */
 export function mayCommit(request: ClientRequest, statusBefore: TransactionStatus, wroteBefore: boolean): boolean {
   // A hint makes a statement count as a read for routing, but if it runs on the primary it can still write.
-  const isHinted = request.texts.some(text => text.parsed.reason.code === 'hint-replica');
+  const hasReplicaHint = request.texts.some(text => text.parsed.reason.code === 'hint-replica');
   if (
-    groupMayCommit(
-      isHinted ? { statements: request.statements, demand: 'primary' } : request,
+    statementsMayCommitWrite(
+      hasReplicaHint ? { statements: request.statements, destination: 'primary' } : request,
       statusBefore,
       wroteBefore,
     )
   )
     return true;
   return (
-    (request.kind === 'function' || request.runsUnknown) && predictTransactionStatus(request, statusBefore) === 'I'
+    (request.kind === 'function' || request.runsUnknownSql) && predictTransactionStatus(request, statusBefore) === 'I'
   );
 }
 
@@ -374,7 +421,7 @@ export function mayCommit(request: ClientRequest, statusBefore: TransactionStatu
  * Returns true if the request may commit part of its work and fail later. Outside a transaction, DO blocks, procedures
  * and CONCURRENTLY commands can do that.
  */
-export function mayCommitMidway({ statements }: ClientRequest): boolean {
+export function mayCommitInternally({ statements }: ClientRequest): boolean {
   return statements.some(
     ({ kind, reason: { code, detail } }) =>
       code === 'do-block' || code === 'call' || kind === 'unknown' || (code === 'ddl' && detail === 'concurrently'),
@@ -382,18 +429,23 @@ export function mayCommitMidway({ statements }: ClientRequest): boolean {
 }
 
 /** Returns the transaction status after the request, if nothing in it fails. */
-export function predictTransactionStatus(request: ClientRequest, before: TransactionStatus): TransactionStatus {
-  return transactionStateAfter(request.statements, before);
+export function predictTransactionStatus(request: ClientRequest, statusBefore: TransactionStatus): TransactionStatus {
+  return transactionStateAfter(request.statements, statusBefore);
 }
 
 /** Returns true if the request only continues existing portals, which took their snapshot when they were bound. */
-export function onlyFetches({ kind, messages }: ClientRequest): boolean {
+export function onlyFetchesFromPortals({ kind, messages }: ClientRequest): boolean {
   return (
-    kind === 'extended' && messages.every(({ type, targetsPortal }) => targetsPortal || NEEDS_NO_STATEMENT.has(type))
+    kind === 'extended' &&
+    messages.every(({ type, targetsPortal }) => targetsPortal || MESSAGES_WITHOUT_STATEMENT.has(type))
   );
 }
 
-const NEEDS_NO_STATEMENT: ReadonlySet<number> = new Set([Frontend.execute, Frontend.sync, Frontend.flush]);
+const MESSAGES_WITHOUT_STATEMENT: ReadonlySet<number> = new Set([
+  FrontendMessageType.execute,
+  FrontendMessageType.sync,
+  FrontendMessageType.flush,
+]);
 
 /**
  * Returns the statements that the request parses, describes or executes, in order. A statement may appear several
@@ -407,14 +459,15 @@ export function referencedStatements({ texts }: ClientRequest): readonly Stateme
  * Returns true if the client may fetch from one of the request's portals later, because it is named or was not read to
  * the end.
  */
-export function usesPortalLater({ messages }: ClientRequest): boolean {
-  let isOnlyBound = false;
+export function leavesPortalInUse({ messages }: ClientRequest): boolean {
+  let hasUnexecutedBind = false;
   return messages.some(({ type, chunk, start, end, targetsPortal }) => {
-    if (type === Frontend.flush) return isOnlyBound;
-    if (type === Frontend.close) return targetsPortal;
-    if (type === Frontend.bind || type === Frontend.execute) isOnlyBound = type === Frontend.bind;
-    if (type === Frontend.bind) return frontend.readBindTarget(chunk, start, end).portal !== '';
-    if (type !== Frontend.execute) return false;
+    if (type === FrontendMessageType.flush) return hasUnexecutedBind;
+    if (type === FrontendMessageType.close) return targetsPortal;
+    if (type === FrontendMessageType.bind || type === FrontendMessageType.execute)
+      hasUnexecutedBind = type === FrontendMessageType.bind;
+    if (type === FrontendMessageType.bind) return frontend.readBindNames(chunk, start, end).portal !== '';
+    if (type !== FrontendMessageType.execute) return false;
     const { portal, maxRows } = frontend.readExecute(chunk, start, end);
     return portal !== '' || maxRows > 0;
   });
@@ -424,7 +477,7 @@ export function usesPortalLater({ messages }: ClientRequest): boolean {
 export function isReplayable(request: ClientRequest): boolean {
   return (
     request.kind !== 'function' &&
-    !request.runsUnknown &&
+    !request.runsUnknownSql &&
     !request.isTruncated &&
     request.texts.every(text => repeats(text.parsed))
   );
@@ -435,8 +488,11 @@ export function mayHaveExternalEffects(request: ClientRequest): boolean {
   return mayWrite(request) && !isReplayable(request);
 }
 
-/** Returns true if the request sets transaction modes or imports a snapshot, which PostgreSQL rejects once the transaction has taken a snapshot. Even a DISCARD or a Parse takes one. */
-export const mustPrecedeSnapshot = ({ effects, statements: [first] }: ClientRequest): boolean =>
+/**
+ * Returns true if the request sets transaction modes or imports a snapshot, which PostgreSQL rejects once the
+ * transaction has taken a snapshot. Even a DISCARD or a Parse takes one.
+ */
+export const mustRunBeforeFirstSnapshot = ({ effects, statements: [first] }: ClientRequest): boolean =>
   (first?.kind === 'transaction' && first.control.kind === 'begin') ||
   effects.some(({ kind }) => kind === 'import-snapshot' || kind === 'set-transaction');
 
@@ -460,12 +516,15 @@ export function recordCopyData(request: ClientRequest, message: ClientMessage): 
     request.kind !== 'query' || request.statements.length !== 1 || request.bytes > MAX_RETAINED_BYTES;
   if (!request.isTruncated) request.messages.push(message);
   else if (request.kind === 'query') request.messages.length = 1;
-  request.sent = request.messages.length;
+  request.sentMessageCount = request.messages.length;
 }
 
 const MAX_RETAINED_BYTES = 1024 * 1024;
 
-/** Returns `commit` or `rollback` if the request consists of just that command, and null otherwise. Only such a request can end a transaction that was lost. */
+/**
+ * Returns `commit` or `rollback` if the request consists of just that command, and null otherwise. Only such a request
+ * can end a transaction that was lost.
+ */
 export function transactionEndKind(request: ClientRequest): 'commit' | 'rollback' | null {
   return getTransactionEndCommand(request.statements);
 }

@@ -1,17 +1,18 @@
-// Injects internal commands between a client's statements, in the same transaction. The router uses this to restore the client's startup settings after a RESET. The client sees no response to an injected command unless it fails.
+// Injects internal commands between a client's statements, in the same transaction. The router uses this to restore the
+// client's startup settings after a RESET. The client sees no response to an injected command unless it fails.
 
 import { findStatementEnds } from '@understudy/core/sql';
-import { Backend, frontend, HEADER_BYTES } from '@understudy/wire';
+import { BackendMessageType, FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
-import { CLIENT_RESPONSES, type PendingResponse } from '../backend/pending-responses.ts';
+import { PENDING_RESPONSE_BY_KIND, type PendingResponse } from '../backend/pending-responses.ts';
 import { STATEMENT_NAME_PREFIX } from '../backend/query-text-cache.ts';
 import type { ClientMessage } from './client-request.ts';
 
-const INJECTED_NAME = `${STATEMENT_NAME_PREFIX}inserted`;
+const INJECTED_STATEMENT_NAME = `${STATEMENT_NAME_PREFIX}inserted`;
 const HIDDEN_RESPONSES: readonly PendingResponse[] = (['close', 'parse', 'bind', 'execute', 'close'] as const).map(
   kind => ({
-    ...CLIENT_RESPONSES[kind],
-    hidden: true,
+    ...PENDING_RESPONSE_BY_KIND[kind],
+    isInternal: true,
   }),
 );
 
@@ -20,12 +21,12 @@ const HIDDEN_RESPONSES: readonly PendingResponse[] = (['close', 'parse', 'bind',
  * unnamed ones survive.
  */
 export function injectExtendedCommand(command: string, connection: BackendConnection): void {
-  connection.out.add(frontend.close({ kind: 'statement', name: INJECTED_NAME }));
-  connection.out.add(frontend.parse(INJECTED_NAME, command));
-  connection.out.add(frontend.bind(INJECTED_NAME, INJECTED_NAME));
-  connection.out.add(frontend.execute(INJECTED_NAME));
-  connection.out.add(frontend.close({ kind: 'portal', name: INJECTED_NAME }));
-  for (const expected of HIDDEN_RESPONSES) connection.expect(expected);
+  connection.writeBuffer.add(frontend.close({ kind: 'statement', name: INJECTED_STATEMENT_NAME }));
+  connection.writeBuffer.add(frontend.parse(INJECTED_STATEMENT_NAME, command));
+  connection.writeBuffer.add(frontend.bind(INJECTED_STATEMENT_NAME, INJECTED_STATEMENT_NAME));
+  connection.writeBuffer.add(frontend.execute(INJECTED_STATEMENT_NAME));
+  connection.writeBuffer.add(frontend.close({ kind: 'portal', name: INJECTED_STATEMENT_NAME }));
+  for (const expected of HIDDEN_RESPONSES) connection.expectResponse(expected);
 }
 
 /**
@@ -38,36 +39,41 @@ export function sendQueryWithInjections(
   expected: PendingResponse,
   connection: BackendConnection,
 ): void {
-  const text = chunk.subarray(start + HEADER_BYTES, end);
-  const parts = [chunk.subarray(start, start + HEADER_BYTES)];
-  /** One element per expected CommandComplete: the length of the injected command that produces it, or 0 for a statement of the client. */
+  const text = chunk.subarray(start + FRAME_HEADER_BYTES, end);
+  const parts = [chunk.subarray(start, start + FRAME_HEADER_BYTES)];
+  /**
+   * One element per expected CommandComplete: the length of the injected command that produces it, or 0 for a statement
+   * of the client.
+   */
   const injectedLengths: number[] = [];
-  let from = 0;
-  for (const [i, at] of findStatementEnds(text.subarray(0, -1)).entries()) {
+  let copiedUpTo = 0;
+  for (const [i, statementEnd] of findStatementEnds(text.subarray(0, -1)).entries()) {
     const injected = (commands[i] ?? []).map(command => `; ${command}`);
-    parts.push(text.subarray(from, at), Buffer.from(injected.join('')));
+    parts.push(text.subarray(copiedUpTo, statementEnd), Buffer.from(injected.join('')));
     injectedLengths.push(0, ...injected.map(({ length }) => length));
-    from = at;
+    copiedUpTo = statementEnd;
   }
-  connection.out.add(buildFrame([...parts, text.subarray(from)]));
+  connection.writeBuffer.add(buildFrame([...parts, text.subarray(copiedUpTo)]));
 
-  let [seen, done, shift] = [0, 0, 0];
+  let [completedCommands, completedClientStatements, injectedCharacters] = [0, 0, 0];
   const rewrite = (frame: Buffer): Buffer | null => {
-    if (frame[0] === Backend.errorResponse) return shiftErrorPosition(frame, shift);
-    if (frame[0] !== Backend.commandComplete) return frame;
-    const characters = injectedLengths[seen++] ?? 0;
-    shift += characters;
+    if (frame[0] === BackendMessageType.errorResponse) return shiftErrorPosition(frame, injectedCharacters);
+    if (frame[0] !== BackendMessageType.commandComplete) return frame;
+    const characters = injectedLengths[completedCommands++] ?? 0;
+    injectedCharacters += characters;
     if (characters > 0) return null;
-    done += 1;
+    completedClientStatements += 1;
     return frame;
   };
-  connection.expect({ ...expected, rewrite, settle: ok => expected.settle?.(ok, done) });
+  connection.expectResponse({ ...expected, rewrite, onDone: ok => expected.onDone?.(ok, completedClientStatements) });
 }
 
 /** Moves the error's position back by `characters`. All other fields stay unchanged, in any encoding. */
 function shiftErrorPosition(error: Buffer, characters: number): Buffer {
-  const fields = error.toString('latin1', HEADER_BYTES).replace(/(?<=\0P)\d+/, at => String(Number(at) - characters));
-  return buildFrame([error.subarray(0, HEADER_BYTES), Buffer.from(fields, 'latin1')]);
+  const fields = error
+    .toString('latin1', FRAME_HEADER_BYTES)
+    .replace(/(?<=\0P)\d+/, position => String(Number(position) - characters));
+  return buildFrame([error.subarray(0, FRAME_HEADER_BYTES), Buffer.from(fields, 'latin1')]);
 }
 
 function buildFrame(parts: readonly Buffer[]): Buffer {

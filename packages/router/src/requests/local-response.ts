@@ -1,19 +1,20 @@
 // Encodes protocol responses for statements that the router handles without a backend.
 
-import { backend, Frontend, type TransactionStatus } from '@understudy/wire';
+import { backend, FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { ClientRequest } from './client-request.ts';
 
 /** The result of a statement that the router handles itself: a table of text values, or only a command tag. */
-export interface LocalResult {
+export interface LocalStatementResult {
   readonly columns: readonly string[];
   readonly rows: readonly (readonly (string | null)[])[];
   readonly tag: string;
 }
 
-export const isResolvedResult = (result: LocalResult | Promise<LocalResult>): result is LocalResult =>
-  !(result instanceof Promise);
+export const isResolvedResult = (
+  result: LocalStatementResult | Promise<LocalStatementResult>,
+): result is LocalStatementResult => !(result instanceof Promise);
 
-export const tagOnlyResult = (tag: string): LocalResult => ({ columns: [], rows: [], tag });
+export const commandTagResult = (tag: string): LocalStatementResult => ({ columns: [], rows: [], tag });
 
 /**
  * Returns all the messages that PostgreSQL would send in response to the request. `results` has one element per
@@ -21,7 +22,7 @@ export const tagOnlyResult = (tag: string): LocalResult => ({ columns: [], rows:
  */
 export function encodeLocalResponse(
   request: ClientRequest,
-  results: readonly LocalResult[],
+  results: readonly LocalStatementResult[],
   status: TransactionStatus,
 ): Buffer[] {
   const out: Buffer[] = [];
@@ -33,28 +34,28 @@ export function encodeLocalResponse(
     out.push(backend.READY_FOR_QUERY[status]);
     return out;
   }
-  let next = 0;
+  let resultIndex = 0;
   for (const message of request.messages) {
-    const result = results[Math.min(next, results.length - 1)] ?? tagOnlyResult('');
+    const result = results[Math.min(resultIndex, results.length - 1)] ?? commandTagResult('');
     switch (message.type) {
-      case Frontend.parse:
+      case FrontendMessageType.parse:
         out.push(backend.PARSE_COMPLETE);
         break;
-      case Frontend.bind:
+      case FrontendMessageType.bind:
         out.push(backend.BIND_COMPLETE);
         break;
-      case Frontend.close:
+      case FrontendMessageType.close:
         out.push(backend.CLOSE_COMPLETE);
         break;
-      case Frontend.describe:
+      case FrontendMessageType.describe:
         if (!message.targetsPortal) out.push(backend.parameterDescription([]));
         out.push(result.columns.length > 0 ? backend.rowDescription(result.columns) : backend.NO_DATA);
         break;
-      case Frontend.execute:
+      case FrontendMessageType.execute:
         pushRows(out, result);
-        next += 1;
+        resultIndex += 1;
         break;
-      case Frontend.sync:
+      case FrontendMessageType.sync:
         out.push(backend.READY_FOR_QUERY[status]);
         break;
     }
@@ -62,7 +63,7 @@ export function encodeLocalResponse(
   return out;
 }
 
-function pushRows(out: Buffer[], result: LocalResult): void {
+function pushRows(out: Buffer[], result: LocalStatementResult): void {
   for (const row of result.rows) out.push(backend.dataRow(row));
   out.push(backend.commandComplete(result.tag));
 }

@@ -1,6 +1,6 @@
 // The data that the router keeps about a commit in flight, so that its status can be resolved if the primary is lost.
 
-import type { ServerIncarnation } from '@understudy/core/routing';
+import type { ServerRunId } from '@understudy/core/routing';
 
 /** A commit that was sent and is not confirmed yet. */
 export interface PendingCommit {
@@ -8,7 +8,7 @@ export interface PendingCommit {
    * The transaction ID (xid8, in decimal). Null if the transaction wrote nothing, and undefined until the backend has
    * responded.
    */
-  id: string | null | undefined;
+  xid: string | null | undefined;
   /**
    * When the ID is queried: inside an explicit transaction, or after an autocommit statement, whose result precedes the
    * ID.
@@ -23,11 +23,14 @@ export interface PendingCommit {
 
 /** A commit whose server was lost before confirming it. */
 export interface LostCommit extends PendingCommit {
-  readonly id: string | null;
+  readonly xid: string | null;
   /** The withheld response to an autocommit statement, without ReadyForQuery. Null for an explicit COMMIT. */
   readonly response: readonly Buffer[] | null;
-  /** Identifies the postmaster process that received the commit, so that a server restart can be detected; see `BackendConnection`. */
-  readonly incarnation: ServerIncarnation | null;
+  /**
+   * Identifies the postmaster process that received the commit, so that a server restart can be detected; see
+   * `BackendConnection`.
+   */
+  readonly serverRun: ServerRunId | null;
   /** The transaction is already known to have rolled back. */
   readonly isRolledBack: boolean;
 }

@@ -1,39 +1,48 @@
 // Makes a client's prepared statements available on whichever backend runs them.
 //
-// PostgreSQL fixes a statement's parameter types and result columns when it parses the statement. The router therefore remembers the description that the first backend returned for the client's Parse ({@link PreparedStatement.backendStatement}). On any other backend, the router prepares the same text with the same parameter types and describes it, hidden from the client. If the columns differ, the client gets the error that a single server would give.
+// PostgreSQL fixes a statement's parameter types and result columns when it parses the statement. The router therefore
+// remembers the description that the first backend returned for the client's Parse ({@link
+// PreparedStatement.backendStatement}). On any other backend, the router prepares the same text with the same parameter
+// types and describes it, hidden from the client. If the columns differ, the client gets the error that a single server
+// would give.
 //
-// If the same text was parsed recently, the router may answer a Parse from that cached result, which saves the backend the work.
+// If the same text was parsed recently, the router may answer a Parse from that cached result, which saves the backend
+// the work.
 
 import { performance } from 'node:perf_hooks';
 import type { CachedStatement, Statement } from '@understudy/core/sql';
-import { type ErrorFields, errorResponse, Frontend, frontend } from '@understudy/wire';
+import { type ErrorFields, errorResponse, FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { toQueryError } from '../backend/errors.ts';
-import { CLIENT_RESPONSES, type PendingResponse, SYNTHETIC_PARSE_COMPLETE } from '../backend/pending-responses.ts';
-import type { PreparedStatement, PrepareOutcome } from '../backend/prepared-statements.ts';
 import {
-  type BackendStatement,
+  PENDING_RESPONSE_BY_KIND,
+  type PendingResponse,
+  SYNTHETIC_PARSE_COMPLETE,
+} from '../backend/pending-responses.ts';
+import type { ClientPreparedStatement, PrepareOutcome } from '../backend/prepared-statements.ts';
+import {
+  type BackendPreparedStatement,
   isWorthPreparing,
   type QueryTextCache,
   STATEMENT_NAME_PREFIX,
 } from '../backend/query-text-cache.ts';
-import { expectDescription, type StatementDescription } from '../backend/statement-description.ts';
+import { createDescribeResponseHandler, type StatementDescription } from '../backend/statement-description.ts';
 import type { ClientMessage, ClientRequest } from './client-request.ts';
 
 /** A request and the connection on which it is being sent. */
 export interface SendTarget {
   readonly request: ClientRequest;
   readonly connection: BackendConnection;
-  readonly texts: QueryTextCache;
+  readonly textCache: QueryTextCache;
 }
 
-export const HIDDEN_CLOSE: PendingResponse = { ...CLIENT_RESPONSES.close, hidden: true };
+export const HIDDEN_CLOSE_RESPONSE: PendingResponse = { ...PENDING_RESPONSE_BY_KIND.close, isInternal: true };
 
 /**
  * PostgreSQL's error for a statement whose result columns have changed since it was parsed. Drivers recognize it by the
  * routine name, and prepare the statement again.
  */
-export const RESULT_CHANGED_ERROR: ErrorFields = {
+export const RESULT_TYPE_CHANGED_ERROR: ErrorFields = {
   severity: 'ERROR',
   code: '0A000',
   message: 'cached plan must not change result type',
@@ -42,31 +51,43 @@ export const RESULT_CHANGED_ERROR: ErrorFields = {
     [0x52, 'RevalidateCachedQuery'],
   ]),
 };
-export const RESULT_CHANGED_FRAME: Buffer = errorResponse(RESULT_CHANGED_ERROR);
+export const RESULT_TYPE_CHANGED_FRAME: Buffer = errorResponse(RESULT_TYPE_CHANGED_ERROR);
 
-/** The description of any utility command, which has no parameters and no columns at this stage. PostgreSQL only stores its text (stmt_requires_parse_analysis in analyze.c). */
-const EMPTY_DESCRIPTION: StatementDescription = { parameters: Buffer.alloc(2), result: '' };
+/**
+ * The description of any utility command, which has no parameters and no columns at this stage. PostgreSQL only stores
+ * its text (stmt_requires_parse_analysis in analyze.c).
+ */
+const EMPTY_DESCRIPTION: StatementDescription = { parameterTypes: Buffer.alloc(2), resultColumnsHash: '' };
 const ANALYZED_KINDS: ReadonlySet<string> = new Set(['read', 'write', 'unknown']);
 
-/** Returns true if PostgreSQL analyzes the statement at Parse time. That includes DECLARE and EXPLAIN, because they contain a query. */
-const isAnalyzed = (statement: Statement): boolean =>
+/**
+ * Returns true if PostgreSQL analyzes the statement at Parse time. That includes DECLARE and EXPLAIN, because they
+ * contain a query.
+ */
+const needsParseAnalysis = (statement: Statement): boolean =>
   ANALYZED_KINDS.has(statement.kind) ||
   statement.reason.code === 'explain-write' ||
   (statement.kind === 'session' && statement.effect.kind === 'declare-cursor');
 
-/** Sends the client's Parse to the backend. If the same text was parsed recently and cannot have changed its meaning since, responds from the cache instead. */
-export function sendParse(message: ClientMessage, statement: PreparedStatement, target: SendTarget): void {
-  const { request, connection, texts } = target;
+/**
+ * Sends the client's Parse to the backend. If the same text was parsed recently and cannot have changed its meaning
+ * since, responds from the cache instead.
+ */
+export function sendParse(message: ClientMessage, statement: ClientPreparedStatement, target: SendTarget): void {
+  const { request, connection, textCache } = target;
   const { text } = statement;
-  const { prepared } = connection;
-  const { change } = message;
-  change?.settle(true, 0);
+  const { statementCache } = connection;
+  const { nameChange } = message;
+  nameChange?.reportOutcome(true, 0);
   // After an error, the backend skips the remaining messages of a request, so any message but the first may be skipped.
-  const mayBeSkipped = change !== null && request.messages[0] !== message;
-  const passedOver = mayBeSkipped ? { onSkipped: () => change.settle(false, 0) } : null;
+  const mayBeSkipped = nameChange !== null && request.messages[0] !== message;
+  const skipHandler = mayBeSkipped ? { onSkipped: () => nameChange.reportOutcome(false, 0) } : null;
   const isShareable =
-    connection.status !== 'E' && prepared.canShareStatements && !prepared.mustParse && texts.isReusable(text);
-  prepared.mustParse = false;
+    connection.status !== 'E' &&
+    statementCache.canShareStatements &&
+    !statementCache.mustParse &&
+    textCache.isReusable(text);
+  statementCache.mustParse = false;
   const atMs = performance.now();
   if (
     isShareable &&
@@ -74,53 +95,64 @@ export function sendParse(message: ClientMessage, statement: PreparedStatement, 
     !request.mustReparse &&
     !connection.appliedSettings.receivesLogMessages
   ) {
-    const known = texts.findRecentParse(text, connection.resolutionScope, atMs);
-    if (known !== null && (isRetryable(request) || known.description?.result === '') && prepared.has(known)) {
-      statement.backendStatement = known;
+    const recentParse = textCache.findRecentParse(text, connection.nameResolutionKey, atMs);
+    if (
+      recentParse !== null &&
+      (isRetryable(request) || recentParse.description?.resultColumnsHash === '') &&
+      statementCache.has(recentParse)
+    ) {
+      statement.backendStatement = recentParse;
       statement.state = 'accepted';
       statement.parsedFromCache = true;
-      texts.counts.reused += 1;
-      connection.expect(
-        passedOver === null ? SYNTHETIC_PARSE_COMPLETE : { ...SYNTHETIC_PARSE_COMPLETE, ...passedOver },
+      textCache.counts.reused += 1;
+      connection.expectResponse(
+        skipHandler === null ? SYNTHETIC_PARSE_COMPLETE : { ...SYNTHETIC_PARSE_COMPLETE, ...skipHandler },
       );
       return;
     }
   }
-  texts.counts.sent += 1;
-  const parse = passedOver === null ? CLIENT_RESPONSES.parse : { ...CLIENT_RESPONSES.parse, ...passedOver };
+  textCache.counts.sent += 1;
+  const parseResponse =
+    skipHandler === null ? PENDING_RESPONSE_BY_KIND.parse : { ...PENDING_RESPONSE_BY_KIND.parse, ...skipHandler };
   statement.parsedFromCache = false;
   statement.state = 'pending';
-  const scope = connection.appliedSettings.parseScope;
-  const sent = isShareable
-    ? { resolutionScope: connection.resolutionScope, catalogVersion: texts.catalogVersion, atMs }
+  const parseScope = connection.appliedSettings.parseSettingsKey;
+  const parseContext = isShareable
+    ? { nameResolutionKey: connection.nameResolutionKey, catalogVersion: textCache.catalogVersion, atMs }
     : null;
-  const recordDescription = (description: StatementDescription): BackendStatement => {
+  const recordDescription = (description: StatementDescription): BackendPreparedStatement => {
     statement.state = 'accepted';
-    return (statement.backendStatement = texts.recordParse(text, description, scope, sent));
+    return (statement.backendStatement = textCache.recordParse(text, description, parseScope, parseContext));
   };
-  const isShared =
+  const usesSharedStatement =
     isShareable &&
     (statement.clientName !== '' || (isWorthPreparing(text) && !connection.appliedSettings.receivesLogMessages));
-  const likely = isShared ? texts.predictStatement(text, scope, connection.resolutionScope) : null;
-  if (likely !== null && !prepared.has(likely)) {
-    const settled = prepared.add(likely);
-    statement.backendStatement = likely;
-    closeStatementName(likely, connection);
-    connection.out.add(frontend.parseWithTail(likely.serverName, text.tail));
-    expectParseAndDescribe(text.sql, parse, likely.describe, connection, description => {
+  const predicted = usesSharedStatement
+    ? textCache.predictStatement(text, parseScope, connection.nameResolutionKey)
+    : null;
+  if (predicted !== null && !statementCache.has(predicted)) {
+    const recordOutcome = statementCache.add(predicted);
+    statement.backendStatement = predicted;
+    closeBackendStatement(predicted, connection);
+    connection.writeBuffer.add(
+      frontend.encodeParseWithName(predicted.backendStatementName, text.textAndParameterTypes),
+    );
+    expectParseAndDescribe(text.classification, parseResponse, predicted.describeMessage, connection, description => {
       if (description === null) markRejected(statement);
-      settled(description === null ? 'absent' : recordDescription(description) === likely ? 'there' : 'another');
+      recordOutcome(
+        description === null ? 'absent' : recordDescription(description) === predicted ? 'prepared' : 'mismatched',
+      );
     });
     return;
   }
-  const settled = prepared.setUnnamed(statement);
+  const recordOutcome = statementCache.setUnnamed(statement);
   statement.backendStatement = null;
-  if (statement.clientName === '') connection.out.addRange(message.chunk, message.start, message.end);
-  else connection.out.add(frontend.parseWithTail('', text.tail));
-  expectParseAndDescribe(text.sql, parse, DESCRIBE_UNNAMED, connection, description => {
+  if (statement.clientName === '') connection.writeBuffer.addRange(message.chunk, message.start, message.end);
+  else connection.writeBuffer.add(frontend.encodeParseWithName('', text.textAndParameterTypes));
+  expectParseAndDescribe(text.classification, parseResponse, DESCRIBE_UNNAMED, connection, description => {
     if (description === null) markRejected(statement);
     else recordDescription(description);
-    settled(description !== null);
+    recordOutcome(description !== null);
   });
 }
 
@@ -138,7 +170,9 @@ function isRetryable(request: ClientRequest): boolean {
 export function markForReparse(request: ClientRequest): boolean {
   if (
     request.mustReparse ||
-    !request.messages.some(({ type, statement }) => type === Frontend.parse && statement?.parsedFromCache === true)
+    !request.messages.some(
+      ({ type, statement }) => type === FrontendMessageType.parse && statement?.parsedFromCache === true,
+    )
   )
     return false;
   request.mustReparse = true;
@@ -147,7 +181,7 @@ export function markForReparse(request: ClientRequest): boolean {
 
 const DESCRIBE_UNNAMED: Buffer = frontend.describe({ kind: 'statement', name: '' });
 
-function markRejected(statement: PreparedStatement): void {
+function markRejected(statement: ClientPreparedStatement): void {
   if (statement.state === 'pending') statement.state = 'refused';
 }
 
@@ -157,77 +191,93 @@ function markRejected(statement: PreparedStatement): void {
  */
 function expectParseAndDescribe(
   sql: CachedStatement,
-  parse: PendingResponse,
+  parseResponse: PendingResponse,
   describe: Buffer,
   connection: BackendConnection,
   onDescription: (description: StatementDescription | null) => void,
 ): void {
-  if (!sql.parsed.statements.some(isAnalyzed)) {
-    connection.expect({ ...parse, settle: ok => onDescription(ok ? EMPTY_DESCRIPTION : null) });
+  if (!sql.parsed.statements.some(needsParseAnalysis)) {
+    connection.expectResponse({ ...parseResponse, onDone: ok => onDescription(ok ? EMPTY_DESCRIPTION : null) });
     return;
   }
-  connection.expect(parse);
-  connection.out.add(describe);
-  connection.expect(expectDescription(parse, onDescription));
+  connection.expectResponse(parseResponse);
+  connection.writeBuffer.add(describe);
+  connection.expectResponse(createDescribeResponseHandler(parseResponse, onDescription));
 }
 
-/** Closes the statement on the backend before it is prepared, because an earlier attempt to prepare it may have left its name in use. */
-function closeStatementName(statement: BackendStatement, connection: BackendConnection): void {
-  connection.out.add(statement.close);
-  connection.expect(HIDDEN_CLOSE);
+/**
+ * Closes the statement on the backend before it is prepared, because an earlier attempt to prepare it may have left its
+ * name in use.
+ */
+function closeBackendStatement(statement: BackendPreparedStatement, connection: BackendConnection): void {
+  connection.writeBuffer.add(statement.closeMessage);
+  connection.expectResponse(HIDDEN_CLOSE_RESPONSE);
 }
 
 /** Prepares the statement on the backend if necessary, and returns its name there. */
-export function ensurePrepared(statement: PreparedStatement, target: SendTarget): string {
+export function ensurePrepared(statement: ClientPreparedStatement, target: SendTarget): string {
   const { connection } = target;
   const { backendStatement } = statement;
-  if (backendStatement !== null && connection.prepared.has(backendStatement)) return backendStatement.serverName;
-  if (connection.prepared.hasUnnamed(statement)) return '';
-  if (backendStatement !== null) return ensurePreparedWithName(statement, target).serverName;
-  // The client parsed this statement earlier in the request, and it became the backend's unnamed statement. A later Parse has replaced it, so parse it again.
-  connection.out.add(frontend.parseWithTail('', statement.text.tail));
-  connection.expect({ ...HIDDEN_PARSE, settle: connection.prepared.setUnnamed(statement) });
+  if (backendStatement !== null && connection.statementCache.has(backendStatement))
+    return backendStatement.backendStatementName;
+  if (connection.statementCache.hasUnnamed(statement)) return '';
+  if (backendStatement !== null) return ensurePreparedWithName(statement, target).backendStatementName;
+  // The client parsed this statement earlier in the request, and it became the backend's unnamed statement. A later
+  // Parse has replaced it, so parse it again.
+  connection.writeBuffer.add(frontend.encodeParseWithName('', statement.text.textAndParameterTypes));
+  connection.expectResponse({ ...HIDDEN_PARSE_RESPONSE, onDone: connection.statementCache.setUnnamed(statement) });
   return '';
 }
 
-export const HIDDEN_PARSE: PendingResponse = { ...CLIENT_RESPONSES.parse, hidden: true };
+export const HIDDEN_PARSE_RESPONSE: PendingResponse = { ...PENDING_RESPONSE_BY_KIND.parse, isInternal: true };
 
 /** Like {@link ensurePrepared}, but always uses a named statement. */
 function ensurePreparedWithName(
-  statement: PreparedStatement,
-  { request, connection, texts }: SendTarget,
-): BackendStatement {
-  const wanted = resolveBackendStatement(statement, connection, texts);
-  if (connection.prepared.has(wanted)) return wanted;
-  prepareOnBackend(wanted, HIDDEN_PARSE, connection, outcome => {
-    if (outcome === 'another') request.resultTypeChanged = true;
+  statement: ClientPreparedStatement,
+  { request, connection, textCache }: SendTarget,
+): BackendPreparedStatement {
+  const backendStatement = resolveBackendStatement(statement, connection, textCache);
+  if (connection.statementCache.has(backendStatement)) return backendStatement;
+  prepareOnBackend(backendStatement, HIDDEN_PARSE_RESPONSE, connection, outcome => {
+    if (outcome === 'mismatched') request.resultTypeChanged = true;
   });
-  return wanted;
+  return backendStatement;
 }
 
 /** Returns the backend statement for a client's statement, and creates one if no backend has described it yet. */
-export function getBackendStatement(
-  statement: PreparedStatement,
+export function getOrCreateBackendStatement(
+  statement: ClientPreparedStatement,
   connection: BackendConnection,
-  texts: QueryTextCache,
-): BackendStatement {
-  statement.backendStatement ??= texts.createPrivateStatement(statement.text, connection.appliedSettings.parseScope);
+  textCache: QueryTextCache,
+): BackendPreparedStatement {
+  statement.backendStatement ??= textCache.createUnsharedStatement(
+    statement.text,
+    connection.appliedSettings.parseSettingsKey,
+  );
   return statement.backendStatement;
 }
 
-/** Returns the backend statement to use on this connection. If the connection's parser settings differ from those of the original Parse, constants in the text (such as dates) may be read differently. In that case, creates a backend statement that is not shared with other clients. */
+/**
+ * Returns the backend statement to use on this connection. If the connection's parser settings differ from those of the
+ * original Parse, constants in the text (such as dates) may be read differently. In that case, creates a backend
+ * statement that is not shared with other clients.
+ */
 function resolveBackendStatement(
-  statement: PreparedStatement,
+  statement: ClientPreparedStatement,
   connection: BackendConnection,
-  texts: QueryTextCache,
-): BackendStatement {
+  textCache: QueryTextCache,
+): BackendPreparedStatement {
   const { backendStatement } = statement;
-  if (backendStatement !== null && connection.prepared.has(backendStatement)) return backendStatement;
-  const scope = connection.appliedSettings.parseScope;
-  if (backendStatement === null || connection.prepared.hasUnknownSettings || backendStatement.scope !== scope) {
-    statement.backendStatement = texts.createPrivateStatement(
+  if (backendStatement !== null && connection.statementCache.has(backendStatement)) return backendStatement;
+  const parseScope = connection.appliedSettings.parseSettingsKey;
+  if (
+    backendStatement === null ||
+    connection.statementCache.hasUnknownSettings ||
+    backendStatement.parseSettingsKey !== parseScope
+  ) {
+    statement.backendStatement = textCache.createUnsharedStatement(
       statement.text,
-      scope,
+      parseScope,
       backendStatement?.description ?? null,
     );
     return statement.backendStatement;
@@ -237,99 +287,129 @@ function resolveBackendStatement(
 
 /** Prepares a statement that another backend has parsed, and reports whether the result columns match. */
 function prepareOnBackend(
-  statement: BackendStatement,
-  parse: PendingResponse,
+  statement: BackendPreparedStatement,
+  parseResponse: PendingResponse,
   connection: BackendConnection,
   onOutcome: (outcome: PrepareOutcome) => void,
 ): void {
-  const settled = connection.prepared.add(statement);
-  closeStatementName(statement, connection);
-  connection.out.add(statement.parse);
-  expectParseAndDescribe(statement.text.sql, parse, statement.describe, connection, description => {
-    statement.description ??= description;
-    const outcome =
-      description === null ? 'absent' : description.result === statement.description?.result ? 'there' : 'another';
-    settled(outcome);
-    onOutcome(outcome);
-  });
+  const recordOutcome = connection.statementCache.add(statement);
+  closeBackendStatement(statement, connection);
+  connection.writeBuffer.add(statement.parseMessage);
+  expectParseAndDescribe(
+    statement.text.classification,
+    parseResponse,
+    statement.describeMessage,
+    connection,
+    description => {
+      statement.description ??= description;
+      const outcome =
+        description === null
+          ? 'absent'
+          : description.resultColumnsHash === statement.description?.resultColumnsHash
+            ? 'prepared'
+            : 'mismatched';
+      recordOutcome(outcome);
+      onOutcome(outcome);
+    },
+  );
 }
 
 /** Sends the client's Parse of a DEALLOCATE, rewritten to use the backend's name for the statement. */
-export function sendDeallocate(statement: PreparedStatement, deallocated: PreparedStatement, target: SendTarget): void {
-  const { connection, texts } = target;
-  const text = Buffer.from(`DEALLOCATE "${getBackendStatement(deallocated, connection, texts).serverName}"\0`);
+export function sendDeallocateParse(
+  statement: ClientPreparedStatement,
+  deallocated: ClientPreparedStatement,
+  target: SendTarget,
+): void {
+  const { connection, textCache } = target;
+  const text = Buffer.from(
+    `DEALLOCATE "${getOrCreateBackendStatement(deallocated, connection, textCache).backendStatementName}"\0`,
+  );
   const renamed = {
     ...statement.text,
-    tail: Buffer.concat([text, EMPTY_DESCRIPTION.parameters]),
+    textAndParameterTypes: Buffer.concat([text, EMPTY_DESCRIPTION.parameterTypes]),
     textBytes: text.length,
   };
-  statement.backendStatement = texts.createPrivateStatement(
+  statement.backendStatement = textCache.createUnsharedStatement(
     renamed,
-    connection.appliedSettings.parseScope,
+    connection.appliedSettings.parseSettingsKey,
     EMPTY_DESCRIPTION,
   );
-  prepareOnBackend(statement.backendStatement, CLIENT_RESPONSES.parse, connection, outcome => {
-    statement.state = outcome === 'there' ? 'accepted' : 'refused';
+  prepareOnBackend(statement.backendStatement, PENDING_RESPONSE_BY_KIND.parse, connection, outcome => {
+    statement.state = outcome === 'prepared' ? 'accepted' : 'refused';
   });
 }
 
-/** Returns the request's statements that are not prepared on this backend and whose result columns were already described to the client. Unless the request only reads, the caller must check before it runs that those columns are unchanged. */
+/**
+ * Returns the request's statements that are not prepared on this backend and whose result columns were already
+ * described to the client. Unless the request only reads, the caller must check before it runs that those columns are
+ * unchanged.
+ */
 export function findStatementsToValidate(
   { messages, invalidStatement }: ClientRequest,
   connection: BackendConnection,
-): readonly PreparedStatement[] {
-  if (invalidStatement?.connection === connection) return NONE;
-  let found: PreparedStatement[] | null = null;
+): readonly ClientPreparedStatement[] {
+  if (invalidStatement?.connection === connection) return NO_STATEMENTS;
+  let found: ClientPreparedStatement[] | null = null;
   for (const { type, statement, targetsPortal } of messages) {
-    if (statement === null || targetsPortal || (type !== Frontend.bind && type !== Frontend.describe)) continue;
+    if (
+      statement === null ||
+      targetsPortal ||
+      (type !== FrontendMessageType.bind && type !== FrontendMessageType.describe)
+    )
+      continue;
     const { backendStatement } = statement;
-    if (statement.state !== 'accepted' || backendStatement === null || !backendStatement.description?.result) continue;
-    if (connection.prepared.has(backendStatement) || connection.prepared.hasUnnamed(statement)) continue;
-    if (!messages.some(other => other.type === Frontend.parse && other.statement === statement))
+    if (statement.state !== 'accepted' || backendStatement === null || !backendStatement.description?.resultColumnsHash)
+      continue;
+    if (connection.statementCache.has(backendStatement) || connection.statementCache.hasUnnamed(statement)) continue;
+    if (!messages.some(other => other.type === FrontendMessageType.parse && other.statement === statement))
       (found ??= []).push(statement);
   }
-  return found ?? NONE;
+  return found ?? NO_STATEMENTS;
 }
 
-const NONE: readonly PreparedStatement[] = [];
+const NO_STATEMENTS: readonly ClientPreparedStatement[] = [];
 
 /**
  * Prepares the statements on an idle connection. Returns the first one that PostgreSQL would refuse to run, or null if
  * all are valid. Rejects with `StatementRefused` if this failed the open transaction or was cancelled.
  */
 export async function validateStatements(
-  statements: readonly PreparedStatement[],
+  statements: readonly ClientPreparedStatement[],
   connection: BackendConnection,
-  texts: QueryTextCache,
+  textCache: QueryTextCache,
 ): Promise<ClientRequest['invalidStatement']> {
   let rejection = null as ErrorFields | null;
-  let first = null as { readonly statement: PreparedStatement; readonly outcome: PrepareOutcome } | null;
-  const parse = { ...HIDDEN_PARSE, onError: (fields: ErrorFields) => (rejection = fields) };
+  let firstInvalid = null as { readonly statement: ClientPreparedStatement; readonly outcome: PrepareOutcome } | null;
+  const parseResponse = { ...HIDDEN_PARSE_RESPONSE, onError: (fields: ErrorFields) => (rejection = fields) };
   await new Promise<void>((resolve, reject) => {
     for (const statement of statements) {
-      const wanted = resolveBackendStatement(statement, connection, texts);
-      if (connection.prepared.has(wanted)) continue;
-      prepareOnBackend(wanted, parse, connection, outcome => {
-        if (outcome !== 'there') first ??= { statement, outcome };
+      const backendStatement = resolveBackendStatement(statement, connection, textCache);
+      if (connection.statementCache.has(backendStatement)) continue;
+      prepareOnBackend(backendStatement, parseResponse, connection, outcome => {
+        if (outcome !== 'prepared') firstInvalid ??= { statement, outcome };
       });
     }
-    const settle = (ok: boolean): void => (ok ? resolve() : reject(new Error('the connection was lost')));
-    connection.expect({ ...CLIENT_RESPONSES.sync, hidden: true, settle });
-    connection.prepared.endGroup();
-    connection.out.add(frontend.SYNC);
-    connection.out.flush();
+    const onDone = (ok: boolean): void => (ok ? resolve() : reject(new Error('the connection was lost')));
+    connection.expectResponse({ ...PENDING_RESPONSE_BY_KIND.sync, isInternal: true, onDone });
+    connection.statementCache.endSyncGroup();
+    connection.writeBuffer.add(frontend.SYNC);
+    connection.writeBuffer.flush();
   });
-  if (first === null) return null;
-  const error = first.outcome === 'another' || rejection === null ? RESULT_CHANGED_ERROR : rejection;
-  // Throw if the error failed the open transaction, or is of class 57 (such as a cancel), which concerns the whole request and not one statement.
+  if (firstInvalid === null) return null;
+  const error = firstInvalid.outcome === 'mismatched' || rejection === null ? RESULT_TYPE_CHANGED_ERROR : rejection;
+  // Throw if the error failed the open transaction, or is of class 57 (such as a cancel), which concerns the whole
+  // request and not one statement.
   if (connection.status === 'E' || error.code.startsWith('57')) throw toQueryError(error);
-  return { statement: first.statement, error: errorResponse(error), connection: connection };
+  return { statement: firstInvalid.statement, error: errorResponse(error), connection };
 }
 
-/** Sends an invalid Parse in place of a client's message, so that the backend runs the earlier messages and skips the later ones. The client receives `error` instead of the backend's syntax error. */
-export function sendFailure(error: Buffer, connection: BackendConnection): void {
-  connection.out.add(FAILING_PARSE);
-  connection.expect({ ...HIDDEN_PARSE, failsWith: error });
+/**
+ * Sends an invalid Parse in place of a client's message, so that the backend runs the earlier messages and skips the
+ * later ones. The client receives `error` instead of the backend's syntax error.
+ */
+export function sendFailingParse(error: Buffer, connection: BackendConnection): void {
+  connection.writeBuffer.add(FAILING_PARSE);
+  connection.expectResponse({ ...HIDDEN_PARSE_RESPONSE, replacementError: error });
 }
 
 /** Deliberately invalid SQL. The wording is for readers of the server log. */

@@ -34,26 +34,29 @@ export class RequestQueue {
   /** Adds a new request, or accounts for further messages of the last one. */
   enqueue(request: ClientRequest): void {
     if (this.#requests.last() !== request) this.#requests.push(request);
-    this.#setWaitingBytes(request, request.bytes);
+    this.#setQueuedBytes(request, request.bytes);
   }
 
-  /** Records that all messages received so far for the request were sent to a backend or answered by the router. A complete request leaves the queue. */
-  markServed(request: ClientRequest): void {
-    this.#setWaitingBytes(request, 0);
+  /**
+   * Records that all messages received so far for the request were sent to a backend or answered by the router. A
+   * complete request leaves the queue.
+   */
+  markDispatched(request: ClientRequest): void {
+    this.#setQueuedBytes(request, 0);
     if (request.complete && this.#requests.peek() === request) this.#requests.shift();
   }
 
   /** Puts requests back at the front of the queue for a retry. */
   requeue(requests: readonly ClientRequest[]): void {
     for (const request of requests) {
-      request.sent = 0;
-      this.#setWaitingBytes(request, request.bytes);
+      request.sentMessageCount = 0;
+      this.#setQueuedBytes(request, request.bytes);
     }
     this.#requests.unshiftAll(requests);
   }
 
-  #setWaitingBytes(request: ClientRequest, bytes: number): void {
-    this.#bytes += bytes - request.waitingBytes;
-    request.waitingBytes = bytes;
+  #setQueuedBytes(request: ClientRequest, bytes: number): void {
+    this.#bytes += bytes - request.queuedBytes;
+    request.queuedBytes = bytes;
   }
 }

@@ -2,19 +2,19 @@
 // statements and portals. This is the first step for everything that a client sends.
 
 import { type CachedStatement, isEndOfTransaction, type SqlClassifier } from '@understudy/core/sql';
-import { type FrameHandler, Frontend, frontend, HEADER_BYTES, ProtocolError } from '@understudy/wire';
-import type { PreparedStatement } from '../backend/prepared-statements.ts';
+import { FRAME_HEADER_BYTES, type FrameHandler, FrontendMessageType, frontend, ProtocolError } from '@understudy/wire';
+import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import type { CachedQueryText, QueryTextCache } from '../backend/query-text-cache.ts';
 import {
   addStatementText,
   type ClientMessage,
   type ClientRequest,
+  containsDeallocateAll,
   createRequest,
-  effectDeallocatesAll,
-  onlyPrepares,
-  textDeallocatesAll,
+  isDeallocateAllEffect,
+  onlyPreparesStatements,
 } from './client-request.ts';
-import { type NameChange, StatementNames } from './statement-names.ts';
+import { PreparedStatementNames, type StatementNameChange } from './statement-names.ts';
 
 /** Maximum number of prepared statements per client. */
 const MAX_STATEMENTS = 10_000;
@@ -27,12 +27,18 @@ const MESSAGES_PER_EXECUTION = 6;
 
 /** The consumer of a client's requests, implemented by the session. */
 export interface RequestReceiver {
-  /** Called when a request is complete, and also when an incomplete request must be dispatched as far as it has arrived (after a Flush, or because of its size). It is then called again for each further part. */
+  /**
+   * Called when a request is complete, and also when an incomplete request must be dispatched as far as it has arrived
+   * (after a Flush, or because of its size). It is then called again for each further part.
+   */
   onRequest(request: ClientRequest): void;
   /** CopyData, CopyDone or CopyFail for the running statement. */
-  onCopy(createMessage: ClientMessage): void;
-  /** Called for a Sync without preceding messages. Returns true if the Sync belongs to a running COPY and was forwarded to its backend. */
-  consumeLoneSync(createMessage: ClientMessage): boolean;
+  onCopy(message: ClientMessage): void;
+  /**
+   * Called for a Sync without preceding messages. Returns true if the Sync belongs to a running COPY and was forwarded
+   * to its backend.
+   */
+  consumeLoneSync(message: ClientMessage): boolean;
   onTerminate(): void;
   /** Returns true if all requests before this one have completed. With null, all requests received so far. */
   isDrainedBefore(request: ClientRequest | null): boolean;
@@ -41,91 +47,104 @@ export interface RequestReceiver {
    * may start on one.
    */
   isInReplicaTransaction(request: ClientRequest): boolean;
-  /** Returns true if the classifier tokenizes this SQL text as the server does, given the client's encoding and settings. */
-  canScan(chunk: Buffer, start: number, end: number): boolean;
+  /**
+   * Returns true if the classifier tokenizes this SQL text as the server does, given the client's encoding and
+   * settings.
+   */
+  canScanSql(chunk: Buffer, start: number, end: number): boolean;
   nowMs(): number;
 }
 
-interface HeldMessage {
+interface DeferredMessage {
   readonly type: number;
   readonly chunk: Buffer;
   readonly start: number;
   readonly end: number;
 }
 
-/** Builds requests from a client's messages, and tracks the client's statement and portal names. Names are resolved in order of arrival, so a pipeline keeps its meaning even if its parts run on different servers. If a message uses a name that an unfinished request defines or removes, that message and all later ones are deferred until the request has completed. */
+/**
+ * Builds requests from a client's messages, and tracks the client's statement and portal names. Names are resolved in
+ * order of arrival, so a pipeline keeps its meaning even if its parts run on different servers. If a message uses a
+ * name that an unfinished request defines or removes, that message and all later ones are deferred until the request
+ * has completed.
+ */
 export class RequestReader implements FrameHandler {
   readonly #receiver: RequestReceiver;
   readonly #classifier: SqlClassifier;
-  readonly #texts: QueryTextCache;
-  /** An extended-protocol request is dispatched in parts of this size before its Sync arrives, so that no client can exhaust memory. */
-  readonly #maxOpenBytes: number;
-  readonly #names = new StatementNames();
-  readonly #portals = new Map<string, PreparedStatement | null>();
-  #building: ClientRequest | null = null;
+  readonly #textCache: QueryTextCache;
+  /**
+   * An extended-protocol request is dispatched in parts of this size before its Sync arrives, so that no client can
+   * exhaust memory.
+   */
+  readonly #maxPartBytes: number;
+  readonly #statementNames = new PreparedStatementNames();
+  readonly #portals = new Map<string, ClientPreparedStatement | null>();
+  #openRequest: ClientRequest | null = null;
   /** The request that continues a replica transaction after a Flush. */
   #replicaContinuation: ClientRequest | null = null;
   /** Number of messages received since the current part reached `#maxPartBytes`. Zero while it is below that size. */
-  #overdueMessages = 0;
-  #held: HeldMessage[] = [];
+  #messagesPastPartLimit = 0;
+  #deferredMessages: DeferredMessage[] = [];
 
-  constructor(receiver: RequestReceiver, classifier: SqlClassifier, texts: QueryTextCache, maxOpenBytes: number) {
+  constructor(receiver: RequestReceiver, classifier: SqlClassifier, textCache: QueryTextCache, maxPartBytes: number) {
     this.#receiver = receiver;
     this.#classifier = classifier;
-    this.#texts = texts;
-    this.#maxOpenBytes = maxOpenBytes;
+    this.#textCache = textCache;
+    this.#maxPartBytes = maxPartBytes;
   }
 
-  /** True while messages are deferred. The caller must not read from the client until {@link resume} has processed them. */
-  get isHolding(): boolean {
-    return this.#held.length > 0;
+  /**
+   * True while messages are deferred. The caller must not read from the client until {@link resume} has processed them.
+   */
+  get hasDeferredMessages(): boolean {
+    return this.#deferredMessages.length > 0;
   }
 
   /** True if the deferred messages can be processed now. */
   get canResume(): boolean {
-    return this.#held.length > 0 && this.#receiver.isDrainedBefore(this.#building);
+    return this.#deferredMessages.length > 0 && this.#receiver.isDrainedBefore(this.#openRequest);
   }
 
   /** Processes the deferred messages. Throws as {@link onFrame} does. */
   resume(): void {
-    for (const { type, chunk, start, end } of this.#held.splice(0)) this.onFrame(type, chunk, start, end);
+    for (const { type, chunk, start, end } of this.#deferredMessages.splice(0)) this.onFrame(type, chunk, start, end);
   }
 
   onFrame(type: number, chunk: Buffer, start: number, end: number): void {
-    if (this.#held.length > 0 || !this.#tryHandle(type, chunk, start, end))
-      this.#held.push({ type, chunk, start, end });
+    if (this.#deferredMessages.length > 0 || !this.#tryHandle(type, chunk, start, end))
+      this.#deferredMessages.push({ type, chunk, start, end });
   }
 
   /** Returns false if the message cannot be interpreted yet. */
   #tryHandle(type: number, chunk: Buffer, start: number, end: number): boolean {
     switch (type) {
-      case Frontend.query:
+      case FrontendMessageType.query:
         return this.#handleQuery(chunk, start, end);
-      case Frontend.parse:
+      case FrontendMessageType.parse:
         return this.#handleParse(chunk, start, end);
-      case Frontend.bind:
+      case FrontendMessageType.bind:
         return this.#handleBind(chunk, start, end);
-      case Frontend.describe:
-      case Frontend.close:
+      case FrontendMessageType.describe:
+      case FrontendMessageType.close:
         return this.#handleDescribeOrClose(type, chunk, start, end);
-      case Frontend.execute:
+      case FrontendMessageType.execute:
         this.#handleExecute(chunk, start, end);
         return true;
-      case Frontend.sync:
+      case FrontendMessageType.sync:
         this.#handleSync(chunk, start, end);
         return true;
-      case Frontend.flush:
+      case FrontendMessageType.flush:
         this.#handleFlush(chunk, start, end);
         return true;
-      case Frontend.functionCall:
+      case FrontendMessageType.functionCall:
         this.#completeWithoutSync(this.#currentRequest('function'), createMessage(type, chunk, start, end, null), null);
         return true;
-      case Frontend.copyData:
-      case Frontend.copyDone:
-      case Frontend.copyFail:
+      case FrontendMessageType.copyData:
+      case FrontendMessageType.copyDone:
+      case FrontendMessageType.copyFail:
         this.#handleCopy(createMessage(type, chunk, start, end, null));
         return true;
-      case Frontend.terminate:
+      case FrontendMessageType.terminate:
         this.#receiver.onTerminate();
         return true;
       default:
@@ -134,38 +153,43 @@ export class RequestReader implements FrameHandler {
   }
 
   /** Receives part of a message. The frame scanner delivers only CopyData in parts. */
-  onPart(type: number, chunk: Buffer, start: number, end: number, _last: boolean): void {
+  onFramePart(type: number, chunk: Buffer, start: number, end: number, _last: boolean): void {
     this.onFrame(type, chunk, start, end);
   }
 
   /** COPY data that arrives before its statement was sent is queued behind that statement. */
   #handleCopy(clientMessage: ClientMessage): void {
-    const request = this.#building;
-    if (request !== null && request.sent < request.messages.length) this.#add(request, clientMessage);
+    const request = this.#openRequest;
+    if (request !== null && request.sentMessageCount < request.messages.length) this.#add(request, clientMessage);
     else this.#receiver.onCopy(clientMessage);
   }
 
   /** Returns true if the name's meaning depends on the outcome of an earlier request. */
-  #mustWait(name: string): boolean {
-    if (!this.#names.isPending(name, this.#building)) return false;
-    if (!this.#receiver.isDrainedBefore(this.#building)) return true;
-    this.#names.confirmPending(this.#building);
+  #mustWaitForName(name: string): boolean {
+    if (!this.#statementNames.isPending(name, this.#openRequest)) return false;
+    if (!this.#receiver.isDrainedBefore(this.#openRequest)) return true;
+    this.#statementNames.confirmPending(this.#openRequest);
     return false;
   }
 
   #handleQuery(chunk: Buffer, start: number, end: number): boolean {
-    if (chunk[end - 1] !== 0 || end - start <= HEADER_BYTES) throw new ProtocolError('a Query message has no end');
-    const isScannable = this.#receiver.canScan(chunk, start + HEADER_BYTES, end - 1);
+    if (chunk[end - 1] !== 0 || end - start <= FRAME_HEADER_BYTES)
+      throw new ProtocolError('a Query message has no end');
+    const isScannable = this.#receiver.canScanSql(chunk, start + FRAME_HEADER_BYTES, end - 1);
     const sql = isScannable
-      ? this.#classifier.classifyBytes(chunk, start + HEADER_BYTES, end - 1)
-      : this.#classifier.classifyUnscannable(chunk, start + HEADER_BYTES, end - 1);
-    const name = deallocatedName(sql);
-    if (name !== null && this.#mustWait(name)) return false;
+      ? this.#classifier.classifyBytes(chunk, start + FRAME_HEADER_BYTES, end - 1)
+      : this.#classifier.classifyUnscannable(chunk, start + FRAME_HEADER_BYTES, end - 1);
+    const name = getDeallocatedName(sql);
+    if (name !== null && this.#mustWaitForName(name)) return false;
     const request = this.#currentRequest('query');
-    const target = name === null ? null : this.#names.get(name);
+    const target = name === null ? null : this.#statementNames.get(name);
     const change = this.#applyDeallocations(sql, target, request);
-    if (this.#names.get('') !== null) this.#names.remove([''], request);
-    this.#completeWithoutSync(request, createMessage(Frontend.query, chunk, start, end, target, change), sql);
+    if (this.#statementNames.get('') !== null) this.#statementNames.remove([''], request);
+    this.#completeWithoutSync(
+      request,
+      createMessage(FrontendMessageType.query, chunk, start, end, target, change),
+      sql,
+    );
     return true;
   }
 
@@ -174,9 +198,9 @@ export class RequestReader implements FrameHandler {
    * the same transaction.
    */
   #completeWithoutSync(request: ClientRequest, clientMessage: ClientMessage, sql: CachedStatement | null): void {
-    this.#building = null;
+    this.#openRequest = null;
     request.complete = true;
-    if (sql === null) markRunsUnknown(request);
+    if (sql === null) markRunsUnknownSql(request);
     else addStatementText(request, sql, true);
     this.#receiver.onRequest(appendMessage(request, clientMessage));
   }
@@ -184,92 +208,103 @@ export class RequestReader implements FrameHandler {
   /** Removes the statement names that executing this text deallocates. */
   #applyDeallocations(
     sql: CachedStatement,
-    target: PreparedStatement | null,
+    target: ClientPreparedStatement | null,
     request: ClientRequest,
-  ): NameChange | null {
-    if (target !== null) return this.#names.remove([target.clientName], request);
-    if (!textDeallocatesAll(sql)) return null;
-    const change = this.#names.removeAll(request);
-    const at = sql.parsed.statements.findIndex(
-      statement => statement.kind === 'session' && effectDeallocatesAll(statement.effect),
+  ): StatementNameChange | null {
+    if (target !== null) return this.#statementNames.remove([target.clientName], request);
+    if (!containsDeallocateAll(sql)) return null;
+    const change = this.#statementNames.removeAll(request);
+    const deallocateIndex = sql.parsed.statements.findIndex(
+      statement => statement.kind === 'session' && isDeallocateAllEffect(statement.effect),
     );
-    return { settle: (ok, done) => change.settle(ok || done > at, done) };
+    return {
+      reportOutcome: (ok, completedCount) =>
+        change.reportOutcome(ok || completedCount > deallocateIndex, completedCount),
+    };
   }
 
   #handleParse(chunk: Buffer, start: number, end: number): boolean {
-    const nameEnd = chunk[start + HEADER_BYTES] === 0 ? start + HEADER_BYTES : chunk.indexOf(0, start + HEADER_BYTES);
+    const nameEnd =
+      chunk[start + FRAME_HEADER_BYTES] === 0
+        ? start + FRAME_HEADER_BYTES
+        : chunk.indexOf(0, start + FRAME_HEADER_BYTES);
     const textEnd = nameEnd < 0 ? -1 : chunk.indexOf(0, nameEnd + 1);
     if (textEnd < 0 || textEnd >= end) throw new ProtocolError('a Parse message has no end');
-    const name = chunk.toString('latin1', start + HEADER_BYTES, nameEnd);
-    if (name !== '' && (this.#mustWait(name) || this.#hasTooManyPendingNames())) return false;
-    const lookup = this.#receiver.canScan(chunk, nameEnd + 1, textEnd) ? 'find' : 'createOpaque';
-    const text = this.#texts[lookup](chunk, nameEnd + 1, textEnd, end);
-    const deallocated = deallocatedName(text.sql);
-    if (deallocated !== null && this.#mustWait(deallocated)) return false;
+    const name = chunk.toString('latin1', start + FRAME_HEADER_BYTES, nameEnd);
+    if (name !== '' && (this.#mustWaitForName(name) || this.#hasTooManyPendingNames())) return false;
+    const cacheMethod = this.#receiver.canScanSql(chunk, nameEnd + 1, textEnd) ? 'getOrCreate' : 'createUndecodable';
+    const text = this.#textCache[cacheMethod](chunk, nameEnd + 1, textEnd, end);
+    const deallocatedStatementName = getDeallocatedName(text.classification);
+    if (deallocatedStatementName !== null && this.#mustWaitForName(deallocatedStatementName)) return false;
     const request = this.#currentRequest();
-    const { statement, change } = this.#registerStatement(name, text, deallocated, request);
-    addStatementText(request, text.sql, false);
-    this.#add(request, createMessage(Frontend.parse, chunk, start, end, statement, change));
+    const { statement, change } = this.#registerStatement(name, text, deallocatedStatementName, request);
+    addStatementText(request, text.classification, false);
+    this.#add(request, createMessage(FrontendMessageType.parse, chunk, start, end, statement, change));
     return true;
   }
 
-  /** Returns true if too many statement names are unconfirmed. This slows down a client that keeps preparing new statements without waiting for responses. */
+  /**
+   * Returns true if too many statement names are unconfirmed. This slows down a client that keeps preparing new
+   * statements without waiting for responses.
+   */
   #hasTooManyPendingNames(): boolean {
-    if (this.#names.pendingCount < MAX_PENDING_NAMES || !this.#receiver.isDrainedBefore(this.#building))
-      return this.#names.pendingCount >= MAX_PENDING_NAMES;
-    this.#names.confirmPending(this.#building);
+    if (this.#statementNames.pendingCount < MAX_PENDING_NAMES || !this.#receiver.isDrainedBefore(this.#openRequest))
+      return this.#statementNames.pendingCount >= MAX_PENDING_NAMES;
+    this.#statementNames.confirmPending(this.#openRequest);
     return false;
   }
 
   #registerStatement(
     name: string,
     text: CachedQueryText,
-    deallocated: string | null,
+    deallocatedStatementName: string | null,
     request: ClientRequest,
-  ): { readonly statement: PreparedStatement; readonly change: NameChange | null } {
-    const before = name === '' ? null : this.#names.get(name);
-    if (before === null && this.#names.size >= MAX_STATEMENTS) throw new ProtocolError('too many prepared statements');
-    const statement: PreparedStatement = {
+  ): { readonly statement: ClientPreparedStatement; readonly change: StatementNameChange | null } {
+    const existing = name === '' ? null : this.#statementNames.get(name);
+    if (existing === null && this.#statementNames.size >= MAX_STATEMENTS)
+      throw new ProtocolError('too many prepared statements');
+    const statement: ClientPreparedStatement = {
       clientName: name,
       text,
       backendStatement: null,
-      sql: text.sql,
-      conflictsWith: before !== null && before.state !== 'refused' ? before : null,
-      deallocates: deallocated === null ? null : this.#names.get(deallocated),
+      classification: text.classification,
+      conflictsWith: existing !== null && existing.state !== 'refused' ? existing : null,
+      deallocates: deallocatedStatementName === null ? null : this.#statementNames.get(deallocatedStatementName),
       state: 'pending',
       parsedFromCache: false,
     };
     return {
       statement,
-      change: statement.conflictsWith === null ? this.#names.define(name, statement, request) : null,
+      change: statement.conflictsWith === null ? this.#statementNames.define(name, statement, request) : null,
     };
   }
 
   #handleBind(chunk: Buffer, start: number, end: number): boolean {
-    const target = frontend.readBindTarget(chunk, start, end);
-    if (this.#mustWait(target.statement)) return false;
-    const statement = this.#names.get(target.statement);
+    const target = frontend.readBindNames(chunk, start, end);
+    if (this.#mustWaitForName(target.statement)) return false;
+    const statement = this.#statementNames.get(target.statement);
     this.#portals.set(target.portal, statement);
-    // A portal ends with its transaction, but this class does not see transactions end, so it bounds the map by evicting the oldest portal. That is safe, because an Execute of an unknown portal goes to the primary.
+    // A portal ends with its transaction, but this class does not see transactions end, so it bounds the map by
+    // evicting the oldest portal. That is safe, because an Execute of an unknown portal goes to the primary.
     if (this.#portals.size > MAX_PORTALS) this.#portals.delete(this.#portals.keys().next().value as string);
     const request = this.#currentRequest();
     if (statement !== null) this.#addPrepared(request, statement, false);
-    this.#add(request, createMessage(Frontend.bind, chunk, start, end, statement));
+    this.#add(request, createMessage(FrontendMessageType.bind, chunk, start, end, statement));
     return true;
   }
 
   #handleDescribeOrClose(type: number, chunk: Buffer, start: number, end: number): boolean {
-    const target = frontend.readNamedTarget(chunk, start, end);
+    const target = frontend.readDescribeOrCloseTarget(chunk, start, end);
     const targetsPortal = target.kind === 'portal';
-    if (!targetsPortal && this.#mustWait(target.name)) return false;
-    const statement = (targetsPortal ? this.#portals.get(target.name) : this.#names.get(target.name)) ?? null;
+    if (!targetsPortal && this.#mustWaitForName(target.name)) return false;
+    const statement = (targetsPortal ? this.#portals.get(target.name) : this.#statementNames.get(target.name)) ?? null;
     const request = this.#currentRequest();
-    let change: NameChange | null = null;
-    if (type === Frontend.close) {
+    let nameChange: StatementNameChange | null = null;
+    if (type === FrontendMessageType.close) {
       if (targetsPortal) this.#portals.delete(target.name);
-      else if (statement !== null) change = this.#names.remove([target.name], request);
+      else if (statement !== null) nameChange = this.#statementNames.remove([target.name], request);
     } else if (statement !== null) this.#addPrepared(request, statement, false);
-    this.#add(request, { type, chunk, start, end, statement, targetsPortal, change });
+    this.#add(request, { type, chunk, start, end, statement, targetsPortal, nameChange });
     return true;
   }
 
@@ -277,88 +312,102 @@ export class RequestReader implements FrameHandler {
     const { portal } = frontend.readExecute(chunk, start, end);
     const statement = this.#portals.get(portal) ?? null;
     const request = this.#currentRequest();
-    const clientMessage = createMessage(Frontend.execute, chunk, start, end, statement);
+    const clientMessage = createMessage(FrontendMessageType.execute, chunk, start, end, statement);
     if (statement === null) {
-      markRunsUnknown(request);
+      markRunsUnknownSql(request);
       return this.#add(request, clientMessage);
     }
     this.#addPrepared(request, statement, true);
-    const change = this.#applyDeallocations(statement.sql, statement.deallocates, request);
-    this.#add(request, change === null ? clientMessage : { ...clientMessage, change });
+    const nameChange = this.#applyDeallocations(statement.classification, statement.deallocates, request);
+    this.#add(request, nameChange === null ? clientMessage : { ...clientMessage, nameChange });
   }
 
   #handleSync(chunk: Buffer, start: number, end: number): void {
-    const sync = createMessage(Frontend.sync, chunk, start, end, null);
-    if (this.#building === null && this.#receiver.consumeLoneSync(sync)) return;
+    const sync = createMessage(FrontendMessageType.sync, chunk, start, end, null);
+    if (this.#openRequest === null && this.#receiver.consumeLoneSync(sync)) return;
     const request = appendMessage(this.#currentRequest(), sync);
     request.complete = true;
-    this.#building = null;
+    this.#openRequest = null;
     this.#receiver.onRequest(request);
   }
 
   #handleFlush(chunk: Buffer, start: number, end: number): void {
-    const request = this.#building;
+    const request = this.#openRequest;
     // The request is empty right after it was split at a previous Flush, so there is nothing to flush.
     if (request === null || request.messages.length === 0) return;
-    // In a replica transaction, split the request at each Flush. The router can then check for each part whether the replica is fresh enough and whether it can run that part.
-    const isPart =
-      request.sent === 0 &&
+    // In a replica transaction, split the request at each Flush. The router can then check for each part whether the
+    // replica is fresh enough and whether it can run that part.
+    const canSplitOnReplica =
+      request.sentMessageCount === 0 &&
       (request === this.#replicaContinuation || this.#receiver.isInReplicaTransaction(request)) &&
       canEndWithSync(request);
-    // Also split a request that has only prepared statements, unless more messages follow in the same chunk, which means that the client is not waiting for the responses.
-    if (isPart || (onlyPrepares(request) && end === chunk.length)) {
+    // Also split a request that has only prepared statements, unless more messages follow in the same chunk, which
+    // means that the client is not waiting for the responses.
+    if (canSplitOnReplica || (onlyPreparesStatements(request) && end === chunk.length)) {
       request.endsInFlush = true;
       request.complete = true;
-      this.#building = { ...createRequest('extended', this.#receiver.nowMs()), previousPart: request };
-      this.#replicaContinuation = isPart && !request.statements.some(isEndOfTransaction) ? this.#building : null;
+      this.#openRequest = { ...createRequest('extended', this.#receiver.nowMs()), previousPart: request };
+      this.#replicaContinuation =
+        canSplitOnReplica && !request.statements.some(isEndOfTransaction) ? this.#openRequest : null;
     }
-    this.#receiver.onRequest(appendMessage(request, createMessage(Frontend.flush, chunk, start, end, null)));
+    this.#receiver.onRequest(appendMessage(request, createMessage(FrontendMessageType.flush, chunk, start, end, null)));
   }
 
-  /** Adds a prepared statement's text to the request. The text is reclassified first, because the catalog may have changed since it was prepared. */
-  #addPrepared(request: ClientRequest, { sql }: PreparedStatement, isExecuted: boolean): void {
-    this.#classifier.reclassifyIfStale(sql);
-    addStatementText(request, sql, isExecuted);
+  /**
+   * Adds a prepared statement's text to the request. The text is reclassified first, because the catalog may have
+   * changed since it was prepared.
+   */
+  #addPrepared(request: ClientRequest, { classification }: ClientPreparedStatement, isExecuted: boolean): void {
+    this.#classifier.reclassifyIfStale(classification);
+    addStatementText(request, classification, isExecuted);
   }
 
   #currentRequest(kind: ClientRequest['kind'] = 'extended'): ClientRequest {
-    if (this.#building === null) {
-      if (this.#names.pendingCount > 0 && this.#receiver.isDrainedBefore(null)) this.#names.confirmPending(null);
-      this.#overdueMessages = 0;
-      this.#building = createRequest(kind, this.#receiver.nowMs());
+    if (this.#openRequest === null) {
+      if (this.#statementNames.pendingCount > 0 && this.#receiver.isDrainedBefore(null))
+        this.#statementNames.confirmPending(null);
+      this.#messagesPastPartLimit = 0;
+      this.#openRequest = createRequest(kind, this.#receiver.nowMs());
     }
-    return this.#building;
+    return this.#openRequest;
   }
 
-  #add(request: ClientRequest, added: ClientMessage): void {
-    const pieces = Math.floor(request.bytes / this.#maxOpenBytes);
-    appendMessage(request, added);
-    if (this.#overdueMessages === 0 && request.bytes < (pieces + 1) * this.#maxOpenBytes) return;
+  #add(request: ClientRequest, message: ClientMessage): void {
+    const fullParts = Math.floor(request.bytes / this.#maxPartBytes);
+    appendMessage(request, message);
+    if (this.#messagesPastPartLimit === 0 && request.bytes < (fullParts + 1) * this.#maxPartBytes) return;
     // The next part may go to another server, so keep a Bind together with its Execute.
-    this.#overdueMessages += 1;
-    if (added.type !== Frontend.execute && this.#overdueMessages < MESSAGES_PER_EXECUTION) return;
-    this.#overdueMessages = 0;
+    this.#messagesPastPartLimit += 1;
+    if (message.type !== FrontendMessageType.execute && this.#messagesPastPartLimit < MESSAGES_PER_EXECUTION) return;
+    this.#messagesPastPartLimit = 0;
     this.#receiver.onRequest(request);
   }
 }
 
-/** For a request in an open transaction, returns true if the router can insert a Sync at this point without changing the outcome. It cannot during a COPY, where the backend ignores a Sync, or if further messages have followed the end of the transaction. */
+/**
+ * For a request in an open transaction, returns true if the router can insert a Sync at this point without changing the
+ * outcome. It cannot during a COPY, where the backend ignores a Sync, or if further messages have followed the end of
+ * the transaction.
+ */
 function canEndWithSync({ statements, messages }: ClientRequest): boolean {
   if (statements.some(({ reason }) => reason.code === 'copy-in')) return false;
-  const end = statements.findIndex(isEndOfTransaction);
-  return end < 0 || (end === statements.length - 1 && messages.at(-1)?.type === Frontend.execute);
+  const endIndex = statements.findIndex(isEndOfTransaction);
+  return endIndex < 0 || (endIndex === statements.length - 1 && messages.at(-1)?.type === FrontendMessageType.execute);
 }
 
-/** Returns the statement name if the text is a single `DEALLOCATE name`, and null otherwise. The name must be translated, because the backend may know the statement by another one. */
-function deallocatedName({ parsed }: CachedStatement): string | null {
+/**
+ * Returns the statement name if the text is a single `DEALLOCATE name`, and null otherwise. The name must be
+ * translated, because the backend may know the statement by another one.
+ */
+function getDeallocatedName({ parsed }: CachedStatement): string | null {
   const effect = parsed.statements.length === 1 ? parsed.effects[0] : undefined;
   return effect?.kind === 'deallocate' ? effect.name : null;
 }
 
 /** Marks a request as running something whose text the router has not seen. */
-function markRunsUnknown(request: ClientRequest): void {
-  request.runsUnknown = true;
-  request.demand = 'primary';
+function markRunsUnknownSql(request: ClientRequest): void {
+  request.runsUnknownSql = true;
+  request.destination = 'primary';
 }
 
 function createMessage(
@@ -366,14 +415,14 @@ function createMessage(
   chunk: Buffer,
   start: number,
   end: number,
-  statement: PreparedStatement | null,
-  change: NameChange | null = null,
+  statement: ClientPreparedStatement | null,
+  nameChange: StatementNameChange | null = null,
 ): ClientMessage {
-  return { type, chunk, start, end, statement, targetsPortal: false, change };
+  return { type, chunk, start, end, statement, targetsPortal: false, nameChange };
 }
 
-function appendMessage(request: ClientRequest, added: ClientMessage): ClientRequest {
-  request.messages.push(added);
-  request.bytes += added.end - added.start;
+function appendMessage(request: ClientRequest, message: ClientMessage): ClientRequest {
+  request.messages.push(message);
+  request.bytes += message.end - message.start;
   return request;
 }

@@ -3,40 +3,45 @@
 // client.
 
 import {
-  type CurrentDatabaseFacts,
   isParserSetting,
   isRoleSetting,
+  type LatestCatalogFacts,
   type SessionEffect,
   type Statement,
 } from '@understudy/core/sql';
-import { Frontend, frontend, HEADER_BYTES } from '@understudy/wire';
+import { FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
-import { CLIENT_RESPONSES, type PendingResponse } from '../backend/pending-responses.ts';
+import { PENDING_RESPONSE_BY_KIND, type PendingResponse } from '../backend/pending-responses.ts';
 import {
-  escapeUnknownStatementName,
+  type ClientPreparedStatement,
+  escapeReservedStatementName,
   NOOP_CLOSE_MESSAGE,
-  type PreparedStatement,
 } from '../backend/prepared-statements.ts';
 import type { QueryTextCache } from '../backend/query-text-cache.ts';
 import { affectsNameResolution } from '../backend/settings-set.ts';
-import { type ClientMessage, type ClientRequest, hiddenSideEffects, textDeallocatesAll } from './client-request.ts';
+import {
+  type ClientMessage,
+  type ClientRequest,
+  containsDeallocateAll,
+  getIndirectSessionEffects,
+} from './client-request.ts';
 import { injectExtendedCommand, sendQueryWithInjections } from './injected-commands.ts';
 import {
   ensurePrepared,
-  getBackendStatement,
-  HIDDEN_CLOSE,
-  HIDDEN_PARSE,
+  getOrCreateBackendStatement,
+  HIDDEN_CLOSE_RESPONSE,
+  HIDDEN_PARSE_RESPONSE,
   type SendTarget,
-  sendDeallocate,
-  sendFailure,
+  sendDeallocateParse,
+  sendFailingParse,
   sendParse,
 } from './prepare.ts';
 
 /** The per-database state and limits that are needed to send a request. */
 export interface SendContext {
-  readonly texts: QueryTextCache;
+  readonly textCache: QueryTextCache;
   readonly maxServerStatements: number;
-  readonly facts: CurrentDatabaseFacts;
+  readonly databaseFacts: LatestCatalogFacts;
 }
 
 /**
@@ -52,52 +57,60 @@ export function sendRequest(
   context: SendContext,
   beforeSync: (() => void) | null = null,
 ): void {
-  closeRetired(connection, context.maxServerStatements);
-  if (request.sent === 0) request.resultTypeChanged = false;
+  closeEvictedStatements(connection, context.maxServerStatements);
+  if (request.sentMessageCount === 0) request.resultTypeChanged = false;
   if (request.invalidStatement?.connection !== connection) request.invalidStatement = null;
   applyEffectsToConnection(request, connection);
-  if (mayLeavePrivatePlans(request, context.facts)) connection.hasStalePlans = true;
-  if (hiddenSideEffects(request) !== 'nothing') connection.prepared.forgetXidQuery();
-  const target: SendTarget = { request, connection, texts: context.texts };
+  if (requestMayCacheUnshareablePlans(request, context.databaseFacts)) connection.hasStalePlans = true;
+  if (getIndirectSessionEffects(request) !== 'nothing') connection.statementCache.forgetXidQuery();
+  const target: SendTarget = { request, connection, textCache: context.textCache };
   if (beforeSync !== null && request.kind === 'query') {
     sendAsExtended(request.messages[0] as ClientMessage, connection, beforeSync);
-    request.sent = 1;
+    request.sentMessageCount = 1;
     return;
   }
-  for (let i = request.sent; i < request.messages.length; i++) {
+  for (let i = request.sentMessageCount; i < request.messages.length; i++) {
     if (beforeSync !== null && i === request.messages.length - 1) beforeSync();
     sendMessage(request.messages[i] as ClientMessage, target);
   }
-  request.sent = request.messages.length;
+  request.sentMessageCount = request.messages.length;
   request.invalidStatement = null;
-  // After DEALLOCATE ALL or DISCARD ALL, forget the backend's prepared statements as soon as the command is sent, so that requests pipelined behind it prepare them again.
-  if (request.effects.length > 0 && request.texts.some(textDeallocatesAll)) connection.prepared.forgetAll();
+  // After DEALLOCATE ALL or DISCARD ALL, forget the backend's prepared statements as soon as the command is sent, so
+  // that requests pipelined behind it prepare them again.
+  if (request.effects.length > 0 && request.texts.some(containsDeallocateAll)) connection.statementCache.forgetAll();
 }
 
-/** Returns true if functions run by the request may cache plans that another client must not use, for example plans made under a different role. */
-export function mayLeavePrivatePlans({ texts }: ClientRequest, { snapshot }: CurrentDatabaseFacts): boolean {
+/**
+ * Returns true if functions run by the request may cache plans that another client must not use, for example plans made
+ * under a different role.
+ */
+export function requestMayCacheUnshareablePlans({ texts }: ClientRequest, { snapshot }: LatestCatalogFacts): boolean {
   return texts.some(
     ({ parsed }) =>
-      parsed.sideEffects !== 'nothing' && (snapshot?.leavesPrivatePlans === true || parsed.statements.some(isDoBlock)),
+      parsed.sideEffects !== 'nothing' &&
+      (snapshot?.mayCacheUnshareablePlans === true || parsed.statements.some(isDoBlock)),
   );
 }
 
 /** A DO block is not in the catalog, so the router must assume that it changes the role or other settings. */
 const isDoBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
 
-/** Records on the connection those effects of the request's SQL that change how the backend parses and plans later statements. */
+/**
+ * Records on the connection those effects of the request's SQL that change how the backend parses and plans later
+ * statements.
+ */
 function applyEffectsToConnection({ effects, statements }: ClientRequest, connection: BackendConnection): void {
-  const { prepared } = connection;
+  const { statementCache } = connection;
   for (const effect of effects) {
     if (changesParsing(effect)) {
-      prepared.hasUnknownSettings = true;
+      statementCache.hasUnknownSettings = true;
       connection.hasStalePlans = true;
     }
     if (changesRole(effect)) connection.hasStalePlans = true;
-    if (changesNameResolution(effect)) prepared.hasPrivateNameResolution = true;
-    if (effect.kind === 'temporary-object') prepared.hasTempObjects = true;
+    if (changesNameResolution(effect)) statementCache.mayResolveNamesDifferently = true;
+    if (effect.kind === 'temporary-object') statementCache.hasTempObjects = true;
   }
-  for (const { reason } of statements) if (reason.code === 'ddl') prepared.hasPrivateNameResolution = true;
+  for (const { reason } of statements) if (reason.code === 'ddl') statementCache.mayResolveNamesDifferently = true;
 }
 
 /** Returns true if names in SQL may resolve to other objects after this effect. */
@@ -142,32 +155,32 @@ function changesParsing(effect: SessionEffect): boolean {
 function sendMessage(message: ClientMessage, target: SendTarget): void {
   const { connection } = target;
   switch (message.type) {
-    case Frontend.query:
+    case FrontendMessageType.query:
       return sendQuery(message, target);
-    case Frontend.functionCall:
-      connection.prepared.endGroup();
-      return forwardUnchanged(message, connection, CLIENT_RESPONSES.function);
-    case Frontend.sync:
-      connection.prepared.endGroup();
-      return forwardUnchanged(message, connection, CLIENT_RESPONSES.sync);
-    case Frontend.flush:
+    case FrontendMessageType.functionCall:
+      connection.statementCache.endSyncGroup();
+      return forwardUnchanged(message, connection, PENDING_RESPONSE_BY_KIND.function);
+    case FrontendMessageType.sync:
+      connection.statementCache.endSyncGroup();
+      return forwardUnchanged(message, connection, PENDING_RESPONSE_BY_KIND.sync);
+    case FrontendMessageType.flush:
       if (!target.request.endsInFlush) return forwardUnchanged(message, connection, null);
-      connection.prepared.endGroup();
-      connection.out.add(frontend.SYNC);
-      return connection.expect(CLIENT_RESPONSES.sync);
-    case Frontend.execute:
+      connection.statementCache.endSyncGroup();
+      connection.writeBuffer.add(frontend.SYNC);
+      return connection.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
+    case FrontendMessageType.execute:
       return sendExecute(message, target);
-    case Frontend.parse:
-      return sendAnyParse(message, target);
-    case Frontend.bind:
+    case FrontendMessageType.parse:
+      return sendParseMessage(message, target);
+    case FrontendMessageType.bind:
       return sendBind(message, target);
-    case Frontend.describe:
+    case FrontendMessageType.describe:
       return sendDescribe(message, target);
-    case Frontend.close:
+    case FrontendMessageType.close:
       return sendClose(message, connection);
-    case Frontend.copyDone:
-    case Frontend.copyFail:
-      connection.pendingResponses.copyEnded();
+    case FrontendMessageType.copyDone:
+    case FrontendMessageType.copyFail:
+      connection.pendingResponses.recordCopyEnd();
       return forwardUnchanged(message, connection, null);
     default:
       return forwardUnchanged(message, connection, null);
@@ -177,54 +190,64 @@ function sendMessage(message: ClientMessage, target: SendTarget): void {
 function forwardUnchanged(
   message: ClientMessage,
   connection: BackendConnection,
-  expectation: PendingResponse | null,
+  expected: PendingResponse | null,
 ): void {
-  connection.out.addRange(message.chunk, message.start, message.end);
-  if (expectation !== null) connection.expect(expectation);
+  connection.writeBuffer.addRange(message.chunk, message.start, message.end);
+  if (expected !== null) connection.expectResponse(expected);
 }
 
 function sendExecute(message: ClientMessage, target: SendTarget): void {
   const { statement } = message;
   const { request, connection } = target;
   if (statement !== null && statement.deallocates !== null) prepareForDeallocate(statement.deallocates, target);
-  // If a row limit suspends the portal, rows that it has changed become visible only when the backend handles the next Parse (exec_parse_message in postgres.c). That Parse must therefore not be answered from the cache.
-  connection.prepared.mustParse = hasRowLimit(message);
-  forwardUnchanged(message, connection, withNameChange(CLIENT_RESPONSES.execute, message));
+  // If a row limit suspends the portal, rows that it has changed become visible only when the backend handles the next
+  // Parse (exec_parse_message in postgres.c). That Parse must therefore not be answered from the cache.
+  connection.statementCache.mustParse = hasRowLimit(message);
+  forwardUnchanged(message, connection, withNameChange(PENDING_RESPONSE_BY_KIND.execute, message));
   // DEALLOCATE ALL drops the backend's statements, so later messages of the same request must prepare theirs again.
-  if (statement !== null && textDeallocatesAll(statement.sql)) connection.prepared.forgetAll();
+  if (statement !== null && containsDeallocateAll(statement.classification)) connection.statementCache.forgetAll();
   if (request.injectedCommands === null || statement === null) return;
-  for (const command of statement.sql.parsed.statements.flatMap(request.injectedCommands))
+  for (const command of statement.classification.parsed.statements.flatMap(request.injectedCommands))
     injectExtendedCommand(command, connection);
 }
 
 /** The row limit is the last field of an Execute. Zero means all rows. */
 const hasRowLimit = ({ chunk, end }: ClientMessage): boolean => chunk.readInt32BE(end - 4) > 0;
 
-/** Returns `expected` with a callback that confirms or reverts the message's change to statement names. A DEALLOCATE or Close that fails or is skipped removes no name. */
-function withNameChange(expected: PendingResponse, { change }: ClientMessage): PendingResponse {
-  return change === null ? expected : { ...expected, settle: (ok, done = 0) => change.settle(ok, done) };
+/**
+ * Returns `expected` with a callback that confirms or reverts the message's change to statement names. A DEALLOCATE or
+ * Close that fails or is skipped removes no name.
+ */
+function withNameChange(expected: PendingResponse, { nameChange }: ClientMessage): PendingResponse {
+  return nameChange === null
+    ? expected
+    : { ...expected, onDone: (ok, completedCount = 0) => nameChange.reportOutcome(ok, completedCount) };
 }
 
-function sendAnyParse(message: ClientMessage, target: SendTarget): void {
+function sendParseMessage(message: ClientMessage, target: SendTarget): void {
   const { statement } = message;
   const { connection } = target;
-  if (statement === null) return forwardUnchanged(message, connection, CLIENT_RESPONSES.parse);
+  if (statement === null) return forwardUnchanged(message, connection, PENDING_RESPONSE_BY_KIND.parse);
   const { conflictsWith, deallocates } = statement;
   if (conflictsWith === null || conflictsWith.state === 'refused') {
     if (deallocates === null) sendParse(message, statement, target);
-    else sendDeallocate(statement, deallocates, target);
+    else sendDeallocateParse(statement, deallocates, target);
     return;
   }
-  // The client is reusing a statement name. To get the duplicate-name error at the right position in the pipeline, make the backend raise it: first prepare an empty text under a new backend name, then send the client's text under that same name. An empty text is accepted even in a failed transaction.
-  statement.backendStatement = target.texts.createPrivateStatement(
+  // The client is reusing a statement name. To get the duplicate-name error at the right position in the pipeline, make
+  // the backend raise it: first prepare an empty text under a new backend name, then send the client's text under that
+  // same name. An empty text is accepted even in a failed transaction.
+  statement.backendStatement = target.textCache.createUnsharedStatement(
     statement.text,
-    connection.appliedSettings.parseScope,
+    connection.appliedSettings.parseSettingsKey,
   );
-  const settled = connection.prepared.add(statement.backendStatement);
-  connection.out.add(frontend.parse(statement.backendStatement.serverName, ''));
-  connection.expect({ ...HIDDEN_PARSE, settle: ok => settled(ok ? 'another' : 'absent') });
-  connection.out.add(frontend.parseWithTail(statement.backendStatement.serverName, statement.text.tail));
-  connection.expect({ ...CLIENT_RESPONSES.parse, settle: () => (statement.state = 'refused') });
+  const recordOutcome = connection.statementCache.add(statement.backendStatement);
+  connection.writeBuffer.add(frontend.parse(statement.backendStatement.backendStatementName, ''));
+  connection.expectResponse({ ...HIDDEN_PARSE_RESPONSE, onDone: ok => recordOutcome(ok ? 'mismatched' : 'absent') });
+  connection.writeBuffer.add(
+    frontend.encodeParseWithName(statement.backendStatement.backendStatementName, statement.text.textAndParameterTypes),
+  );
+  connection.expectResponse({ ...PENDING_RESPONSE_BY_KIND.parse, onDone: () => (statement.state = 'refused') });
 }
 
 /**
@@ -236,35 +259,40 @@ function sendAsExtended(
   connection: BackendConnection,
   beforeSync: () => void,
 ): void {
-  connection.prepared.dropUnnamed();
-  connection.out.add(frontend.parseHead(end - start - HEADER_BYTES));
-  connection.out.addRange(chunk, start + HEADER_BYTES, end);
-  connection.out.add(RUN_UNNAMED);
-  for (const kind of ['parse', 'bind', 'describe', 'execute'] as const) connection.expect(CLIENT_RESPONSES[kind]);
+  connection.statementCache.dropUnnamed();
+  connection.writeBuffer.add(frontend.encodeUnnamedParsePrefix(end - start - FRAME_HEADER_BYTES));
+  connection.writeBuffer.addRange(chunk, start + FRAME_HEADER_BYTES, end);
+  connection.writeBuffer.add(RUN_UNNAMED_STATEMENT);
+  for (const kind of ['parse', 'bind', 'describe', 'execute'] as const)
+    connection.expectResponse(PENDING_RESPONSE_BY_KIND[kind]);
   beforeSync();
-  connection.prepared.endGroup();
-  connection.out.add(frontend.SYNC);
-  connection.expect(CLIENT_RESPONSES.sync);
+  connection.statementCache.endSyncGroup();
+  connection.writeBuffer.add(frontend.SYNC);
+  connection.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
 }
 
 /** The bytes that follow the text: an empty list of parameter types, then Bind, Describe and Execute. */
-const RUN_UNNAMED: Buffer = Buffer.concat([
+const RUN_UNNAMED_STATEMENT: Buffer = Buffer.concat([
   Buffer.alloc(2),
   frontend.bind('', ''),
   frontend.describe({ kind: 'portal', name: '' }),
   frontend.execute(),
 ]);
 
-/** Sends a simple Query. If the message refers to a prepared statement, the Query is a DEALLOCATE of that statement, and is rewritten to use the backend's name for it. */
+/**
+ * Sends a simple Query. If the message refers to a prepared statement, the Query is a DEALLOCATE of that statement, and
+ * is rewritten to use the backend's name for it.
+ */
 function sendQuery(message: ClientMessage, target: SendTarget): void {
   const { request, connection } = target;
   const deallocates = message.statement;
   // A simple Query drops the unnamed statement.
-  connection.prepared.dropUnnamed();
-  connection.prepared.endGroup();
-  const expected = withNameChange(CLIENT_RESPONSES.query, message);
+  connection.statementCache.dropUnnamed();
+  connection.statementCache.endSyncGroup();
+  const expected = withNameChange(PENDING_RESPONSE_BY_KIND.query, message);
   if (request.injectedCommands !== null) {
-    // A Query is always the last message of its request, so its text is the last one. Nothing is injected after a lone DISCARD, because PostgreSQL rejects DISCARD ALL in a Query with several statements.
+    // A Query is always the last message of its request, so its text is the last one. Nothing is injected after a lone
+    // DISCARD, because PostgreSQL rejects DISCARD ALL in a Query with several statements.
     const { statements = [], effects = [] } = request.executedTexts.at(-1)?.parsed ?? {};
     const commands = statements.map(request.injectedCommands);
     const isLoneDiscard = statements.length === 1 && effects[0]?.kind === 'discard';
@@ -272,96 +300,105 @@ function sendQuery(message: ClientMessage, target: SendTarget): void {
       return sendQueryWithInjections(message, commands, expected, connection);
   }
   if (deallocates === null) return forwardUnchanged(message, connection, expected);
-  connection.out.add(frontend.query(`DEALLOCATE "${prepareForDeallocate(deallocates, target)}"`));
-  connection.expect(expected);
+  connection.writeBuffer.add(frontend.query(`DEALLOCATE "${prepareForDeallocate(deallocates, target)}"`));
+  connection.expectResponse(expected);
 }
 
 /** Ensures that the backend has the statement that a DEALLOCATE is about to drop. Returns its name on the backend. */
-function prepareForDeallocate(statement: PreparedStatement, { connection, texts }: SendTarget): string {
-  const dropped = getBackendStatement(statement, connection, texts);
-  if (connection.status !== 'E' && !connection.prepared.has(dropped)) {
-    // Prepare an empty text under the statement's name. The real text could fail, because the objects in it may have been dropped, and after that error the backend would skip the DEALLOCATE.
-    connection.out.add(dropped.close);
-    connection.expect(HIDDEN_CLOSE);
-    connection.out.add(frontend.parse(dropped.serverName, ''));
-    connection.expect(HIDDEN_PARSE);
+function prepareForDeallocate(statement: ClientPreparedStatement, { connection, textCache }: SendTarget): string {
+  const dropped = getOrCreateBackendStatement(statement, connection, textCache);
+  if (connection.status !== 'E' && !connection.statementCache.has(dropped)) {
+    // Prepare an empty text under the statement's name. The real text could fail, because the objects in it may have
+    // been dropped, and after that error the backend would skip the DEALLOCATE.
+    connection.writeBuffer.add(dropped.closeMessage);
+    connection.expectResponse(HIDDEN_CLOSE_RESPONSE);
+    connection.writeBuffer.add(frontend.parse(dropped.backendStatementName, ''));
+    connection.expectResponse(HIDDEN_PARSE_RESPONSE);
   }
-  connection.prepared.forget(dropped);
-  return dropped.serverName;
+  connection.statementCache.forget(dropped);
+  return dropped.backendStatementName;
 }
 
 /**
  * Returns true if the statement does not exist for the client: it was never parsed, or its Parse failed or was skipped.
  */
-function isUnknown(statement: PreparedStatement | null): statement is null {
+function isMissingStatement(statement: ClientPreparedStatement | null): statement is null {
   return statement === null || statement.state === 'refused';
 }
 
 function sendBind(message: ClientMessage, target: SendTarget): void {
   const { statement } = message;
   const { connection } = target;
-  if (isUnknown(statement)) {
-    const { statement: name } = frontend.readBindTarget(message.chunk, message.start, message.end);
+  if (isMissingStatement(statement)) {
+    const { statement: name } = frontend.readBindNames(message.chunk, message.start, message.end);
     if (name === '') closeUnnamed(connection);
-    if (name === '' || escapeUnknownStatementName(name) === name)
-      return forwardUnchanged(message, connection, CLIENT_RESPONSES.bind);
-    sendRenamedBind(message, escapeUnknownStatementName(name), connection);
+    if (name === '' || escapeReservedStatementName(name) === name)
+      return forwardUnchanged(message, connection, PENDING_RESPONSE_BY_KIND.bind);
+    sendRenamedBind(message, escapeReservedStatementName(name), connection);
     return;
   }
   if (statement === target.request.invalidStatement?.statement)
-    return sendFailure(target.request.invalidStatement.error, connection);
+    return sendFailingParse(target.request.invalidStatement.error, connection);
   const name = ensurePrepared(statement, target);
-  if (name === statement.clientName) forwardUnchanged(message, connection, CLIENT_RESPONSES.bind);
+  if (name === statement.clientName) forwardUnchanged(message, connection, PENDING_RESPONSE_BY_KIND.bind);
   else sendRenamedBind(message, name, connection);
 }
 
 function sendRenamedBind(message: ClientMessage, name: string, connection: BackendConnection): void {
   const { chunk, start, end } = message;
-  connection.out.add(frontend.renamedBindHead(chunk, start, end, name));
-  connection.out.addRange(chunk, frontend.bindTailStart(chunk, start, end), end);
-  connection.expect(CLIENT_RESPONSES.bind);
+  connection.writeBuffer.add(frontend.encodeRenamedBindPrefix(chunk, start, end, name));
+  connection.writeBuffer.addRange(chunk, frontend.findBindParametersOffset(chunk, start, end), end);
+  connection.expectResponse(PENDING_RESPONSE_BY_KIND.bind);
 }
 
 function sendDescribe(message: ClientMessage, target: SendTarget): void {
   const { statement } = message;
   const { connection } = target;
-  if (message.targetsPortal) return forwardUnchanged(message, connection, CLIENT_RESPONSES.describe);
-  if (isUnknown(statement)) return sendUnknownTarget(message, connection);
+  if (message.targetsPortal) return forwardUnchanged(message, connection, PENDING_RESPONSE_BY_KIND.describe);
+  if (isMissingStatement(statement)) return sendForMissingStatement(message, connection);
   if (statement === target.request.invalidStatement?.statement)
-    return sendFailure(target.request.invalidStatement.error, connection);
-  connection.out.add(frontend.describe({ kind: 'statement', name: ensurePrepared(statement, target) }));
-  connection.expect(CLIENT_RESPONSES.describe);
+    return sendFailingParse(target.request.invalidStatement.error, connection);
+  connection.writeBuffer.add(frontend.describe({ kind: 'statement', name: ensurePrepared(statement, target) }));
+  connection.expectResponse(PENDING_RESPONSE_BY_KIND.describe);
 }
 
-/** Closes the backend's unnamed statement. Used when the client refers to an unnamed statement that it does not have, so that it gets an error and not another client's statement. */
+/**
+ * Closes the backend's unnamed statement. Used when the client refers to an unnamed statement that it does not have, so
+ * that it gets an error and not another client's statement.
+ */
 function closeUnnamed(connection: BackendConnection): void {
-  connection.prepared.dropUnnamed();
-  connection.out.add(CLOSE_UNNAMED);
-  connection.expect(HIDDEN_CLOSE);
+  connection.statementCache.dropUnnamed();
+  connection.writeBuffer.add(CLOSE_UNNAMED);
+  connection.expectResponse(HIDDEN_CLOSE_RESPONSE);
 }
 
 const CLOSE_UNNAMED: Buffer = frontend.close({ kind: 'statement', name: '' });
 
-function sendUnknownTarget(message: ClientMessage, connection: BackendConnection): void {
-  const { name } = frontend.readNamedTarget(message.chunk, message.start, message.end);
+function sendForMissingStatement(message: ClientMessage, connection: BackendConnection): void {
+  const { name } = frontend.readDescribeOrCloseTarget(message.chunk, message.start, message.end);
   if (name === '') closeUnnamed(connection);
-  const target = { kind: 'statement', name: escapeUnknownStatementName(name) } as const;
-  if (message.type === Frontend.describe) connection.out.add(frontend.describe(target));
-  else connection.out.add(frontend.close(target));
-  connection.expect(message.type === Frontend.describe ? CLIENT_RESPONSES.describe : CLIENT_RESPONSES.close);
+  const target = { kind: 'statement', name: escapeReservedStatementName(name) } as const;
+  if (message.type === FrontendMessageType.describe) connection.writeBuffer.add(frontend.describe(target));
+  else connection.writeBuffer.add(frontend.close(target));
+  connection.expectResponse(
+    message.type === FrontendMessageType.describe ? PENDING_RESPONSE_BY_KIND.describe : PENDING_RESPONSE_BY_KIND.close,
+  );
 }
 
-/** Sends the client's Close. A prepared statement is not really closed, because other clients may share it: the backend gets a no-op Close, and keeps the statement until it is evicted for disuse. */
+/**
+ * Sends the client's Close. A prepared statement is not really closed, because other clients may share it: the backend
+ * gets a no-op Close, and keeps the statement until it is evicted for disuse.
+ */
 function sendClose(message: ClientMessage, connection: BackendConnection): void {
-  if (message.targetsPortal) return forwardUnchanged(message, connection, CLIENT_RESPONSES.close);
-  if (message.statement === null) return sendUnknownTarget(message, connection);
-  connection.out.add(NOOP_CLOSE_MESSAGE);
-  connection.expect(withNameChange(CLIENT_RESPONSES.close, message));
+  if (message.targetsPortal) return forwardUnchanged(message, connection, PENDING_RESPONSE_BY_KIND.close);
+  if (message.statement === null) return sendForMissingStatement(message, connection);
+  connection.writeBuffer.add(NOOP_CLOSE_MESSAGE);
+  connection.expectResponse(withNameChange(PENDING_RESPONSE_BY_KIND.close, message));
 }
 
-function closeRetired(connection: BackendConnection, limit: number): void {
-  for (const { close } of connection.prepared.takeClosable(limit)) {
-    connection.out.add(close);
-    connection.expect(HIDDEN_CLOSE);
+function closeEvictedStatements(connection: BackendConnection, limit: number): void {
+  for (const { closeMessage } of connection.statementCache.takeStatementsToClose(limit)) {
+    connection.writeBuffer.add(closeMessage);
+    connection.expectResponse(HIDDEN_CLOSE_RESPONSE);
   }
 }

@@ -1,47 +1,53 @@
 // Maps a client's prepared statement names to statements. Pipelined messages are read before earlier ones have
 // completed, so each change is applied optimistically, and ignored again if its message fails or is skipped.
 
-import type { PreparedStatement } from '../backend/prepared-statements.ts';
+import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 
 /** A request. Only its identity matters here. */
 type RequestIdentity = object;
 
 /** A message's change to statement names. */
-export interface NameChange {
+export interface StatementNameChange {
   /** Reports whether the message succeeded, and how many statements of its text completed. */
-  settle(ok: boolean, done: number): void;
+  reportOutcome(ok: boolean, completedCount: number): void;
 }
 
 /** The statement that a name refers to after a message. */
-class NameBinding implements NameChange {
+class NameBinding implements StatementNameChange {
   /** Null if the name was removed. */
-  readonly statement: PreparedStatement | null;
+  readonly statement: ClientPreparedStatement | null;
   /** The binding that applies if the message does not take effect. */
   previous: NameBinding | null;
   /** Number of earlier bindings in the chain. */
   depth: number;
   isApplied = true;
 
-  constructor(statement: PreparedStatement | null, previous: NameBinding | null) {
+  constructor(statement: ClientPreparedStatement | null, previous: NameBinding | null) {
     this.statement = statement;
-    this.previous = previous !== null && previous.depth < MAX_DEPTH ? previous : null;
+    this.previous = previous !== null && previous.depth < MAX_BINDING_CHAIN_LENGTH ? previous : null;
     this.depth = this.previous === null ? 0 : this.previous.depth + 1;
   }
 
-  settle(ok: boolean): void {
+  reportOutcome(ok: boolean): void {
     this.isApplied = ok;
   }
 }
 
 /** A client that never waits for responses can rebind a name indefinitely, so the chain is cut at this length. */
-const MAX_DEPTH = 100;
+const MAX_BINDING_CHAIN_LENGTH = 100;
 
-/** The prepared statement names of one client. A name is pending ({@link isPending}) while its binding depends on the outcome of an earlier request. It cannot be resolved until that request has completed. */
-export class StatementNames {
+/**
+ * The prepared statement names of one client. A name is pending ({@link isPending}) while its binding depends on the
+ * outcome of an earlier request. It cannot be resolved until that request has completed.
+ */
+export class PreparedStatementNames {
   readonly #bindings = new Map<string, NameBinding>();
   /** Names changed by requests that may not have completed, each with the last such request. */
   readonly #pending = new Map<string, RequestIdentity>();
-  /** Like `#pending`, for the unnamed statement. It has its own field because it changes with almost every request, which would make the map rehash constantly. */
+  /**
+   * Like `#pending`, for the unnamed statement. It has its own field because it changes with almost every request,
+   * which would make the map rehash constantly.
+   */
   #unnamedChangedBy: RequestIdentity | undefined;
 
   get size(): number {
@@ -52,7 +58,7 @@ export class StatementNames {
     return this.#pending.size + (this.#unnamedChangedBy === undefined ? 0 : 1);
   }
 
-  get(name: string): PreparedStatement | null {
+  get(name: string): ClientPreparedStatement | null {
     return findEffectiveBinding(this.#bindings.get(name))?.statement ?? null;
   }
 
@@ -63,21 +69,21 @@ export class StatementNames {
   }
 
   /** Binds the name to the statement. */
-  define(name: string, statement: PreparedStatement, changedBy: RequestIdentity): NameChange {
+  define(name: string, statement: ClientPreparedStatement, changedBy: RequestIdentity): StatementNameChange {
     return this.#change(name, statement, changedBy);
   }
 
-  remove(names: readonly string[], changedBy: RequestIdentity): NameChange {
+  remove(names: readonly string[], changedBy: RequestIdentity): StatementNameChange {
     const changes = names.map(name => this.#change(name, null, changedBy));
     return {
-      settle: ok => {
-        for (const change of changes) change.settle(ok);
+      reportOutcome: ok => {
+        for (const change of changes) change.reportOutcome(ok);
       },
     };
   }
 
   /** Removes all named statements. The unnamed statement stays. */
-  removeAll(changedBy: RequestIdentity): NameChange {
+  removeAll(changedBy: RequestIdentity): StatementNameChange {
     return this.remove([...this.#bindings.keys()].filter(Boolean), changedBy);
   }
 
@@ -104,7 +110,7 @@ export class StatementNames {
     if (binding !== last) this.#bindings.set(name, binding);
   }
 
-  #change(name: string, statement: PreparedStatement | null, changedBy: RequestIdentity): NameBinding {
+  #change(name: string, statement: ClientPreparedStatement | null, changedBy: RequestIdentity): NameBinding {
     const change = new NameBinding(statement, this.#bindings.get(name) ?? null);
     this.#bindings.set(name, change);
     if (name === '') this.#unnamedChangedBy = changedBy;

@@ -1,13 +1,17 @@
-// Obtains a transaction's ID before it commits, so that `resolveCommitStatus` can determine the outcome if the primary is lost.
+// Obtains a transaction's ID before it commits, so that `resolveCommitStatus` can determine the outcome if the primary
+// is lost.
 //
-// In an explicit transaction, the ID query is sent with the statement after the first write, or at the latest just before the COMMIT. For an autocommit write, it is sent between the statement and the Sync. A simple Query has no Sync, so it is converted to the extended protocol for this purpose. Either way, the backend sends the ID before it starts to commit.
+// In an explicit transaction, the ID query is sent with the statement after the first write, or at the latest just
+// before the COMMIT. For an autocommit write, it is sent between the statement and the Sync. A simple Query has no
+// Sync, so it is converted to the extended protocol for this purpose. Either way, the backend sends the ID before it
+// starts to commit.
 
 import { type CatalogSnapshot, getSoleTransactionControl, type Statement } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { requestTransactionId } from '../backend/transaction-id.ts';
-import type { SessionParts } from '../frontend/session-parts.ts';
-import { type ClientRequest, hiddenSideEffects, mayWrite } from '../requests/client-request.ts';
+import type { SessionComponents } from '../frontend/session-components.ts';
+import { type ClientRequest, getIndirectSessionEffects, mayWrite } from '../requests/client-request.ts';
 import type { PendingCommit } from '../requests/pending-commit.ts';
 
 const isQueryOrDml = ({ kind, reason }: Statement): boolean =>
@@ -19,12 +23,12 @@ const DML_REASONS: ReadonlySet<string> = new Set(['insert', 'update', 'delete', 
  * request commits nothing, or if its commit cannot be tracked.
  */
 export function trackCommit(
-  { context, state, inFlight, catalog }: SessionParts,
+  { context, state, inFlight, catalog }: SessionComponents,
   request: ClientRequest,
   connection: BackendConnection,
-  before: TransactionStatus,
+  statusBefore: TransactionStatus,
 ): PendingCommit | null {
-  const { term, primary } = context.watch.topology;
+  const { term, primary } = context.topologyTracker.topology;
   if (
     connection.role !== 'primary' ||
     primary.kind === 'absent' ||
@@ -35,28 +39,32 @@ export function trackCommit(
   const { timeline } = primary.server;
   const control = getSoleTransactionControl(request);
   if (
-    before === 'T' &&
+    statusBefore === 'T' &&
     connection.status === 'T' &&
     inFlight.size === 0 &&
     control?.kind === 'commit' &&
     !control.chain
   ) {
     const mayWriteAtCommit = state.pins.has('cursors with hold');
-    return state.wrote
-      ? { id: state.transaction?.id ?? undefined, idQueryTiming: 'before-commit', term, timeline, mayWriteAtCommit }
+    return state.transactionHasWritten
+      ? { xid: state.transaction?.id ?? undefined, idQueryTiming: 'before-commit', term, timeline, mayWriteAtCommit }
       : null;
   }
-  // If the previous in-flight request is a tracked commit, no transaction will be open after it, even if the backend has not reported that yet.
-  const isIdle = connection.status === 'I' || (inFlight.last !== undefined && inFlight.last.commit !== null);
-  const isWrite = before === 'I' && isIdle && request.statements.every(isQueryOrDml) && mayWrite(request);
-  // A simple Query is converted only if the client cannot notice. For example, a rewrite rule (CREATE RULE) can expand one statement into several, and the extended protocol returns only one result for them.
+  // If the previous in-flight request is a tracked commit, no transaction will be open after it, even if the backend
+  // has not reported that yet.
+  const isOutsideTransaction =
+    connection.status === 'I' || (inFlight.last !== undefined && inFlight.last.commit !== null);
+  const isWrite =
+    statusBefore === 'I' && isOutsideTransaction && request.statements.every(isQueryOrDml) && mayWrite(request);
+  // A simple Query is converted only if the client cannot notice. For example, a rewrite rule (CREATE RULE) can expand
+  // one statement into several, and the extended protocol returns only one result for them.
   const canConvertToExtended =
     isSingleWriteWithoutParameters(request) &&
     !connection.appliedSettings.receivesLogMessages &&
     !catalog.mayHaveRules &&
     !readsStatementTimestamp(request, catalog.facts.snapshot);
   return isWrite && (request.kind === 'extended' || canConvertToExtended)
-    ? { id: undefined, idQueryTiming: 'after-statement', term, timeline }
+    ? { xid: undefined, idQueryTiming: 'after-statement', term, timeline }
     : null;
 }
 
@@ -66,40 +74,56 @@ export function trackCommit(
  * before it commits.
  */
 export function trackTransactionId(
-  { state, inFlight }: SessionParts,
+  { state, inFlight }: SessionComponents,
   request: ClientRequest,
   connection: BackendConnection,
   commit: PendingCommit | null,
 ): void {
   const { transaction, routerSettings } = state;
   if (commit !== null) {
-    if (commit.id === undefined) requestTransactionId(connection, 'at-once', id => (commit.id = id));
+    if (commit.xid === undefined) requestTransactionId(connection, 'flush-immediately', id => (commit.xid = id));
     return;
   }
-  if (transaction === null || transaction.isIdRequested || !state.wrote || routerSettings.continuity === 'off') return;
+  if (
+    transaction === null ||
+    transaction.isIdRequested ||
+    !state.transactionHasWritten ||
+    routerSettings.continuity === 'off'
+  )
+    return;
   if (connection.status !== 'T' || inFlight.size > 0) return;
-  // The ID query takes a snapshot. A transaction that has only run LOCK has none yet, and must not get one early. So send the ID query only before a statement that takes a snapshot anyway.
+  // The ID query takes a snapshot. A transaction that has only run LOCK has none yet, and must not get one early. So
+  // send the ID query only before a statement that takes a snapshot anyway.
   const [first] = request.statements;
   if (first === undefined || !isQueryOrDml(first)) return;
   transaction.isIdRequested = true;
-  requestTransactionId(connection, 'with-the-next', id => {
+  requestTransactionId(connection, 'with-next-response', id => {
     if (transaction.connection === connection) transaction.id = id;
   });
 }
 
-/** Returns true for a simple Query with one write statement that has no `$n` parameters and no indirect session effects. The fingerprint is the text without its constants, so any dollar sign left in it is a parameter or part of a name. */
+/**
+ * Returns true for a simple Query with one write statement that has no `$n` parameters and no indirect session effects.
+ * The fingerprint is the text without its constants, so any dollar sign left in it is a parameter or part of a name.
+ */
 function isSingleWriteWithoutParameters(request: ClientRequest): boolean {
   const { kind, statements, texts } = request;
   const [text] = texts;
   const isWrite = kind === 'query' && statements.length === 1 && statements[0]?.kind === 'write';
   return (
-    isWrite && hiddenSideEffects(request) === 'nothing' && text !== undefined && !text.fingerprint.includes(DOLLAR)
+    isWrite &&
+    getIndirectSessionEffects(request) === 'nothing' &&
+    text !== undefined &&
+    !text.fingerprint.includes(DOLLAR)
   );
 }
 
 const DOLLAR = 0x24;
 
-/** Returns true if the request may call statement_timestamp(). In a simple Query, that equals the transaction's start time. In the extended protocol it is later, so the client could notice the conversion. */
+/**
+ * Returns true if the request may call statement_timestamp(). In a simple Query, that equals the transaction's start
+ * time. In the extended protocol it is later, so the client could notice the conversion.
+ */
 function readsStatementTimestamp({ texts }: ClientRequest, catalog: CatalogSnapshot | null): boolean {
   return (
     catalog?.readsStatementTime !== false ||

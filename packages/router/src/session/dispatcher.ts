@@ -1,12 +1,16 @@
-// Delivers the request at the head of a session's queue. The dispatcher runs any pending recovery step, gets the route from `decideRoute`, and checks out either a dedicated connection or a lane (a connection on which the reads of many clients are multiplexed). It makes the connection's state match the session before `RequestSender` writes to it. A pinned session, which has state such as temporary tables on its primary connection, keeps that connection.
+// Delivers the request at the head of a session's queue. The dispatcher runs any pending recovery step, gets the route
+// from `decideRoute`, and checks out either a dedicated connection or a lane (a connection on which the reads of many
+// clients are multiplexed). It makes the connection's state match the session before `RequestSender` writes to it. A
+// pinned session, which has state such as temporary tables on its primary connection, keeps that connection.
 //
-// A step that must wait returns `blocked`. The session then calls `dispatch` again, which decides from the current state, so no decision is carried across a wait.
+// A step that must wait returns `blocked`. The session then calls `dispatch` again, which decides from the current
+// state, so no decision is carried across a wait.
 
 import { performance } from 'node:perf_hooks';
 import {
   type ConsistencyLevel,
-  describeRoute,
-  getStandbySource,
+  describeRouteReason,
+  getStandbyClusterSource,
   type RoutableServer,
   type RouteDecision,
   type RouteReason,
@@ -17,36 +21,42 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { LoginRefused } from '../backend/login.ts';
 import { SettingsSet, searchPathKey } from '../backend/settings-set.ts';
-import { diskFullError, noServerError, RouterFailure, standbyConsistencyError, standbyWriteError } from '../errors.ts';
-import { MAX_ATTEMPTS } from '../frontend/in-flight-queue.ts';
+import {
+  diskFullError,
+  noServerAvailableError,
+  RouterFailure,
+  standbyClusterConsistencyError,
+  standbyClusterWriteError,
+} from '../errors.ts';
+import { MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
 import { restoreListenChannels } from '../frontend/listen.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
-import type { SessionLoop, SessionParts } from '../frontend/session-parts.ts';
-import { isPermanentError, RECONNECT_DELAY_MS } from '../frontend/session-startup.ts';
-import { DatabaseReplaced } from '../pool/login-defaults.ts';
-import { CheckoutSuperseded, ReplicaBehindLogin, type ServerRole } from '../pool/open-connection.ts';
+import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
+import { isPermanentLoginError, RECONNECT_DELAY_MS } from '../frontend/session-startup.ts';
+import { DatabaseReplacedError } from '../pool/login-defaults.ts';
+import { CheckoutSuperseded, ReplicaLacksRoleChangesError, type ServerRole } from '../pool/open-connection.ts';
 import { SessionRecovery } from '../recovery/session-recovery.ts';
 import {
   type ClientRequest,
-  looksLikeRead,
+  getUnresolvedCatalogNames,
+  isSyntacticallyRead,
   mayCommit,
-  mayCommitMidway,
-  reclassify,
-  unresolvedNames,
+  mayCommitInternally,
+  reclassifyRequest,
 } from '../requests/client-request.ts';
 import {
   defineMissingSettingNames,
-  hasForeignSettingNames,
+  hasOtherClientsSettingNames,
   mayReadCustomSettings,
 } from '../state/custom-setting-names.ts';
-import { codeMayReset, mayLackRestorePrivilege } from '../state/resets.ts';
-import type { MultiplexedRead } from './multiplexed-read.ts';
-import type { OutcomeHandler } from './outcome-handler.ts';
+import { functionsMayResetStartupSettings, mayLackPrivilegeToRestoreSettings } from '../state/resets.ts';
+import type { MultiplexedReader } from './multiplexed-read.ts';
+import type { RequestOutcomeHandler } from './outcome-handler.ts';
 import { PipelineGate } from './pipelining.ts';
-import { ReplicaTransaction } from './replica-transaction.ts';
+import { ReplicaTransactionDispatcher } from './replica-transaction.ts';
 import { type DispatchResult, RequestSender } from './request-sender.ts';
 import { decideRoute } from './route.ts';
-import { modesToSetBeforeSnapshot } from './transaction-modes.ts';
+import { getEarlySetTransactionSql } from './transaction-modes.ts';
 
 const changesTables = ({ reason }: Statement): boolean =>
   reason.code === 'ddl' || reason.code === 'maintenance' || reason.code === 'lock-table';
@@ -55,77 +65,83 @@ const changesTables = ({ reason }: Statement): boolean =>
  * Takes the head of a session's queue to the server that should run it: checks out a connection, applies the session's
  * state, and sends the request.
  */
-export class Dispatcher {
-  readonly #parts: SessionParts;
-  readonly #wait: RequestWaiter;
-  readonly #multiplexed: MultiplexedRead;
+export class RequestDispatcher {
+  readonly #components: SessionComponents;
+  readonly #waiter: RequestWaiter;
+  readonly #multiplexedReader: MultiplexedReader;
   readonly #loop: SessionLoop;
   readonly #recovery: SessionRecovery;
   readonly #sender: RequestSender;
-  readonly #replicaTransaction: ReplicaTransaction;
-  readonly #pipelining = new PipelineGate();
+  readonly #replicaTransaction: ReplicaTransactionDispatcher;
+  readonly #pipelineGate = new PipelineGate();
 
   constructor(
-    parts: SessionParts,
-    wait: RequestWaiter,
-    multiplexed: MultiplexedRead,
-    outcomes: OutcomeHandler,
+    components: SessionComponents,
+    waiter: RequestWaiter,
+    multiplexedReader: MultiplexedReader,
+    outcomeHandler: RequestOutcomeHandler,
     loop: SessionLoop,
   ) {
-    this.#parts = parts;
-    this.#wait = wait;
-    this.#multiplexed = multiplexed;
+    this.#components = components;
+    this.#waiter = waiter;
+    this.#multiplexedReader = multiplexedReader;
     this.#loop = loop;
-    this.#recovery = new SessionRecovery(parts, wait);
-    this.#sender = new RequestSender(parts, wait, loop, this.#recovery);
-    this.#replicaTransaction = new ReplicaTransaction(parts, wait, this.#sender, outcomes);
+    this.#recovery = new SessionRecovery(components, waiter);
+    this.#sender = new RequestSender(components, waiter, loop, this.#recovery);
+    this.#replicaTransaction = new ReplicaTransactionDispatcher(components, waiter, this.#sender, outcomeHandler);
   }
 
-  readonly #isSuitable = (connection: BackendConnection): boolean =>
-    !hasForeignSettingNames(connection, this.#parts.state, null) && !this.#hasForeignRowTypes(connection);
+  readonly #isSuitableConnection = (connection: BackendConnection): boolean =>
+    !hasOtherClientsSettingNames(connection, this.#components.state, null) &&
+    !this.#hasRowTypesFromOtherSearchPath(connection);
 
   dispatch(request: ClientRequest): DispatchResult {
-    const { context, classifier, state, inFlight, backends } = this.#parts;
+    const { context, classifier, state, inFlight, backends } = this.#components;
     if (request.previousPart !== null) {
       if (inFlight.size > 0) return 'blocked';
       request.skipped = request.previousPart.skipped;
       request.previousPart = null;
     }
-    if (request.sent === 0) {
+    if (request.sentMessageCount === 0) {
       state.settings.preserveLoginDefaults(backends.user.defaults.overrides);
-      reclassify(request, classifier);
+      reclassifyRequest(request, classifier);
       request.mustReparse ||= state.mustReparse(performance.now());
     }
     if (state.unauditedRequests.length > 0 && inFlight.size === 0)
-      return this.#wait.blockOn(this.#recovery.checkUnauditedRequests());
+      return this.#waiter.blockOn(this.#recovery.checkUnauditedRequests());
     if (request.crashSuspicion !== null)
       return inFlight.size > 0
         ? 'blocked'
-        : this.#wait.blockOn(this.#recovery.failIfCausedCrash(request, request.crashSuspicion));
+        : this.#waiter.blockOn(this.#recovery.failIfCausedCrash(request, request.crashSuspicion));
     if (request.lostCommit !== null)
       return inFlight.size > 0
         ? 'blocked'
-        : this.#wait.blockOn(this.#recovery.resolveLostCommit(request, request.lostCommit));
+        : this.#waiter.blockOn(this.#recovery.resolveLostCommit(request, request.lostCommit));
     if (request.isUnverifiedRead)
-      return inFlight.size > 0 ? 'blocked' : this.#wait.blockOn(this.#recovery.verifyLostRead(request));
+      return inFlight.size > 0 ? 'blocked' : this.#waiter.blockOn(this.#recovery.verifyLostRead(request));
     if (request.isLostBegin)
-      return inFlight.size > 0 ? 'blocked' : this.#wait.blockOn(this.#recovery.verifyLostBegin(request));
+      return inFlight.size > 0 ? 'blocked' : this.#waiter.blockOn(this.#recovery.verifyLostBegin(request));
     const previous = inFlight.last;
-    if (request.sent === 0 && previous?.connection.pendingResponses.isMidCopy === true)
+    if (request.sentMessageCount === 0 && previous?.connection.pendingResponses.isMidCopy === true)
       return this.#sender.send(request, previous.connection, 'behind a COPY');
-    if (request.sent === 0 && this.#pipelining.mustWait(request, previous, state.settings)) return 'blocked';
-    if (request.sent === 0 && previous === undefined) this.#prepareForResets(request);
-    if (request.sent === 0 && previous !== undefined && this.#maySeeForeignState(request, previous.connection))
+    if (request.sentMessageCount === 0 && this.#pipelineGate.mustWait(request, previous, state.settings))
       return 'blocked';
-    const isStandby = getStandbySource(context.watch.topology) !== null;
+    if (request.sentMessageCount === 0 && previous === undefined) this.#switchLoginSettingsIfResetPossible(request);
+    if (
+      request.sentMessageCount === 0 &&
+      previous !== undefined &&
+      this.#maySeeOtherClientsState(request, previous.connection)
+    )
+      return 'blocked';
+    const isStandby = getStandbyClusterSource(context.topologyTracker.topology) !== null;
     const status = this.#sender.predictedStatus;
     const connection = status === 'I' ? null : (inFlight.last?.connection ?? state.transaction?.connection ?? null);
-    const cluster = isStandby ? 'standby' : 'takes-writes';
+    const clusterMode = isStandby ? 'standby' : 'read-write';
     const route = decideRoute(request, state, {
       hasInFlight: inFlight.size > 0,
       status,
-      transactionOn: connection?.role ?? null,
-      cluster,
+      transactionServerRole: connection?.role ?? null,
+      clusterMode,
     });
     switch (route.kind) {
       case 'await':
@@ -137,7 +153,7 @@ export class Dispatcher {
       default:
     }
     const catalogWait = this.#awaitCatalog(request, connection);
-    if (catalogWait !== null) return this.#wait.blockOnCancellable(request, catalogWait);
+    if (catalogWait !== null) return this.#waiter.blockOnCancellable(request, catalogWait);
     switch (route.kind) {
       case 'transaction-replica':
         return this.#replicaTransaction.dispatchInTransaction(request, connection as BackendConnection);
@@ -146,10 +162,10 @@ export class Dispatcher {
           ? 'blocked'
           : this.#replicaTransaction.moveToPrimary(request, connection as BackendConnection, route.reason);
       case 'primary': {
-        const readersWait = this.#awaitReplicaReaders(request);
-        return readersWait === null
+        const locksWait = this.#awaitLocksForReplicaReads(request);
+        return locksWait === null
           ? this.#sendToPrimary(request, route.reason)
-          : this.#wait.blockOnCancellable(request, readersWait);
+          : this.#waiter.blockOnCancellable(request, locksWait);
       }
       case 'read':
         if (request.usedStaleCatalog && !isStandby)
@@ -164,53 +180,69 @@ export class Dispatcher {
    * Returns true if the request could observe state that other clients left on this connection. That state can be
    * cleaned up only while nothing is in flight.
    */
-  #maySeeForeignState(request: ClientRequest, connection: BackendConnection): boolean {
-    const { backends, state } = this.#parts;
+  #maySeeOtherClientsState(request: ClientRequest, connection: BackendConnection): boolean {
+    const { backends, state } = this.#components;
     if (
       connection.role === 'primary' &&
       connection.sequenceOwner !== backends &&
       (this.#readsSequenceState(request) || mayRunDynamicSql(request))
     )
       return true;
-    if (connection.customSettingNames.size + state.settingNames.size === 0 || this.#sender.predictedStatus !== 'I')
+    if (
+      connection.customSettingNames.size + state.customSettingNames.size === 0 ||
+      this.#sender.predictedStatus !== 'I'
+    )
       return false;
     return (
-      (connection.customSettingNames.size < state.settingNames.size ||
-        hasForeignSettingNames(connection, state, request)) &&
+      (connection.customSettingNames.size < state.customSettingNames.size ||
+        hasOtherClientsSettingNames(connection, state, request)) &&
       this.#readsSettings(request)
     );
   }
 
-  /** Switches to connections that log in with the client's startup settings, if the router could not restore those settings after a RESET in this request. A shared connection would be left with the server's defaults (see resets.ts). */
-  #prepareForResets(request: ClientRequest): void {
-    const { catalog, backends, state } = this.#parts;
-    const { base } = state.settings;
+  /**
+   * Switches to connections that log in with the client's startup settings, if the router could not restore those
+   * settings after a RESET in this request. A shared connection would be left with the server's defaults (see
+   * resets.ts).
+   */
+  #switchLoginSettingsIfResetPossible(request: ClientRequest): void {
+    const { catalog, backends, state } = this.#components;
+    const { startupSettings } = state.settings;
     if (
-      backends.areLoggedInWith(base) ||
+      backends.usesLoginSettings(startupSettings) ||
       state.hasBackendTransaction ||
       state.pins.isPinned ||
-      backends.user.logins !== 'shared'
+      backends.user.connectionSharing !== 'shared'
     )
       return;
     if (
-      mayLackRestorePrivilege(request, state.settings) ||
-      codeMayReset(request, state.status, catalog.facts.snapshot?.resets, base)
+      mayLackPrivilegeToRestoreSettings(request, state.settings) ||
+      functionsMayResetStartupSettings(
+        request,
+        state.status,
+        catalog.facts.snapshot?.resetSettingNames,
+        startupSettings,
+      )
     )
-      backends.logInWith(base);
+      backends.switchLoginSettings(startupSettings);
   }
 
-  /** Starts a catalog lookup for the function and relation names in the request that are not cached. A read waits up to `freshWaitMs` for that lookup, or for a catalog refresh after DDL, and otherwise goes to the primary. Returns null if there is nothing to wait for. */
+  /**
+   * Starts a catalog lookup for the function and relation names in the request that are not cached. A read waits up to
+   * `freshWaitMs` for that lookup, or for a catalog refresh after DDL, and otherwise goes to the primary. Returns null
+   * if there is nothing to wait for.
+   */
   #awaitCatalog(request: ClientRequest, connection: BackendConnection | null): Promise<void> | null {
-    const { context, catalog, inFlight } = this.#parts;
-    const names = unresolvedNames(request);
-    const isLoading = catalog.touch(names);
+    const { context, catalog, inFlight } = this.#components;
+    const names = getUnresolvedCatalogNames(request);
+    const isLoading = catalog.recordUse(names);
     request.usedStaleCatalog = catalog.isStale;
     if (
       !isLoading ||
       request.hasWaitedForCatalog ||
       inFlight.size > 0 ||
       connection !== null ||
-      !looksLikeRead(request)
+      !isSyntacticallyRead(request)
     )
       return null;
     request.hasWaitedForCatalog = true;
@@ -218,40 +250,43 @@ export class Dispatcher {
     return catalog.mayLoadWithin(freshWaitMs) ? catalog.waitForLoad(freshWaitMs) : null;
   }
 
-  /** Makes DDL wait for reads running on replicas, as it would on a single server. Otherwise the replicas would cancel those reads when they replay the DDL. Returns null if there is nothing to wait for. */
-  #awaitReplicaReaders(request: ClientRequest): Promise<void> | null {
-    const { context, inFlight } = this.#parts;
-    if (request.hasWaitedForReads || inFlight.size > 0 || !request.statements.some(changesTables)) return null;
-    request.hasWaitedForReads = true;
-    return context.longReads.protectFromDdl();
+  /**
+   * Makes DDL wait for reads running on replicas, as it would on a single server. Otherwise the replicas would cancel
+   * those reads when they replay the DDL. Returns null if there is nothing to wait for.
+   */
+  #awaitLocksForReplicaReads(request: ClientRequest): Promise<void> | null {
+    const { context, inFlight } = this.#components;
+    if (request.hasWaitedForReplicaReads || inFlight.size > 0 || !request.statements.some(changesTables)) return null;
+    request.hasWaitedForReplicaReads = true;
+    return context.longReads.protectReadsFromDdl();
   }
 
   #respondLocally(request: ClientRequest): DispatchResult {
-    const { responder, queue } = this.#parts;
+    const { responder, queue } = this.#components;
     const pendingResults = responder.respond(request);
-    if (pendingResults === null) return 'served';
-    return this.#wait.blockOn(
+    if (pendingResults === null) return 'dispatched';
+    return this.#waiter.blockOn(
       pendingResults.then(results => {
         if (results === null || queue.head !== request) return;
         if (results instanceof RouterFailure) responder.failStatement(request, results);
         else responder.sendResults(request, results);
-        queue.markServed(request);
+        queue.markDispatched(request);
       }),
     );
   }
 
   #reject(request: ClientRequest, failure: RouterFailure): DispatchResult {
-    this.#parts.responder.fail(request, failure);
-    return 'served';
+    this.#components.responder.fail(request, failure);
+    return 'dispatched';
   }
 
   // ---- Requests for the primary
 
   #sendToPrimary(request: ClientRequest, reason: string): DispatchResult {
-    const { context, client, state, backends, inFlight } = this.#parts;
+    const { context, client, state, backends, inFlight } = this.#components;
     const last = inFlight.last;
     if (last !== undefined && last.connection.role !== 'primary') return 'blocked';
-    const { term, primary, isFull } = context.watch.topology;
+    const { term, primary, isFull } = context.topologyTracker.topology;
     if (
       isFull &&
       primary.kind === 'open' &&
@@ -261,27 +296,27 @@ export class Dispatcher {
       return last === undefined ? this.#reject(request, diskFullError(primary.server.id)) : 'blocked';
     let connection = backends.primary;
     if (connection === null && last === undefined && primary.kind === 'open' && state.pins.channels.size === 0) {
-      connection = backends.tryAcquirePrimary(primary.server, term, state.settings.current, this.#isSuitable);
+      connection = backends.tryAcquirePrimary(primary.server, term, state.settings.current, this.#isSuitableConnection);
     }
-    const isUsable = connection !== null && !connection.lost && connection.term === term;
+    const isUsable = connection !== null && !connection.isLost && connection.term === term;
     const hasOpenTransaction = last === undefined ? state.hasBackendTransaction : last.statusAfter !== 'I';
     if (isUsable && (primary.kind === 'open' || (primary.kind === 'draining' && hasOpenTransaction))) {
-      const usable = connection as BackendConnection;
+      const usableConnection = connection as BackendConnection;
       if (last === undefined) {
-        const preparation = this.#preparePrimary(request, usable);
+        const preparation = this.#preparePrimary(request, usableConnection);
         if (preparation !== null)
-          return this.#wait.blockOn(preparation.catch(error => rethrowUnlessLost(usable, error as Error)));
-        if (!this.#sender.needsReplay(request)) client.syncParameters(usable.parameters);
+          return this.#waiter.blockOn(preparation.catch(error => rethrowUnlessLost(usableConnection, error as Error)));
+        if (!this.#sender.needsReplay(request)) client.syncParameters(usableConnection.parameters);
       }
-      return this.#sender.send(request, usable, reason);
+      return this.#sender.send(request, usableConnection, reason);
     }
     if (last !== undefined) return 'blocked';
     if (primary.kind === 'open' && connection === null)
-      return this.#wait.blockOn(this.#acquirePrimary(request, primary.server, term));
-    if (connection !== null && connection.idle && !state.pins.isPinned) backends.release(connection);
-    const sourceCluster = getStandbySource(context.watch.topology);
-    if (sourceCluster !== null) return this.#reject(request, standbyWriteError(sourceCluster));
-    return this.#wait.blockOn(this.#wait.waitForTopology(request));
+      return this.#waiter.blockOn(this.#acquirePrimary(request, primary.server, term));
+    if (connection !== null && connection.isIdle && !state.pins.isPinned) backends.release(connection);
+    const sourceCluster = getStandbyClusterSource(context.topologyTracker.topology);
+    if (sourceCluster !== null) return this.#reject(request, standbyClusterWriteError(sourceCluster));
+    return this.#waiter.blockOn(this.#waiter.waitForTopology(request));
   }
 
   /**
@@ -289,41 +324,42 @@ export class Dispatcher {
    * connection is ready.
    */
   #preparePrimary(request: ClientRequest, connection: BackendConnection): Promise<void> | null {
-    const { state, backends } = this.#parts;
+    const { state, backends } = this.#components;
     const { settings } = state;
     // currval() and lastval() must not return values that another client generated.
     const modeStatements =
-      state.status !== 'E' && connection.sequenceOwner !== backends ? modesToSetBeforeSnapshot(request, state) : null;
+      state.status !== 'E' && connection.sequenceOwner !== backends ? getEarlySetTransactionSql(request, state) : null;
     if (modeStatements !== null) {
       const readsSequences = this.#readsSequenceState(request);
       if (readsSequences) connection.pool?.enableSequenceAffinity();
-      const other = connection.sequenceOwner;
+      const sequenceOwner = connection.sequenceOwner;
       if (
         readsSequences ||
-        (other !== null &&
-          (other.hasEnded || connection.pool?.hasSequenceAffinity === true || mayRunDynamicSql(request)))
+        (sequenceOwner !== null &&
+          (sequenceOwner.hasEnded || connection.pool?.hasSequenceAffinity === true || mayRunDynamicSql(request)))
       ) {
         const discard = modeStatements === '' ? 'DISCARD SEQUENCES' : `${modeStatements}; DISCARD SEQUENCES`;
         return connection.query(discard).then(() => void (connection.sequenceOwner = backends));
       }
     }
     if (state.hasBackendTransaction) return null;
-    const isNew = connection.lastSession !== backends;
-    if (connection.dirty && isNew) return resetSettings(connection);
+    const isFirstUseBySession = connection.lastSession !== backends;
+    if (connection.mayHaveUntrackedSettings && isFirstUseBySession) return resetSettings(connection);
     if (!connection.appliedSettings.equals(settings.current)) return this.#applySessionSettings(connection);
-    if (this.#hasForeignRowTypes(connection) && !connection.isNew) {
+    if (this.#hasRowTypesFromOtherSearchPath(connection) && !connection.isNew) {
       backends.replaceWithNew(connection);
       return Promise.resolve();
     }
-    if (this.#hasForeignPlans(connection)) return this.#discardPlans(connection);
-    // If this commit were lost, its outcome could not be determined, because its transaction ID cannot be queried. To reduce that risk, first check that the connection did not die while it was idle in the pool.
-    if (!connection.isConfirmedAlive && commitsUntracked(request)) {
+    if (this.#hasOtherClientsPlans(connection)) return this.#discardPlans(connection);
+    // If this commit were lost, its outcome could not be determined, because its transaction ID cannot be queried. To
+    // reduce that risk, first check that the connection did not die while it was idle in the pool.
+    if (!connection.isConfirmedAlive && mayCommitWithoutTracking(request)) {
       connection.isConfirmedAlive = true;
       return connection.query('').then(() => undefined);
     }
-    if (connection.customSettingNames.size + state.settingNames.size === 0 || !this.#readsSettings(request))
+    if (connection.customSettingNames.size + state.customSettingNames.size === 0 || !this.#readsSettings(request))
       return null;
-    if (!connection.isNew && !state.pins.isPinned && hasForeignSettingNames(connection, state, request)) {
+    if (!connection.isNew && !state.pins.isPinned && hasOtherClientsSettingNames(connection, state, request)) {
       backends.replaceWithNew(connection);
       return Promise.resolve();
     }
@@ -334,30 +370,39 @@ export class Dispatcher {
    * Returns true if server-side code has cached plans on this connection that were made for another client, and may
    * embed values that were valid only for that client.
    */
-  #hasForeignPlans(connection: BackendConnection): boolean {
-    const { catalog, backends } = this.#parts;
+  #hasOtherClientsPlans(connection: BackendConnection): boolean {
+    const { catalog, backends } = this.#components;
     if (connection.lastSession === null || connection.lastSession === backends) return false;
     return connection.hasStalePlans || catalog.facts.snapshot?.hasSessionDependentPlans === true;
   }
 
   async #discardPlans(connection: BackendConnection): Promise<void> {
     await discardPlans(connection);
-    connection.lastSession = this.#parts.backends;
+    connection.lastSession = this.#components.backends;
   }
 
-  /** Returns true if functions on this connection first ran under another search path than the session's. PL/pgSQL resolves the table types of its variables once per connection, so they could refer to tables in the wrong schema. */
-  #hasForeignRowTypes({ functionSearchPath, lastSession, onlySession }: BackendConnection): boolean {
-    const { catalog, backends, state } = this.#parts;
-    const isOwn = onlySession === backends || (lastSession === backends && state.pins.isPinned);
-    if (functionSearchPath === null || isOwn || catalog.facts.snapshot?.hasAmbiguousDeclarations !== true) return false;
+  /**
+   * Returns true if functions on this connection first ran under another search path than the session's. PL/pgSQL
+   * resolves the table types of its variables once per connection, so they could refer to tables in the wrong schema.
+   */
+  #hasRowTypesFromOtherSearchPath({ functionSearchPath, lastSession, onlySession }: BackendConnection): boolean {
+    const { catalog, backends, state } = this.#components;
+    const isExclusiveToSession = onlySession === backends || (lastSession === backends && state.pins.isPinned);
+    if (
+      functionSearchPath === null ||
+      isExclusiveToSession ||
+      catalog.facts.snapshot?.hasAmbiguousDeclarations !== true
+    )
+      return false;
     return functionSearchPath !== searchPathKey(state.settings.current);
   }
 
   #readsSequenceState({ effects, statements }: ClientRequest): boolean {
     if (effects.some(({ kind }) => kind === 'read-sequence-state')) return true;
-    const codeReadsSequences = this.#parts.catalog.facts.snapshot?.readsSequenceState ?? false;
-    // If functions in the database read sequence state, also return true for any request that starts a transaction on the backend. Once the transaction is open, it may be too late to run DISCARD SEQUENCES.
-    const { status, hasBackendTransaction } = this.#parts.state;
+    const codeReadsSequences = this.#components.catalog.facts.snapshot?.readsSequenceState ?? false;
+    // If functions in the database read sequence state, also return true for any request that starts a transaction on
+    // the backend. Once the transaction is open, it may be too late to run DISCARD SEQUENCES.
+    const { status, hasBackendTransaction } = this.#components.state;
     return (
       codeReadsSequences &&
       ((status === 'T' && !hasBackendTransaction) ||
@@ -366,18 +411,21 @@ export class Dispatcher {
   }
 
   #readsSettings(request: ClientRequest): boolean {
-    const { catalog, state } = this.#parts;
+    const { catalog, state } = this.#components;
     return mayReadCustomSettings(request, state.status !== 'I', catalog.facts.snapshot?.readsSettings ?? false);
   }
 
-  /** Applies the session's settings to the connection. If that fails on a connection that has another client's settings, for example because this role may not reset them, the connection is discarded and another one is used. */
+  /**
+   * Applies the session's settings to the connection. If that fails on a connection that has another client's settings,
+   * for example because this role may not reset them, the connection is discarded and another one is used.
+   */
   async #applySessionSettings(connection: BackendConnection): Promise<void> {
-    const { backends, state } = this.#parts;
-    const isOwn = connection.lastSession === backends && state.pins.pinsReads;
+    const { backends, state } = this.#components;
+    const isPinnedHere = connection.lastSession === backends && state.pins.requiresReadsOnPrimary;
     try {
-      await (isOwn ? restoreSettings : applySettings)(connection, state.settings.current);
+      await (isPinnedHere ? restoreSettings : applySettings)(connection, state.settings.current);
     } catch (error) {
-      if (connection.lost) throw error;
+      if (connection.isLost) throw error;
       if (error instanceof StatementRefused && error.fields.code === '42602' && !connection.isNew) {
         state.pins.add('loaded libraries');
         backends.replaceWithNew(connection);
@@ -392,99 +440,111 @@ export class Dispatcher {
 
   async #acquirePrimary(request: ClientRequest, server: RoutableServer, term: number): Promise<void> {
     try {
-      const connection = await this.#wait.waitForConnection(request, server, 'primary', term);
-      await restoreListenChannels(connection, this.#parts.state.pins.channels);
+      const connection = await this.#waiter.waitForConnection(request, server, 'primary', term);
+      await restoreListenChannels(connection, this.#components.state.pins.channels);
     } catch (error) {
       if (error instanceof CheckoutSuperseded) return;
-      // The database name now refers to a different database. This session can never get a connection again, so end the session and let the application reconnect.
-      if (error instanceof DatabaseReplaced) return this.#loop.fail(new RouterFailure(error.fields));
-      if (isPermanentError(error)) this.#wait.fail(request, new RouterFailure({ ...error.fields, severity: 'ERROR' }));
-      else await this.#wait.waitForTopology(request, RECONNECT_DELAY_MS);
+      // The database name now refers to a different database. This session can never get a connection again, so end the
+      // session and let the application reconnect.
+      if (error instanceof DatabaseReplacedError) return this.#loop.fail(new RouterFailure(error.fields));
+      if (isPermanentLoginError(error))
+        this.#waiter.fail(request, new RouterFailure({ ...error.fields, severity: 'ERROR' }));
+      else await this.#waiter.waitForTopology(request, RECONNECT_DELAY_MS);
     }
   }
 
   // ---- Reads for any server that is fresh enough
 
   #dispatchRead(request: ClientRequest, requestedLevel: ConsistencyLevel | null): DispatchResult {
-    const { context, state, backends, inFlight } = this.#parts;
+    const { context, state, backends, inFlight } = this.#components;
     const { freshness } = context;
     const { routerSettings, causality, settings } = state;
     request.barrier ??= freshness.createBarrier();
     const level = requestedLevel ?? state.consistencyLevelFor(request);
     const last = inFlight.last;
-    const untilDueMs =
+    const clockSkewWaitMs =
       last === undefined && level.kind !== 'eventual' && request.texts.some(text => text.parsed.dependsOnTime)
-        ? request.arrivedAtMs + freshness.clocksBehindMs - performance.now()
+        ? request.arrivedAtMs + freshness.maxReplicaClockLagMs - performance.now()
         : 0;
-    if (untilDueMs > context.options.freshWaitMs)
+    if (clockSkewWaitMs > context.options.freshWaitMs)
       return this.#sendToPrimary(request, 'asks for the time, and the clocks of replicas are behind');
-    if (untilDueMs > 0)
-      return this.#wait.blockOnCancellable(request, new Promise(resolve => void setTimeout(resolve, untilDueMs)));
+    if (clockSkewWaitMs > 0)
+      return this.#waiter.blockOnCancellable(
+        request,
+        new Promise(resolve => void setTimeout(resolve, clockSkewWaitMs)),
+      );
     if (last !== undefined) {
       const canPipeline =
         last.connection.role === 'replica' &&
         !last.isSplit &&
         last.connection.appliedSettings.equals(settings.current) &&
         freshness.canPipelineOn(last.connection.member, level, request.barrier, causality);
-      if (canPipeline) return this.#sender.send(request, last.connection, describeRoute('fresh-replica'));
-      const isPending =
-        level.kind === 'strong' && last.connection.role === 'replica' && freshness.isPending(request.barrier);
-      return isPending ? this.#wait.blockOn(freshness.waitForBarrier(request.barrier)) : 'blocked';
+      if (canPipeline) return this.#sender.send(request, last.connection, describeRouteReason('fresh-replica'));
+      const isBarrierPending =
+        level.kind === 'strong' && last.connection.role === 'replica' && freshness.isBarrierPending(request.barrier);
+      return isBarrierPending ? this.#waiter.blockOn(freshness.waitForBarrier(request.barrier)) : 'blocked';
     }
     const { replica } = backends;
     if (replica !== null && freshness.canPipelineOn(replica.member, level, request.barrier, causality)) {
-      return this.#sendOnReplicaConnection(request, replica, describeRoute('fresh-replica'));
+      return this.#sendOnReplicaConnection(request, replica, describeRouteReason('fresh-replica'));
     }
     if (replica !== null) backends.release(replica);
     const now = performance.now();
-    if (request.beganAtMs === 0) request.beganAtMs = now;
-    const isQuick = this.#multiplexed.canSend(request);
-    const batchReplicaId = isQuick ? context.lanes.batchTarget(backends.user, settings.current) : null;
-    const routeQuery = { preference: routerSettings.route, level, waitedMs: now - request.beganAtMs, batchReplicaId };
-    const speculation = isQuick ? freshness.planSpeculativeRead(routeQuery, request.barrier, causality) : null;
+    if (request.replicaWaitStartMs === 0) request.replicaWaitStartMs = now;
+    const canUseLane = this.#multiplexedReader.canSend(request);
+    const batchReplicaId = canUseLane ? context.lanes.getBatchServer(backends.user, settings.current) : null;
+    const routeQuery = {
+      preference: routerSettings.route,
+      level,
+      waitedMs: now - request.replicaWaitStartMs,
+      batchReplicaId,
+    };
+    const speculation = canUseLane ? freshness.planSpeculativeRead(routeQuery, request.barrier, causality) : null;
     if (speculation !== null) {
-      const multiplexed = this.#multiplexed.send(
+      const sendResult = this.#multiplexedReader.send(
         request,
         speculation.server,
         'replica',
-        describeRoute('fresh-replica'),
+        describeRouteReason('fresh-replica'),
         speculation,
       );
-      if (multiplexed === 'sent') return 'served';
-      if (multiplexed !== 'no-capacity') return this.#wait.blockOn(multiplexed);
+      if (sendResult === 'sent') return 'dispatched';
+      if (sendResult !== 'no-capacity') return this.#waiter.blockOn(sendResult);
     }
-    return this.#applyChoice(request, freshness.choose(routeQuery, request.barrier, causality));
+    return this.#applyRouteDecision(request, freshness.routeRead(routeQuery, request.barrier, causality));
   }
 
-  #applyChoice(request: ClientRequest, choice: RouteDecision): DispatchResult {
-    switch (choice.kind) {
+  #applyRouteDecision(request: ClientRequest, decision: RouteDecision): DispatchResult {
+    switch (decision.kind) {
       case 'primary':
-        return this.#readOnPrimary(request, choice.server, describeRoute(choice.reason));
+        return this.#readOnPrimary(request, decision.server, describeRouteReason(decision.reason));
       case 'replica':
-        return this.#sendToReplica(request, choice.replica.server, describeRoute(choice.reason));
+        return this.#sendToReplica(request, decision.replica.server, describeRouteReason(decision.reason));
       case 'wait-probe':
       case 'wait-replay':
-        return this.#wait.blockOnCancellable(request, this.#parts.context.freshness.waitToRetry(choice));
+        return this.#waiter.blockOnCancellable(request, this.#components.context.freshness.waitToRetry(decision));
       case 'hold':
-        return this.#wait.blockOn(this.#wait.waitForTopology(request));
+        return this.#waiter.blockOn(this.#waiter.waitForTopology(request));
       case 'error':
-        return this.#reject(request, this.#createRouteError(choice.reason));
+        return this.#reject(request, this.#createRouteError(decision.reason));
       default:
-        return choice satisfies never;
+        return decision satisfies never;
     }
   }
 
   #createRouteError(reason: RouteReason): RouterFailure {
-    const sourceCluster = getStandbySource(this.#parts.context.watch.topology);
-    if (sourceCluster === null) return noServerError(describeRoute(reason));
-    if (reason === 'standby-level') return standbyConsistencyError(sourceCluster);
-    return reason === 'standby-cluster' ? standbyWriteError(sourceCluster) : noServerError(describeRoute(reason));
+    const sourceCluster = getStandbyClusterSource(this.#components.context.topologyTracker.topology);
+    if (sourceCluster === null) return noServerAvailableError(describeRouteReason(reason));
+    if (reason === 'standby-level') return standbyClusterConsistencyError(sourceCluster);
+    return reason === 'standby-cluster'
+      ? standbyClusterWriteError(sourceCluster)
+      : noServerAvailableError(describeRouteReason(reason));
   }
 
   /** Sends a read that a replica could have run to the primary, on a lane if possible. */
   #readOnPrimary(request: ClientRequest, server: RoutableServer, reason: string): DispatchResult {
     const laneResult =
-      this.#parts.backends.primary === null ? this.#trySendToLane(request, server, 'primary', reason) : null;
+      this.#components.backends.primary === null ? this.#trySendToLane(request, server, 'primary', reason) : null;
     return laneResult ?? this.#sendToPrimary(request, reason);
   }
 
@@ -495,80 +555,81 @@ export class Dispatcher {
     role: ServerRole,
     reason: string,
   ): DispatchResult | null {
-    const multiplexed = this.#multiplexed.canSend(request)
-      ? this.#multiplexed.send(request, server, role, reason)
+    const sendResult = this.#multiplexedReader.canSend(request)
+      ? this.#multiplexedReader.send(request, server, role, reason)
       : 'no-capacity';
-    if (multiplexed === 'no-capacity') return null;
-    if (multiplexed !== 'sent') return this.#wait.blockOn(multiplexed);
-    this.#sender.recordHoldTime(request);
-    return 'served';
+    if (sendResult === 'no-capacity') return null;
+    if (sendResult !== 'sent') return this.#waiter.blockOn(sendResult);
+    this.#sender.recordPrimaryWaitTime(request);
+    return 'dispatched';
   }
 
   #sendToReplica(request: ClientRequest, server: RoutableServer, reason: string): DispatchResult {
-    const { context, state, backends } = this.#parts;
-    const { term } = context.watch.topology;
+    const { context, state, backends } = this.#components;
+    const { term } = context.topologyTracker.topology;
     const laneResult = this.#trySendToLane(request, server, 'replica', reason);
     if (laneResult !== null) return laneResult;
-    const connection = backends.tryAcquire(server, 'replica', term, state.settings.current, this.#isSuitable);
+    const connection = backends.tryAcquire(server, 'replica', term, state.settings.current, this.#isSuitableConnection);
     return connection === null
-      ? this.#wait.blockOn(this.#acquireReplica(request, server, term))
+      ? this.#waiter.blockOn(this.#acquireReplica(request, server, term))
       : this.#sendOnReplicaConnection(request, connection, reason);
   }
 
   #sendOnReplicaConnection(request: ClientRequest, connection: BackendConnection, reason: string): DispatchResult {
-    const { state, backends } = this.#parts;
+    const { state, backends } = this.#components;
     if (!connection.appliedSettings.equals(state.settings.current))
-      return this.#wait.blockOn(this.#applyReplicaSettings(request, connection));
-    if (this.#hasForeignRowTypes(connection) && !connection.isNew) {
+      return this.#waiter.blockOn(this.#applyReplicaSettings(request, connection));
+    if (this.#hasRowTypesFromOtherSearchPath(connection) && !connection.isNew) {
       backends.replaceWithNew(connection);
-      return this.#wait.blockOn(Promise.resolve());
+      return this.#waiter.blockOn(Promise.resolve());
     }
-    if (this.#hasForeignPlans(connection)) {
-      return this.#wait.blockOn(
+    if (this.#hasOtherClientsPlans(connection)) {
+      return this.#waiter.blockOn(
         this.#discardPlans(connection).catch(error => rethrowUnlessLost(connection, error as Error)),
       );
     }
-    if (connection.customSettingNames.size + state.settingNames.size > 0 && this.#readsSettings(request)) {
-      if (!connection.isNew && hasForeignSettingNames(connection, state, request)) {
+    if (connection.customSettingNames.size + state.customSettingNames.size > 0 && this.#readsSettings(request)) {
+      if (!connection.isNew && hasOtherClientsSettingNames(connection, state, request)) {
         backends.replaceWithNew(connection);
-        return this.#wait.blockOn(Promise.resolve());
+        return this.#waiter.blockOn(Promise.resolve());
       }
-      const defining = defineMissingSettingNames(connection, state);
-      if (defining !== null) return this.#wait.blockOn(defining);
+      const namesDefined = defineMissingSettingNames(connection, state);
+      if (namesDefined !== null) return this.#waiter.blockOn(namesDefined);
     }
     return this.#sender.send(request, connection, reason);
   }
 
   async #acquireReplica(request: ClientRequest, server: RoutableServer, term: number): Promise<void> {
     try {
-      await this.#wait.waitForConnection(request, server, 'replica', term);
+      await this.#waiter.waitForConnection(request, server, 'replica', term);
     } catch (error) {
-      if (error instanceof ReplicaBehindLogin) request.primaryReason = error.message;
+      if (error instanceof ReplicaLacksRoleChangesError) request.primaryReason = error.message;
       if (error instanceof CheckoutSuperseded) return;
-      if (error instanceof RouterFailure) return this.#wait.fail(request, error);
-      this.#parts.context.freshness.onReadFailed(server.id, 'not-started');
+      if (error instanceof RouterFailure) return this.#waiter.fail(request, error);
+      this.#components.context.freshness.onReadFailed(server.id, 'not-started');
       request.connectFailures += 1;
-      const shouldGiveUp = request.connectFailures >= MAX_ATTEMPTS || error instanceof LoginRefused;
+      const shouldGiveUp = request.connectFailures >= MAX_REQUEST_ATTEMPTS || error instanceof LoginRefused;
       if (shouldGiveUp) request.primaryReason = `${server.id} could not be connected to: ${(error as Error).message}`;
     }
   }
 
   async #applyReplicaSettings(request: ClientRequest, connection: BackendConnection): Promise<void> {
-    const { state } = this.#parts;
+    const { state } = this.#components;
     try {
       await applySettings(connection, state.settings.current);
     } catch (error) {
       request.primaryReason = `${connection.member} does not take the session's settings: ${(error as Error).message}`;
-      // If even a connection without other settings rejects the session's settings, keep later reads on the primary too. Otherwise another client's settings may be the cause, so discard the connection.
-      if (connection.lost) return;
+      // If even a connection without other settings rejects the session's settings, keep later reads on the primary
+      // too. Otherwise another client's settings may be the cause, so discard the connection.
+      if (connection.isLost) return;
       if (connection.appliedSettings === SettingsSet.EMPTY) state.settingsRejectedByReplicas = state.settings.current;
       else connection.destroy(error as Error);
     }
   }
 }
 
-const commitsUntracked = (request: ClientRequest): boolean =>
-  mayCommitMidway(request) ||
+const mayCommitWithoutTracking = (request: ClientRequest): boolean =>
+  mayCommitInternally(request) ||
   (request.kind === 'query' && request.statements.length > 1 && mayCommit(request, 'I', false));
 
 /**
@@ -576,7 +637,7 @@ const commitsUntracked = (request: ClientRequest): boolean =>
  * primary can run it.
  */
 function rethrowUnlessLost(connection: BackendConnection, error: Error): void {
-  if (!connection.lost) throw error;
+  if (!connection.isLost) throw error;
 }
 
 /** Code with session side effects may run SQL that the router has not seen, including currval() and lastval(). */

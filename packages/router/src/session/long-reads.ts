@@ -1,27 +1,35 @@
-// Finds long-running reads on replicas, and starts a shadow query for each: a sleeping copy of the read on the primary, which holds the same locks. Operators can then see and cancel these reads on the primary, and DDL waits for them as on a single server.
+// Finds long-running reads on replicas, and starts a shadow query for each: a sleeping copy of the read on the primary,
+// which holds the same locks. Operators can then see and cancel these reads on the primary, and DDL waits for them as
+// on a single server.
 
 import { performance } from 'node:perf_hooks';
 import { applySettings } from '../backend/apply-settings.ts';
 import { RouterFailure } from '../errors.ts';
-import { LONG_READ_MS } from '../frontend/in-flight-queue.ts';
+import { LONG_READ_THRESHOLD_MS } from '../frontend/in-flight-queue.ts';
+import type { SessionComponents } from '../frontend/session-components.ts';
 import type { SessionContext } from '../frontend/session-context.ts';
-import type { SessionParts } from '../frontend/session-parts.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
-import { buildShadowMessages, ShadowQuery, settingsInTransaction, shadowQuerySettings } from './shadow-query.ts';
+import { buildShadowMessages, getSettingsInTransaction, ShadowQuery, shadowQuerySettings } from './shadow-query.ts';
 
 /** The parts of a session that the monitor needs. */
 export interface MonitoredSession {
-  readonly parts: Pick<SessionParts, 'inFlight' | 'backends' | 'state'>;
+  readonly components: Pick<SessionComponents, 'inFlight' | 'backends' | 'state'>;
   cancel(): Promise<void>;
   fail(failure: RouterFailure): void;
 }
 
-const SWEEP_MS = 250;
+const SWEEP_INTERVAL_MS = 250;
 /** Each shadow query uses one connection to the primary. */
 const MAX_SHADOW_QUERIES = 20;
-/** Before DDL, only reads that have run for this long get a shadow query. A quicker read finishes while the replica's WAL replay is still waiting for it, so it is not cancelled. */
-const QUICK_READ_MS = 20;
-/** Maximum time that DDL waits for shadow queries to start. They only protect reads, which is not worth delaying the DDL for long. */
+/**
+ * Before DDL, only reads that have run for this long get a shadow query. A quicker read finishes while the replica's
+ * WAL replay is still waiting for it, so it is not cancelled.
+ */
+const MIN_READ_AGE_FOR_DDL_MS = 20;
+/**
+ * Maximum time that DDL waits for shadow queries to start. They only protect reads, which is not worth delaying the DDL
+ * for long.
+ */
 const DDL_WAIT_TIMEOUT_MS = 500;
 
 interface ShadowedRead {
@@ -34,7 +42,7 @@ interface ShadowedRead {
 export class LongReadMonitor {
   readonly #context: SessionContext;
   readonly #sessions: () => Iterable<MonitoredSession>;
-  readonly #shadowed = new Map<InFlightRequest, ShadowedRead>();
+  readonly #shadowedReads = new Map<InFlightRequest, ShadowedRead>();
   #timer: NodeJS.Timeout | null = null;
 
   constructor(context: SessionContext, sessions: () => Iterable<MonitoredSession>) {
@@ -43,33 +51,35 @@ export class LongReadMonitor {
   }
 
   start(): void {
-    this.#timer = setInterval(() => this.#sweep(), SWEEP_MS).unref();
+    this.#timer = setInterval(() => this.#sweep(), SWEEP_INTERVAL_MS).unref();
   }
 
   stop(): void {
     if (this.#timer !== null) clearInterval(this.#timer);
-    for (const { shadowQuery } of this.#shadowed.values()) shadowQuery?.abandon();
-    this.#shadowed.clear();
+    for (const { shadowQuery } of this.#shadowedReads.values()) shadowQuery?.abandon();
+    this.#shadowedReads.clear();
   }
 
   /**
    * Makes running replica reads lock their tables on the primary too. Call this before DDL. Returns null if there are
    * no such reads.
    */
-  protectFromDdl(): Promise<void> | null {
-    const started = this.#shadowLongReads(QUICK_READ_MS).map(entry => this.#shadowed.get(entry)?.started);
+  protectReadsFromDdl(): Promise<void> | null {
+    const started = this.#shadowLongReads(MIN_READ_AGE_FOR_DDL_MS).map(
+      entry => this.#shadowedReads.get(entry)?.started,
+    );
     if (started.length === 0) return null;
     const timeout = new Promise<void>(resolve => setTimeout(resolve, DDL_WAIT_TIMEOUT_MS).unref());
     return Promise.race([Promise.all(started).then(() => undefined), timeout]);
   }
 
   #sweep(): void {
-    this.#shadowLongReads(LONG_READ_MS);
-    if (this.#shadowed.size === 0) return;
-    const running = new Set([...this.#sessions()].map(({ parts }) => parts.inFlight.head));
-    for (const [entry, { shadowQuery }] of this.#shadowed) {
+    this.#shadowLongReads(LONG_READ_THRESHOLD_MS);
+    if (this.#shadowedReads.size === 0) return;
+    const running = new Set([...this.#sessions()].map(({ components }) => components.inFlight.head));
+    for (const [entry, { shadowQuery }] of this.#shadowedReads) {
       if (running.has(entry)) continue;
-      this.#shadowed.delete(entry);
+      this.#shadowedReads.delete(entry);
       shadowQuery?.end(this.#context.options.connectTimeoutMs);
     }
   }
@@ -79,12 +89,12 @@ export class LongReadMonitor {
     const cutoffMs = performance.now() - minAgeMs;
     const longReads: InFlightRequest[] = [];
     for (const session of this.#sessions()) {
-      const entry = session.parts.inFlight.head;
+      const entry = session.components.inFlight.head;
       if (entry === undefined || entry.connection.role !== 'replica' || entry.sentAtMs > cutoffMs) continue;
       longReads.push(entry);
-      if (this.#shadowed.has(entry) || this.#shadowed.size >= MAX_SHADOW_QUERIES) continue;
+      if (this.#shadowedReads.has(entry) || this.#shadowedReads.size >= MAX_SHADOW_QUERIES) continue;
       const shadowed: ShadowedRead = { shadowQuery: null, started: Promise.resolve() };
-      this.#shadowed.set(entry, shadowed);
+      this.#shadowedReads.set(entry, shadowed);
       shadowed.started = this.#startShadowQuery(session, entry, shadowed);
     }
     return longReads;
@@ -92,35 +102,35 @@ export class LongReadMonitor {
 
   /** Resolves when the shadow query holds its locks and snapshot, or could not be started. */
   async #startShadowQuery(session: MonitoredSession, entry: InFlightRequest, shadowed: ShadowedRead): Promise<void> {
-    const { pools, watch, options } = this.#context;
-    const { primary, term } = watch.topology;
+    const { pools, topologyTracker, options } = this.#context;
+    const { primary, term } = topologyTracker.topology;
     const messages = buildShadowMessages(entry.request);
     if (messages === null || primary.kind !== 'open') return;
-    const pool = pools.getPool(primary.server, 'primary', term, session.parts.backends.user);
+    const pool = pools.getPool(primary.server, 'primary', term, session.components.backends.user);
     // Use a connection only if the pool has one to spare, because writers have priority.
     if (!pool.canSpareForLane) return;
     const connection = await pool.acquire().connection.catch(() => null);
     if (connection === null) return;
     connection.owner = connection.pool;
-    const { transaction, settings } = session.parts.state;
+    const { transaction, settings } = session.components.state;
     try {
       await applySettings(
         connection,
-        shadowQuerySettings(connection, settingsInTransaction(transaction?.recorded ?? [], settings)),
+        shadowQuerySettings(connection, getSettingsInTransaction(transaction?.recorded ?? [], settings)),
       );
     } catch (error) {
       connection.destroy(error as Error);
       return;
     }
-    if (!this.#shadowed.has(entry)) return pool.release(connection);
+    if (!this.#shadowedReads.has(entry)) return pool.release(connection);
     const shadowQuery = new ShadowQuery(connection, messages, {
       onCancel: () => {
-        if (session.parts.inFlight.head === entry) void session.cancel();
+        if (session.components.inFlight.head === entry) void session.cancel();
       },
-      onTerminate: why => {
-        if (session.parts.inFlight.head !== entry) return;
+      onTerminate: cause => {
+        if (session.components.inFlight.head !== entry) return;
         void entry.connection.cancel(options.connectTimeoutMs);
-        session.fail(new RouterFailure(why));
+        session.fail(new RouterFailure(cause));
       },
     });
     shadowed.shadowQuery = shadowQuery;

@@ -10,15 +10,15 @@ import { performance } from 'node:perf_hooks';
 import type { RoutableServer } from '@understudy/core/routing';
 import type { ErrorFields } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
-import type { SpeculativeRead } from '../freshness/freshness-tracker.ts';
+import type { SpeculativeReplicaRead } from '../freshness/freshness-tracker.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
-import type { SessionLoop, SessionParts } from '../frontend/session-parts.ts';
-import type { LaneEvictionReason, LaneRead, LaneReadListener } from '../lanes/lane.ts';
-import { canMultiplex, type LaneOpenOutcome, recordExecution } from '../lanes/lane-manager.ts';
+import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
+import type { MultiplexedLaneRead, MultiplexedReadListener, ReadEvictionReason } from '../lanes/lane.ts';
+import { canMultiplex, type MultiplexedLaneOpenResult, recordStatementRunStats } from '../lanes/lane-manager.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
 import { type ClientRequest, recordConnectionLoss } from '../requests/client-request.ts';
-import { mayLeavePrivatePlans } from '../requests/send-request.ts';
-import { hasUnsetCustomNames, mayReadCustomSettings } from '../state/custom-setting-names.ts';
+import { requestMayCacheUnshareablePlans } from '../requests/send-request.ts';
+import { hasResetCustomSettings, mayReadCustomSettings } from '../state/custom-setting-names.ts';
 import { toStatementSample } from '../state/in-flight-request.ts';
 import { recordReplicaRefusal } from './replica-refusal.ts';
 
@@ -30,18 +30,18 @@ const PIPELINING_WINDOW = 64;
 const TOO_LARGE_BYTES = 1024 * 1024;
 
 /** Sends a session's quick reads on lanes, one at a time. */
-export class MultiplexedRead implements LaneReadListener {
-  readonly #parts: SessionParts;
-  readonly #wait: RequestWaiter;
+export class MultiplexedReader implements MultiplexedReadListener {
+  readonly #components: SessionComponents;
+  readonly #waiter: RequestWaiter;
   readonly #loop: SessionLoop;
-  #read: LaneRead | null = null;
-  #speculation: SpeculativeRead | null = null;
+  #read: MultiplexedLaneRead | null = null;
+  #speculativeRead: SpeculativeReplicaRead | null = null;
   /** Above zero while the client pipelines. A dedicated connection serves a pipeline better than a lane. */
   #pipeliningCountdown = 0;
 
-  constructor(parts: SessionParts, wait: RequestWaiter, loop: SessionLoop) {
-    this.#parts = parts;
-    this.#wait = wait;
+  constructor(components: SessionComponents, waiter: RequestWaiter, loop: SessionLoop) {
+    this.#components = components;
+    this.#waiter = waiter;
     this.#loop = loop;
   }
 
@@ -61,32 +61,33 @@ export class MultiplexedRead implements LaneReadListener {
    * started on a backend yet.
    */
   canSend(request: ClientRequest): boolean {
-    const { state, catalog } = this.#parts;
+    const { state, catalog } = this.#components;
     const { status, settings } = state;
     if (status !== 'I' || this.#pipeliningCountdown !== 0 || !canMultiplex(request, settings.current)) return false;
     const { hasSessionDependentPlans = false, hasAmbiguousDeclarations = false } = catalog.facts.snapshot ?? {};
-    if (hasSessionDependentPlans || hasAmbiguousDeclarations || mayLeavePrivatePlans(request, catalog.facts))
+    if (hasSessionDependentPlans || hasAmbiguousDeclarations || requestMayCacheUnshareablePlans(request, catalog.facts))
       return false;
-    // A lane's connection defines only the custom setting names that currently have a value. A setting that this client has set and reset would read as NULL there, instead of ''.
+    // A lane's connection defines only the custom setting names that currently have a value. A setting that this client
+    // has set and reset would read as NULL there, instead of ''.
     return (
-      !hasUnsetCustomNames(state) ||
+      !hasResetCustomSettings(state) ||
       !mayReadCustomSettings(request, false, catalog.facts.snapshot?.readsSettings ?? false)
     );
   }
 
   /**
    * Sends the read on a lane. Returns a promise if a lane is being opened; the request must be dispatched again when it
-   * resolves. With `speculation`, the response is withheld until it is known to be fresh enough.
+   * resolves. With `speculativeRead`, the response is withheld until it is known to be fresh enough.
    */
   send(
     request: ClientRequest,
     server: RoutableServer,
     role: ServerRole,
     reason: string,
-    speculation: SpeculativeRead | null = null,
+    speculativeRead: SpeculativeReplicaRead | null = null,
   ): 'sent' | 'no-capacity' | Promise<void> {
-    const { context, state, backends, sendContext, recordRoute } = this.#parts;
-    const { term } = context.watch.topology;
+    const { context, state, backends, sendContext, recordRoute } = this.#components;
+    const { term } = context.topologyTracker.topology;
     const settings = state.settings.current;
     const result = context.lanes.send({
       request,
@@ -101,8 +102,8 @@ export class MultiplexedRead implements LaneReadListener {
     if (result === null) return 'no-capacity';
     if (result instanceof Promise) return this.#awaitLane(request, server, result);
     this.#read = result;
-    this.#speculation = speculation;
-    if (speculation !== null) context.freshness.startValidation(speculation);
+    this.#speculativeRead = speculativeRead;
+    if (speculativeRead !== null) context.freshness.startValidation(speculativeRead);
     context.freshness.onReadStarted(server.id);
     request.attempts += 1;
     recordRoute(request, { member: server.id, reason });
@@ -110,16 +111,20 @@ export class MultiplexedRead implements LaneReadListener {
   }
 
   /** Waits for a lane that is being opened. If it does not open, the read uses a dedicated connection. */
-  async #awaitLane(request: ClientRequest, server: RoutableServer, opening: Promise<LaneOpenOutcome>): Promise<void> {
-    let withdraw = (): void => undefined;
-    const withdrawn = new Promise<LaneOpenOutcome>(resolve => {
-      withdraw = () => resolve('withdrawn');
+  async #awaitLane(
+    request: ClientRequest,
+    server: RoutableServer,
+    opening: Promise<MultiplexedLaneOpenResult>,
+  ): Promise<void> {
+    let cancel = (): void => undefined;
+    const cancelled = new Promise<MultiplexedLaneOpenResult>(resolve => {
+      cancel = () => resolve('cancelled');
     });
-    const outcome = await this.#wait.cancellable(request, Promise.race([opening, withdrawn]), withdraw);
+    const outcome = await this.#waiter.awaitOrFailOnCancel(request, Promise.race([opening, cancelled]), cancel);
     if (outcome === 'open') return;
-    request.needsOwnConnection = true;
+    request.needsDedicatedConnection = true;
     if (outcome !== 'failed') return;
-    this.#parts.context.freshness.onReadFailed(server.id, 'not-started');
+    this.#components.context.freshness.onReadFailed(server.id, 'not-started');
     request.connectFailures += 1;
   }
 
@@ -131,39 +136,42 @@ export class MultiplexedRead implements LaneReadListener {
     if (read === null) return null;
     this.#read = null;
     read.listener = null;
-    this.#parts.context.freshness.onReadAbandoned(this.#parts.state.lastRoute?.member ?? '');
+    this.#components.context.freshness.onReadAbandoned(this.#components.state.lastRoute?.member ?? '');
     return read.request;
   }
 
-  onLaneResponse(read: LaneRead, from: BackendConnection, serviceMs: number): void {
-    const speculation = this.#speculation;
-    const { freshness } = this.#parts.context;
-    const outcome = speculation === null ? 'right' : freshness.validateSpeculativeRead(speculation);
-    if (outcome === 'right') return this.#deliver(read, from, serviceMs);
-    if (outcome === 'wrong' || speculation === null) return this.#retryStaleRead(read, from);
-    void freshness.waitForBarrier(speculation.barrier).then(() => {
+  onLaneResponse(read: MultiplexedLaneRead, from: BackendConnection, serviceMs: number): void {
+    const speculativeRead = this.#speculativeRead;
+    const { freshness } = this.#components.context;
+    const outcome = speculativeRead === null ? 'fresh' : freshness.validateSpeculativeRead(speculativeRead);
+    if (outcome === 'fresh') return this.#deliver(read, from, serviceMs);
+    if (outcome === 'stale' || speculativeRead === null) return this.#retryStaleRead(read, from);
+    void freshness.waitForBarrier(speculativeRead.barrier).then(() => {
       // The client may have cancelled or disconnected meanwhile.
       if (this.#read !== read) return;
-      if (freshness.validateSpeculativeRead(speculation) === 'right') this.#deliver(read, from, serviceMs);
+      if (freshness.validateSpeculativeRead(speculativeRead) === 'fresh') this.#deliver(read, from, serviceMs);
       else this.#retryStaleRead(read, from);
     });
   }
 
-  /** Requeues a speculative read whose replica was not fresh enough. The probe has completed by now, so the next routing decision knows the LSN that the read must see. */
-  #retryStaleRead(read: LaneRead, from: BackendConnection): void {
-    this.#parts.context.freshness.onReadAbandoned(from.member);
+  /**
+   * Requeues a speculative read whose replica was not fresh enough. The probe has completed by now, so the next routing
+   * decision knows the LSN that the read must see.
+   */
+  #retryStaleRead(read: MultiplexedLaneRead, from: BackendConnection): void {
+    this.#components.context.freshness.onReadAbandoned(from.member);
     read.request.attempts -= 1;
     this.#requeue(read);
   }
 
-  #deliver(read: LaneRead, connection: BackendConnection, serviceMs: number): void {
-    const { context, client, state } = this.#parts;
-    const { stats, statements, freshness } = context;
+  #deliver(read: MultiplexedLaneRead, connection: BackendConnection, serviceMs: number): void {
+    const { context, client, state } = this.#components;
+    const { stats, statementSampler, freshness } = context;
     this.#read = null;
     const now = performance.now();
-    if (statements.active) {
+    if (statementSampler.active) {
       const { request, sentAtMs } = read;
-      statements.record(
+      statementSampler.record(
         toStatementSample(
           { request, connection, statusBefore: 'I', reason: state.lastRoute?.reason ?? '', sentAtMs },
           now,
@@ -175,23 +183,23 @@ export class MultiplexedRead implements LaneReadListener {
     const tookMs = now - read.sentAtMs;
     freshness.onReadFinished(connection.member, tookMs);
     stats.recordResponseTime(connection.member, tookMs);
-    if (connection.role === 'replica') freshness.noteReplicaRead(connection.member, state.causality);
-    else freshness.notePrimaryRead(state.causality);
+    if (connection.role === 'replica') freshness.recordReplicaRead(connection.member, state.causality);
+    else freshness.recordPrimaryRead(state.causality);
     const [text] = read.request.texts;
-    if (text !== undefined) recordExecution(text, serviceMs, read.bytes);
-    for (const part of read.parts) client.add(part);
-    this.#loop.pump();
+    if (text !== undefined) recordStatementRunStats(text, serviceMs, read.bytes);
+    for (const buffer of read.responseBuffers) client.add(buffer);
+    this.#loop.processQueue();
     this.#loop.flushClient();
   }
 
-  onLaneRefusal(read: LaneRead, from: BackendConnection, cause: ErrorFields): void {
-    this.#parts.context.freshness.onReadAbandoned(from.member);
-    recordReplicaRefusal(this.#parts, read.request, from, cause);
-    this.#retryOnOwnConnection(read);
+  onLaneRefusal(read: MultiplexedLaneRead, from: BackendConnection, cause: ErrorFields): void {
+    this.#components.context.freshness.onReadAbandoned(from.member);
+    recordReplicaRefusal(this.#components, read.request, from, cause);
+    this.#retryOnDedicatedConnection(read);
   }
 
-  onLaneEviction(read: LaneRead, from: BackendConnection, reason: LaneEvictionReason): void {
-    const { stats, freshness } = this.#parts.context;
+  onLaneEviction(read: MultiplexedLaneRead, from: BackendConnection, reason: ReadEvictionReason): void {
+    const { stats, freshness } = this.#components.context;
     stats.countRetry(`lane-${reason}`);
     if (reason === 'lost') {
       freshness.onReadFailed(from.member, 'started');
@@ -201,19 +209,19 @@ export class MultiplexedRead implements LaneReadListener {
       read.request.attempts -= 1;
     }
     const [text] = read.request.texts;
-    if (reason === 'too-large' && text !== undefined) recordExecution(text, 0, TOO_LARGE_BYTES);
-    this.#retryOnOwnConnection(read);
+    if (reason === 'too-large' && text !== undefined) recordStatementRunStats(text, 0, TOO_LARGE_BYTES);
+    this.#retryOnDedicatedConnection(read);
   }
 
-  #retryOnOwnConnection(read: LaneRead): void {
-    read.request.needsOwnConnection = true;
+  #retryOnDedicatedConnection(read: MultiplexedLaneRead): void {
+    read.request.needsDedicatedConnection = true;
     this.#requeue(read);
   }
 
-  #requeue(read: LaneRead): void {
+  #requeue(read: MultiplexedLaneRead): void {
     this.#read = null;
-    this.#parts.queue.requeue([read.request]);
-    this.#loop.pump();
+    this.#components.queue.requeue([read.request]);
+    this.#loop.processQueue();
     this.#loop.flushClient();
   }
 }

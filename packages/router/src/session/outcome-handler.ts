@@ -1,50 +1,66 @@
-// Handles the outcome of a session's in-flight requests. When a request completes, this updates the session state, the statistics and the minimum LSN that later reads must see. After a transaction that may have changed session state, it audits the backend: it queries the settings and the pins (state such as temporary tables that ties the session to the backend).
+// Handles the outcome of a session's in-flight requests. When a request completes, this updates the session state, the
+// statistics and the minimum LSN that later reads must see. After a transaction that may have changed session state, it
+// audits the backend: it queries the settings and the pins (state such as temporary tables that ties the session to the
+// backend).
 //
-// When a connection is lost, there are three cases. If nothing can have committed and the transaction is replayable, the requests are requeued. If each in-doubt commit can be resolved, the requests are requeued with a marker for `SessionRecovery`. Otherwise `classifyLostRequests` decides which requests are retried and which fail.
+// When a connection is lost, there are three cases. If nothing can have committed and the transaction is replayable,
+// the requests are requeued. If each in-doubt commit can be resolved, the requests are requeued with a marker for
+// `SessionRecovery`. Otherwise `classifyLostRequests` decides which requests are retried and which fail.
 
 import { performance } from 'node:perf_hooks';
-import type { SessionSideEffect, Statement, TransactionControl } from '@understudy/core/sql';
+import type { SideEffectLevel, Statement, TransactionControl } from '@understudy/core/sql';
 import type { ErrorFields, TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { SessionEnded, StatementRefused } from '../backend/errors.ts';
 import { SettingsSet } from '../backend/settings-set.ts';
-import { noServerError } from '../errors.ts';
-import { type InFlightObserver, MAX_ATTEMPTS } from '../frontend/in-flight-queue.ts';
+import { noServerAvailableError } from '../errors.ts';
+import { type InFlightObserver, MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
-import { auditSession, auditSettings, readBackSettings } from '../frontend/session-backends.ts';
-import type { SessionLoop, SessionParts } from '../frontend/session-parts.ts';
-import { estimateUnloadedMs, recordExecution } from '../lanes/lane-manager.ts';
+import { auditSessionSettings, auditSessionState, readBackSettings } from '../frontend/session-backends.ts';
+import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
+import { estimateDurationOnIdleServerMs, recordStatementRunStats } from '../lanes/lane-manager.ts';
 import { classifyLostRequests, isSingleNewTransaction } from '../recovery/lost-requests.ts';
-import { mayHaveChangedSession } from '../recovery/lost-session-state.ts';
+import { mayHaveChangedSessionState } from '../recovery/lost-session-state.ts';
 import {
   type ClientRequest,
-  hiddenSideEffects,
+  getIndirectSessionEffects,
+  getUnresolvedCatalogNames,
   isCommit,
+  isOnlySetOrShow,
   isReplayable,
-  looksLikeRead,
+  isSyntacticallyRead,
   mayCommit,
-  mayCommitMidway,
+  mayCommitInternally,
   mayHaveExternalEffects,
   mayWrite,
-  onlyTouchesSettings,
   recordConnectionLoss,
   runsUserCode,
-  unresolvedNames,
 } from '../requests/client-request.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
-import { reachedEffects, selfCommittedEffects } from '../state/applied-effects.ts';
-import { customNamesDefinedBy } from '../state/custom-setting-names.ts';
+import { getAttemptedSessionEffects, getCommittedDiscardEffects } from '../state/applied-effects.ts';
+import { customSettingNamesDefinedBy } from '../state/custom-setting-names.ts';
 import { type InFlightRequest, toStatementSample } from '../state/in-flight-request.ts';
-import { findLapsedSettings, findResets, findSurvivingResets, type ResetSettings } from '../state/resets.ts';
+import {
+  findResetStartupSettings,
+  findResetsStillInEffect,
+  findSettingsPossiblyAtServerDefault,
+  type ResetStartupSettings,
+} from '../state/resets.ts';
 import { recordReplicaRefusal } from './replica-refusal.ts';
 
-/** Maximum number of unaudited requests that are remembered. If their server is lost, they are classified again to determine whether session state was lost with it. */
+/**
+ * Maximum number of unaudited requests that are remembered. If their server is lost, they are classified again to
+ * determine whether session state was lost with it.
+ */
 const MAX_UNAUDITED_REQUESTS = 100;
 
-/** Applies the results of in-flight requests to the session, to the freshness tracker and to the other state that all sessions share. */
-export class OutcomeHandler implements InFlightObserver {
-  readonly #parts: SessionParts;
-  readonly #wait: RequestWaiter;
+/**
+ * Applies the results of in-flight requests to the session, to the freshness tracker and to the other state that all
+ * sessions share.
+ */
+export class RequestOutcomeHandler implements InFlightObserver {
+  readonly #components: SessionComponents;
+  readonly #waiter: RequestWaiter;
   readonly #loop: SessionLoop;
   /** True while the primary is being queried for the session state that a finished transaction left. */
   isAuditingPrimary = false;
@@ -57,8 +73,11 @@ export class OutcomeHandler implements InFlightObserver {
    * been audited yet.
    */
   #finishedUnauditedCount = 0;
-  /** A finished transaction may have changed settings, but they have not been read back, because further requests have been in flight on its backend ever since. */
-  #hasUnreadSettings = false;
+  /**
+   * A finished transaction may have changed settings, but they have not been read back, because further requests have
+   * been in flight on its backend ever since.
+   */
+  #needsSettingsReadBack = false;
   /** The requests being retried need a connection that no client has used. */
   #needsNewConnection = false;
   /** Number of connections lost so far. The session loop compares it to detect a loss during a dispatch. */
@@ -66,83 +85,88 @@ export class OutcomeHandler implements InFlightObserver {
   /** The open transaction has run DDL. Other sessions see the change when it commits. */
   #hasChangedCatalog = false;
 
-  constructor(parts: SessionParts, wait: RequestWaiter, loop: SessionLoop) {
-    this.#parts = parts;
-    this.#wait = wait;
+  constructor(components: SessionComponents, waiter: RequestWaiter, loop: SessionLoop) {
+    this.#components = components;
+    this.#waiter = waiter;
     this.#loop = loop;
   }
 
   onCommitSeen(): void {
-    this.#parts.context.freshness.noteCommit(this.#parts.state.causality);
+    this.#components.context.freshness.recordCommit(this.#components.state.causality);
   }
 
   onNotification(): 'notify' | 'notifyLater' {
-    const { context, state } = this.#parts;
-    context.freshness.notePrimaryRead(state.causality);
+    const { context, state } = this.#components;
+    context.freshness.recordPrimaryRead(state.causality);
     return state.status === 'I' ? 'notify' : 'notifyLater';
   }
 
-  onFinished(entry: InFlightRequest, status: TransactionStatus): void {
-    const { context, state } = this.#parts;
-    const { stats, statements, freshness } = context;
+  onResponseComplete(entry: InFlightRequest, status: TransactionStatus): void {
+    const { context, state } = this.#components;
+    const { stats, statementSampler, freshness } = context;
     const { request, connection } = entry;
     const now = performance.now();
-    if (statements.active) statements.record(toStatementSample(entry, now));
-    if (request.demand === 'replica' && (entry.statusBefore === 'I' || connection.role === 'replica'))
+    if (statementSampler.active) statementSampler.record(toStatementSample(entry, now));
+    if (request.destination === 'replica' && (entry.statusBefore === 'I' || connection.role === 'replica'))
       stats.countRead(connection.member);
-    const tookMs = now - entry.sentAtMs;
-    freshness.onReadFinished(connection.member, tookMs);
-    stats.recordResponseTime(connection.member, tookMs);
-    for (const name of customNamesDefinedBy(reachedEffects(entry))) {
+    const durationMs = now - entry.sentAtMs;
+    freshness.onReadFinished(connection.member, durationMs);
+    stats.recordResponseTime(connection.member, durationMs);
+    for (const name of customSettingNamesDefinedBy(getAttemptedSessionEffects(entry))) {
       connection.customSettingNames.add(name);
-      state.settingNames.add(name);
+      state.customSettingNames.add(name);
     }
-    const sideEffects = hiddenSideEffects(request);
-    connection.dirty ||= sideEffects !== 'nothing';
+    const sideEffects = getIndirectSessionEffects(request);
+    connection.mayHaveUntrackedSettings ||= sideEffects !== 'nothing';
     if (sideEffects !== 'nothing' || request.effects.length > 0)
-      state.settings.markPossiblyLapsed(
-        findLapsedSettings(entry, this.#parts.catalog.facts.snapshot?.resets, state.settings.base),
+      state.settings.markPossiblyAtServerDefault(
+        findSettingsPossiblyAtServerDefault(
+          entry,
+          this.#components.catalog.facts.snapshot?.resetSettingNames,
+          state.settings.startupSettings,
+        ),
       );
-    if (connection.role === 'replica') this.#finishedOnReplica(entry, status, tookMs, sideEffects);
-    else this.#finishedOnPrimary(entry, status, tookMs, sideEffects);
+    if (connection.role === 'replica') this.#onCompletedOnReplica(entry, status, durationMs, sideEffects);
+    else this.#onCompletedOnPrimary(entry, status, durationMs, sideEffects);
   }
 
-  #finishedOnReplica(
+  #onCompletedOnReplica(
     entry: InFlightRequest,
     status: TransactionStatus,
-    tookMs: number,
-    sideEffects: SessionSideEffect,
+    durationMs: number,
+    sideEffects: SideEffectLevel,
   ): void {
-    const { context, state } = this.#parts;
+    const { context, state } = this.#components;
     const { request, connection } = entry;
-    recordRequestExecution(entry, tookMs);
-    context.freshness.noteReplicaRead(connection.member, state.causality);
+    recordRequestExecution(entry, durationMs);
+    context.freshness.recordReplicaRead(connection.member, state.causality);
     const inTransaction =
-      entry.statusBefore !== 'I' || status !== 'I' || (request.effects.length > 0 && onlyTouchesSettings(request));
-    if (inTransaction && state.finishedOnReplica(entry, status) === 'spoiled') connection.dirty = true;
+      entry.statusBefore !== 'I' || status !== 'I' || (request.effects.length > 0 && isOnlySetOrShow(request));
+    if (inTransaction && state.applyReplicaCompletion(entry, status) === 'dirty')
+      connection.mayHaveUntrackedSettings = true;
     this.#replicaNeedsAudit ||= sideEffects !== 'nothing';
     if (sideEffects !== 'nothing') this.#addUnaudited(request);
   }
 
-  #finishedOnPrimary(
+  #onCompletedOnPrimary(
     entry: InFlightRequest,
     status: TransactionStatus,
-    tookMs: number,
-    sideEffects: SessionSideEffect,
+    durationMs: number,
+    sideEffects: SideEffectLevel,
   ): void {
-    const { context, database, state, sendContext } = this.#parts;
+    const { context, database, state, sendContext } = this.#components;
     const { stats, freshness, databases, peers } = context;
     const { request } = entry;
     if (mayWrite(request)) stats.writes += 1;
-    else recordRequestExecution(entry, tookMs);
-    const changesCatalog = request.statements.some(changesDefinitions);
+    else recordRequestExecution(entry, durationMs);
+    const changesCatalog = request.statements.some(mayChangeCatalog);
     this.#hasChangedCatalog ||= changesCatalog;
     for (const statement of request.statements)
       if (statement.kind === 'transaction') this.#trackTwoPhaseCommit(statement.control, entry);
     if (sideEffects !== 'nothing') this.#addUnaudited(request);
     if (sideEffects !== 'nothing' || request.statements.some(runsUserCode)) {
       state.recordPossibleDdl(performance.now());
-      sendContext.texts.invalidateParseResults();
+      sendContext.textCache.invalidateParseResults();
     }
     if (this.#hasChangedCatalog && (status === 'I' || request.statements.some(isCommit))) {
       // Statements after the COMMIT may have run DDL in the next transaction.
@@ -150,8 +174,8 @@ export class OutcomeHandler implements InFlightObserver {
       databases.onSchemaChange(database);
       peers.broadcast({ kind: 'definition-changed', database });
     }
-    if (state.finishedOnPrimary(entry, status, sideEffects)) freshness.noteCommit(state.causality);
-    else if (status === 'I' && !onlyTouchesSettings(request)) freshness.notePrimaryRead(state.causality);
+    if (state.applyPrimaryCompletion(entry, status, sideEffects)) freshness.recordCommit(state.causality);
+    else if (status === 'I' && !isOnlySetOrShow(request)) freshness.recordPrimaryRead(state.causality);
   }
 
   /**
@@ -159,10 +183,11 @@ export class OutcomeHandler implements InFlightObserver {
    * invalidate the cache too often.
    */
   #trackTwoPhaseCommit(control: TransactionControl, { failed }: InFlightRequest): void {
-    const { databases, peers } = this.#parts.context;
+    const { databases, peers } = this.#components.context;
     if (control.kind === 'commit-prepared')
       this.#hasChangedCatalog ||= databases.preparedTransactionHasDdl(control.name);
-    // The name of a prepared transaction can be reused. If PREPARE TRANSACTION failed, the name may still belong to an earlier transaction, whose record of DDL must not be cleared.
+    // The name of a prepared transaction can be reused. If PREPARE TRANSACTION failed, the name may still belong to an
+    // earlier transaction, whose record of DDL must not be cleared.
     if (control.kind !== 'prepare-transaction' || (failed && !this.#hasChangedCatalog)) return;
     if (databases.recordPreparedTransaction(control.name, this.#hasChangedCatalog))
       peers.broadcast({ kind: 'prepared', name: control.name, hasChangedCatalog: this.#hasChangedCatalog });
@@ -172,18 +197,19 @@ export class OutcomeHandler implements InFlightObserver {
     if (this.#unauditedRequests.length < MAX_UNAUDITED_REQUESTS) this.#unauditedRequests.push(request);
   }
 
-  onSettled({ connection, request }: InFlightRequest, status: TransactionStatus): void {
-    const { inFlight, state } = this.#parts;
+  onReadyForQueryForwarded({ connection, request }: InFlightRequest, status: TransactionStatus): void {
+    const { inFlight, state } = this.#components;
     if (status === 'I' && inFlight.size === 0) this.#afterTransaction(connection);
     else if (status === 'I' || request.statements.some(isCommit)) {
-      this.#hasUnreadSettings ||= state.settings.hasTouched || this.#unauditedRequests.some(hasReliableClassification);
+      this.#needsSettingsReadBack ||=
+        state.settings.needsReadBack || this.#unauditedRequests.some(hasReliableClassification);
       this.#finishedUnauditedCount = this.#unauditedRequests.length;
     }
-    this.#loop.pump();
+    this.#loop.processQueue();
   }
 
   #afterTransaction(connection: BackendConnection): void {
-    this.#hasUnreadSettings = false;
+    this.#needsSettingsReadBack = false;
     if (connection.role === 'primary') this.#afterPrimaryTransaction(connection);
     else this.#afterReplicaTransaction(connection);
     this.#unauditedRequests.length = 0;
@@ -192,18 +218,18 @@ export class OutcomeHandler implements InFlightObserver {
 
   /** After a transaction, blocks the queue until its effect on the session state is known. */
   #afterPrimaryTransaction(primary: BackendConnection): void {
-    const { state } = this.#parts;
-    primary.prepared.onTransactionEnd();
-    if (state.pins.needsAudit || state.settings.hasTouched) this.#wait.blockOn(this.#auditPrimary(primary));
+    const { state } = this.#components;
+    primary.statementCache.onTransactionEnd();
+    if (state.pins.needsAudit || state.settings.needsReadBack) this.#waiter.blockOn(this.#auditPrimary(primary));
   }
 
   async #auditPrimary(primary: BackendConnection): Promise<void> {
-    const { state, backends, catalog } = this.#parts;
+    const { state, backends, catalog } = this.#components;
     this.isAuditingPrimary = true;
     try {
       await this.#runAudit(() =>
         state.pins.needsAudit
-          ? auditSession(primary, state, backends.user, catalog.settings)
+          ? auditSessionState(primary, state, backends.user, catalog.customSettingNames)
           : readBackSettings(primary, state),
       );
     } finally {
@@ -216,70 +242,81 @@ export class OutcomeHandler implements InFlightObserver {
    * as lost, unless the transaction certainly changed nothing.
    */
   async #runAudit(query: () => Promise<unknown>): Promise<void> {
-    const { state } = this.#parts;
+    const { state } = this.#components;
     const unaudited = this.#unauditedRequests;
     this.#unauditedRequests = [];
     this.#finishedUnauditedCount = 0;
-    this.#hasUnreadSettings = false;
-    const hasSet = state.settings.hasTouched || unaudited.length === MAX_UNAUDITED_REQUESTS;
+    this.#needsSettingsReadBack = false;
+    const mayHaveChangedSettings = state.settings.needsReadBack || unaudited.length === MAX_UNAUDITED_REQUESTS;
     try {
       await query();
     } catch (error) {
       if (error instanceof StatementRefused) state.pins.add('settings that cannot be known');
-      else if (hasSet || (await mayHaveChangedSession(unaudited, this.#parts))) state.settingsLost();
+      else if (mayHaveChangedSettings || (await mayHaveChangedSessionState(unaudited, this.#components)))
+        state.recordSettingsLost();
     }
   }
 
-  /** Rolls back a transaction that is still open on a connection although the session has abandoned it there, for example to replay it on the primary. */
-  rollBack(connection: BackendConnection): void {
-    connection.prepared.onTransactionEnd();
+  /**
+   * Rolls back a transaction that is still open on a connection although the session has abandoned it there, for
+   * example to replay it on the primary.
+   */
+  rollBackAbandonedTransaction(connection: BackendConnection): void {
+    connection.statementCache.onTransactionEnd();
     const work = connection
       .query('ROLLBACK')
       .then(() => (connection.role === 'primary' ? this.#auditPrimary(connection) : undefined));
-    this.#wait.blockOn(work.catch((error: unknown) => connection.destroy(error as Error)));
+    this.#waiter.blockOn(work.catch((error: unknown) => connection.destroy(error as Error)));
   }
 
   /** After a read-only transaction on a replica, queries that replica for any session settings that it changed. */
   #afterReplicaTransaction(replica: BackendConnection): void {
-    const { state, backends, catalog } = this.#parts;
+    const { state, backends, catalog } = this.#components;
     const { settings } = state;
-    replica.prepared.onTransactionEnd();
+    replica.statementCache.onTransactionEnd();
     const discardIfDirty = (): void => {
-      if (replica.dirty) replica.destroy(new Error('a read-only transaction left state on its connection'));
+      if (replica.mayHaveUntrackedSettings)
+        replica.destroy(new Error('a read-only transaction left state on its connection'));
     };
     const needsAudit = this.#replicaNeedsAudit;
     this.#replicaNeedsAudit = false;
-    if (!needsAudit && !settings.hasTouched) return discardIfDirty();
+    if (!needsAudit && !settings.needsReadBack) return discardIfDirty();
     const audit = this.#runAudit(() =>
-      needsAudit ? auditSettings(replica, state, backends.user, catalog.settings) : readBackSettings(replica, state),
+      needsAudit
+        ? auditSessionSettings(replica, state, backends.user, catalog.customSettingNames)
+        : readBackSettings(replica, state),
     );
-    this.#wait.blockOn(audit.then(discardIfDirty));
+    this.#waiter.blockOn(audit.then(discardIfDirty));
   }
 
-  onRefused({ request, connection }: InFlightRequest, cause: ErrorFields): void {
-    recordReplicaRefusal(this.#parts, request, connection, cause);
+  onReplicaRefusal({ request, connection }: InFlightRequest, cause: ErrorFields): void {
+    recordReplicaRefusal(this.#components, request, connection, cause);
   }
 
-  /** A library that another client loaded on this connection has reserved the prefix of one of the session's settings. Retry on a new connection, and pin the session to it. */
+  /**
+   * A library that another client loaded on this connection has reserved the prefix of one of the session's settings.
+   * Retry on a new connection, and pin the session to it.
+   */
   onDirtyConnection(): void {
-    this.#parts.state.pins.add('loaded libraries');
+    this.#components.state.pins.add('loaded libraries');
     this.#needsNewConnection = true;
   }
 
   onRetry(requests: readonly ClientRequest[], from: BackendConnection): void {
-    const { context, state, queue, backends } = this.#parts;
+    const { context, state, queue, backends } = this.#components;
     for (let i = 0; i < requests.length; i++) context.freshness.onReadAbandoned(from.member);
     if (state.transaction?.connection === from) state.transaction.connection = null;
-    // Only the first request failed. The attempt does not count for the later ones, and they are classified again, because the failure may have shown that one of their statements writes.
-    for (const follower of requests.slice(1)) {
-      follower.attempts -= 1;
-      follower.generation = -1;
+    // Only the first request failed. The attempt does not count for the later ones, and they are classified again,
+    // because the failure may have shown that one of their statements writes.
+    for (const laterRequest of requests.slice(1)) {
+      laterRequest.attempts -= 1;
+      laterRequest.classifierGeneration = -1;
     }
     queue.requeue(requests);
     if (this.#needsNewConnection) backends.replaceWithNew(from);
-    else if (this.#hasUnreadSettings && from.status === 'I') this.#afterTransaction(from);
+    else if (this.#needsSettingsReadBack && from.status === 'I') this.#afterTransaction(from);
     this.#needsNewConnection = false;
-    this.#loop.pump();
+    this.#loop.processQueue();
   }
 
   onConnectionLost(
@@ -288,7 +325,7 @@ export class OutcomeHandler implements InFlightObserver {
     retrying: readonly ClientRequest[],
     cause: Error,
   ): void {
-    const { context, state, backends } = this.#parts;
+    const { context, state, backends } = this.#components;
     backends.detach(from);
     this.lostConnectionCount += 1;
     if (this.#loop.ended) return;
@@ -298,76 +335,87 @@ export class OutcomeHandler implements InFlightObserver {
       return this.#loop.end();
     }
     const [first] = lost;
-    if (from.closeReason.closedSilently && first !== undefined)
+    if (from.closeReason.closedWithoutMessage && first !== undefined)
       first.request.crashSuspicion = {
         server: from.address,
         atMs: performance.now(),
         primaryTerm: from.role === 'primary' ? from.term : null,
       };
-    const isRolledBack = first !== undefined && hasNotCommitted(first);
+    const isRolledBack = first !== undefined && isKnownNotCommitted(first);
     const wasBusy = first !== undefined || state.transaction?.connection === from;
-    const hadSettings = this.#hasUnreadSettings && wasBusy;
-    if (wasBusy && !hadSettings)
+    const hasLostSettings = this.#needsSettingsReadBack && wasBusy;
+    if (wasBusy && !hasLostSettings)
       state.unauditedRequests.push(...this.#unauditedRequests.splice(0, this.#finishedUnauditedCount));
     if (wasBusy) this.#finishedUnauditedCount = 0;
-    if (hadSettings) {
-      this.#hasUnreadSettings = false;
-      state.settingsLost();
+    if (hasLostSettings) {
+      this.#needsSettingsReadBack = false;
+      state.recordSettingsLost();
     }
-    const obstacle =
-      this.#findReplayObstacle(from, lost, isRolledBack) ??
-      (hadSettings ? 'settings of the session were lost with the server' : null);
+    const noReplayReason =
+      this.#findNoReplayReason(from, lost, isRolledBack) ??
+      (hasLostSettings ? 'settings of the session were lost with the server' : null);
     const skipsCommitLookup =
-      obstacle === null || from.role === 'replica' || lost.every(entry => wasAbortedByServer(entry, cause));
-    const toResolve = skipsCommitLookup ? null : planResolution(lost);
+      noReplayReason === null || from.role === 'replica' || lost.every(entry => wasAbortedByServer(entry, cause));
+    const toResolve = skipsCommitLookup ? null : planCommitResolution(lost);
     if (toResolve === null && state.transaction?.connection === from) {
       if (!isRolledBack && lost.some(({ request }) => request.statements.some(isCommit)))
-        state.pins.transactionEnded('unknown');
+        state.pins.recordTransactionEnd('unknown');
       state.pins.revertUncommittedChannels();
     }
-    if (obstacle === null) this.#requeueForReplay(lost, retrying);
+    if (noReplayReason === null) this.#requeueForReplay(lost, retrying);
     else if (toResolve !== null) this.#requeueForResolution(from, toResolve, retrying);
     else {
       if (state.transaction?.connection === from) context.stats.countRetry('given-up');
-      state.connectionLost(from, lost.length > 0, obstacle);
-      if (lost.length > 0) this.#retryOrFail(lost, [...retrying], cause, obstacle);
+      state.recordConnectionLost(from, lost.length > 0, noReplayReason);
+      if (lost.length > 0) this.#retryOrFail(lost, [...retrying], cause, noReplayReason);
     }
-    this.#loop.pump();
+    this.#loop.processQueue();
     this.#loop.flushClient();
   }
 
-  /** Returns a human-readable reason why the open transaction and the lost requests cannot be replayed elsewhere, or null if they can. `isRolledBack` means that the first lost request is known not to have committed. */
-  #findReplayObstacle(from: BackendConnection, lost: readonly InFlightRequest[], isRolledBack: boolean): string | null {
-    const { transaction, pins, routerSettings, wrote } = this.#parts.state;
-    const commit = lost.find(
+  /**
+   * Returns a human-readable reason why the open transaction and the lost requests cannot be replayed elsewhere, or
+   * null if they can. `isRolledBack` means that the first lost request is known not to have committed.
+   */
+  #findNoReplayReason(from: BackendConnection, lost: readonly InFlightRequest[], isRolledBack: boolean): string | null {
+    const { transaction, pins, routerSettings, transactionHasWritten } = this.#components.state;
+    const committingRequest = lost.find(
       ({ request, statusBefore }) =>
-        from.role === 'primary' && mayCommit(request, statusBefore, wrote || statusBefore !== 'I'),
+        from.role === 'primary' && mayCommit(request, statusBefore, transactionHasWritten || statusBefore !== 'I'),
     );
-    if (commit !== undefined && !isRolledBack) return explainUnknownCommit(commit, lost.length);
+    if (committingRequest !== undefined && !isRolledBack) return explainUnknownCommit(committingRequest, lost.length);
     if (transaction === null ? !isSingleNewTransaction(lost) : transaction.connection !== from)
       return explainNoRetry(lost, routerSettings.continuity);
-    if (transaction !== null && transaction.replayObstacle !== null) return transaction.replayObstacle;
+    if (transaction !== null && transaction.replayDisabledReason !== null) return transaction.replayDisabledReason;
     if (lost.some(({ request, responseStarted, isSplit }) => !request.complete || responseStarted || isSplit))
       return 'a part of an answer had been sent';
-    if (lost.some(({ request }) => request.attempts >= MAX_ATTEMPTS))
+    if (lost.some(({ request }) => request.attempts >= MAX_REQUEST_ATTEMPTS))
       return 'its statement was lost with several servers';
     if (from.role === 'replica') return null;
-    // Requests that follow the end of the transaction would simply be resent, without the checks that a replay makes. They must therefore have no effects outside the database.
-    const end = lost.findIndex(({ statusAfter }) => statusAfter === 'I');
-    if (!isRolledBack && end >= 0 && lost.slice(end + 1).some(({ request }) => mayHaveExternalEffects(request)))
+    // Requests that follow the end of the transaction would simply be resent, without the checks that a replay makes.
+    // They must therefore have no effects outside the database.
+    const transactionEndIndex = lost.findIndex(({ statusAfter }) => statusAfter === 'I');
+    if (
+      !isRolledBack &&
+      transactionEndIndex >= 0 &&
+      lost.slice(transactionEndIndex + 1).some(({ request }) => mayHaveExternalEffects(request))
+    )
       return 'what was sent behind it may have done what reaches beyond the database';
     if (routerSettings.continuity !== 'on') return `understudy.continuity is ${routerSettings.continuity}`;
     return pins.hasBackendState ? `the session held ${pins.description} there` : null;
   }
 
-  /** Requeues the requests, so that their commits are resolved in order as soon as there is a primary. Any session state on the lost backend is gone, and the client gets an error for that after these requests. */
+  /**
+   * Requeues the requests, so that their commits are resolved in order as soon as there is a primary. Any session state
+   * on the lost backend is gone, and the client gets an error for that after these requests.
+   */
   #requeueForResolution(
     from: BackendConnection,
     toResolve: readonly RequestToResolve[],
     retrying: readonly ClientRequest[],
   ): void {
-    const { context, state, queue } = this.#parts;
-    state.connectionLost(from, true);
+    const { context, state, queue } = this.#components;
+    state.recordConnectionLost(from, true);
     if (state.transaction !== null) state.transaction.unauditedRequests = [...this.#unauditedRequests];
     if (state.transaction !== null) state.transaction.connection = null;
     for (const { request, lostCommit } of toResolve) {
@@ -380,7 +428,7 @@ export class OutcomeHandler implements InFlightObserver {
   }
 
   #requeueForReplay(lost: readonly InFlightRequest[], retrying: readonly ClientRequest[]): void {
-    const { context, state, queue } = this.#parts;
+    const { context, state, queue } = this.#components;
     if (state.transaction !== null) state.transaction.connection = null;
     else if (lost[0]?.connection.role === 'primary') lost[0].request.isLostBegin = true;
     for (const { request, connection } of lost) {
@@ -391,14 +439,19 @@ export class OutcomeHandler implements InFlightObserver {
     queue.requeue([...retrying, ...lost.map(({ request }) => request)]);
   }
 
-  #retryOrFail(lost: readonly InFlightRequest[], retrying: ClientRequest[], cause: Error, obstacle: string): void {
-    const { context, state, queue, responder } = this.#parts;
+  #retryOrFail(
+    lost: readonly InFlightRequest[],
+    retrying: ClientRequest[],
+    cause: Error,
+    noReplayReason: string,
+  ): void {
+    const { context, state, queue, responder } = this.#components;
     const outcomes = classifyLostRequests(
       lost,
       lost[0]?.statusBefore ?? 'I',
-      state.wrote,
+      state.transactionHasWritten,
       lost[0]?.connection.role ?? 'primary',
-      obstacle,
+      noReplayReason,
     );
     lost.forEach((entry, i) => {
       const { request, connection } = entry;
@@ -406,11 +459,13 @@ export class OutcomeHandler implements InFlightObserver {
       if (outcome === undefined) return;
       context.freshness.onReadFailed(connection.member, 'started');
       recordConnectionLoss(request, connection.member, performance.now());
-      // Retry an aborted request only if all later ones are retried too. Otherwise their errors, which are sent now, would reach the client before this request's response.
+      // Retry an aborted request only if all later ones are retried too. Otherwise their errors, which are sent now,
+      // would reach the client before this request's response.
       const isAborted = lost.slice(i).every(each => wasAbortedByServer(each, cause));
       if (!entry.willRetry && !isAborted && outcome.kind === 'failed')
         responder.sendError(request, entry.replacementError ?? outcome.failure, outcome.status);
-      else if (request.attempts >= MAX_ATTEMPTS) responder.sendError(request, noServerError(cause.message), 'I');
+      else if (request.attempts >= MAX_REQUEST_ATTEMPTS)
+        responder.sendError(request, noServerAvailableError(cause.message), 'I');
       else retrying.push(request);
     });
     state.markLossReported(state.status);
@@ -424,32 +479,35 @@ export class OutcomeHandler implements InFlightObserver {
   }
 
   onBackendDrained(): void {
-    this.#loop.pump();
+    this.#loop.processQueue();
   }
 
   hasStateOn(connection: BackendConnection): boolean {
-    const { state, backends } = this.#parts;
+    const { state, backends } = this.#components;
     return (
       state.status !== 'I' ||
       state.transaction?.connection === connection ||
       state.pins.isPinned ||
-      backends.user.logins === 'own'
+      backends.user.connectionSharing === 'dedicated'
     );
   }
 
   hasCustomSetting(name: string): boolean {
-    return this.#parts.state.settings.customNames.includes(name);
+    return this.#components.state.settings.customNames.includes(name);
   }
 
-  getResets(entry: InFlightRequest): ResetSettings {
-    const { backends, state } = this.#parts;
-    const base = backends.areLoggedInWith(state.settings.base) ? SettingsSet.EMPTY : state.settings.base;
-    if (entry.failed) return findResets(selfCommittedEffects(entry), base);
-    // If the router restored the startup settings right after the RESET and the request also ran functions, those may have changed the settings again. The backend's ParameterStatus is then correct, and must be forwarded.
+  getResetSettings(entry: InFlightRequest): ResetStartupSettings {
+    const { backends, state } = this.#components;
+    const startupSettings = backends.usesLoginSettings(state.settings.startupSettings)
+      ? SettingsSet.EMPTY
+      : state.settings.startupSettings;
+    if (entry.failed) return findResetStartupSettings(getCommittedDiscardEffects(entry), startupSettings);
+    // If the router restored the startup settings right after the RESET and the request also ran functions, those may
+    // have changed the settings again. The backend's ParameterStatus is then correct, and must be forwarded.
     const trustsBackendReport =
       entry.request.injectedCommands !== null &&
       entry.request.executedTexts.some(text => text.parsed.sideEffects !== 'nothing');
-    return findSurvivingResets(entry.request, trustsBackendReport ? SettingsSet.EMPTY : base);
+    return findResetsStillInEffect(entry.request, trustsBackendReport ? SettingsSet.EMPTY : startupSettings);
   }
 
   flushClient(): void {
@@ -457,7 +515,10 @@ export class OutcomeHandler implements InFlightObserver {
   }
 }
 
-/** Returns a human-readable reason why lost requests outside a recorded transaction cannot be replayed. It assumes that they cannot, and does not check. */
+/**
+ * Returns a human-readable reason why lost requests outside a recorded transaction cannot be replayed. It assumes that
+ * they cannot, and does not check.
+ */
 function explainNoRetry(lost: readonly InFlightRequest[], continuity: string): string {
   if (continuity !== 'on') return `understudy.continuity is ${continuity}`;
   if (lost.length > 1) return 'several statements had been sent at once';
@@ -465,9 +526,12 @@ function explainNoRetry(lost: readonly InFlightRequest[], continuity: string): s
   return 'it may have done what reaches beyond the database';
 }
 
-/** Returns a human-readable reason why the status of a lost commit cannot be resolved. It assumes that it cannot, and does not check. */
-function explainUnknownCommit({ commit, responseStarted }: InFlightRequest, count: number): string {
-  if (count > 1) return 'several statements had been sent at once';
+/**
+ * Returns a human-readable reason why the status of a lost commit cannot be resolved. It assumes that it cannot, and
+ * does not check.
+ */
+function explainUnknownCommit({ commit, responseStarted }: InFlightRequest, lostCount: number): string {
+  if (lostCount > 1) return 'several statements had been sent at once';
   if (commit === null) return 'it was not known in time which transaction it was';
   return responseStarted
     ? 'a part of its answer had been sent'
@@ -482,14 +546,18 @@ interface RequestToResolve {
   readonly lostCommit: LostCommit | null;
 }
 
-/** Pairs each lost request with the commit that must be resolved for it. This is possible if each request was an autocommit transaction, except that the first may be the COMMIT of an explicit one. Returns null if any request cannot be resolved, or if none may have committed. */
-function planResolution(lost: readonly InFlightRequest[]): readonly RequestToResolve[] | null {
+/**
+ * Pairs each lost request with the commit that must be resolved for it. This is possible if each request was an
+ * autocommit transaction, except that the first may be the COMMIT of an explicit one. Returns null if any request
+ * cannot be resolved, or if none may have committed.
+ */
+function planCommitResolution(lost: readonly InFlightRequest[]): readonly RequestToResolve[] | null {
   const toResolve: RequestToResolve[] = [];
   // Once a request is known not to have committed, the backend has not reached the later ones either.
   let isRolledBack = false;
   for (const entry of lost) {
     const { request, statusBefore, statusAfter, responseStarted, commit, isSplit } = entry;
-    isRolledBack ||= hasNotCommitted(entry);
+    isRolledBack ||= isKnownNotCommitted(entry);
     const isAutocommit = statusBefore === 'I' && statusAfter === 'I';
     if (responseStarted || isSplit || !request.complete || (!isAutocommit && (toResolve.length > 0 || commit === null)))
       return null;
@@ -497,10 +565,10 @@ function planResolution(lost: readonly InFlightRequest[]): readonly RequestToRes
       isAutocommit &&
       !mayCommit(request, 'I', false) &&
       !mayHaveExternalEffects(request) &&
-      request.attempts < MAX_ATTEMPTS
+      request.attempts < MAX_REQUEST_ATTEMPTS
     )
       toResolve.push({ request, lostCommit: null });
-    else if (isRolledBack || (commit?.id !== undefined && !entry.failed))
+    else if (isRolledBack || (commit?.xid !== undefined && !entry.failed))
       toResolve.push({ request, lostCommit: createLostCommit(entry, isRolledBack) });
     else if (isAutocommit && isReadWithUnknownNames(request)) toResolve.push({ request, lostCommit: null });
     else return null;
@@ -508,41 +576,51 @@ function planResolution(lost: readonly InFlightRequest[]): readonly RequestToRes
   return toResolve.some(({ request, lostCommit }) => lostCommit !== null || mayAutocommit(request)) ? toResolve : null;
 }
 
-/** Returns true if the request may commit a write when it runs outside a transaction block. That includes a read that ran with a stale catalog, because recent DDL may have turned it into a write. */
+/**
+ * Returns true if the request may commit a write when it runs outside a transaction block. That includes a read that
+ * ran with a stale catalog, because recent DDL may have turned it into a write.
+ */
 const mayAutocommit = (request: ClientRequest): boolean =>
-  mayCommit(request, 'I', false) || (request.usedStaleCatalog && looksLikeRead(request));
+  mayCommit(request, 'I', false) || (request.usedStaleCatalog && isSyntacticallyRead(request));
 
 /** Returns true for a request that counts as a write only because its names are not in the catalog cache yet. */
 const isReadWithUnknownNames = (request: ClientRequest): boolean =>
-  looksLikeRead(request) && unresolvedNames(request).length > 0 && request.attempts < MAX_ATTEMPTS;
+  isSyntacticallyRead(request) &&
+  getUnresolvedCatalogNames(request).length > 0 &&
+  request.attempts < MAX_REQUEST_ATTEMPTS;
 
 function createLostCommit(
-  { connection, commit, withheld, withheldTag }: InFlightRequest,
+  { connection, commit, withheldMessages, withheldCommandComplete }: InFlightRequest,
   isRolledBack: boolean,
 ): LostCommit {
-  const { id = null, ...pending } = commit ?? { idQueryTiming: 'before-commit', term: connection.term, timeline: 0 };
+  const { xid = null, ...pending } = commit ?? { idQueryTiming: 'before-commit', term: connection.term, timeline: 0 };
   const response =
     pending.idQueryTiming === 'after-statement'
-      ? [...(withheld ?? []), ...(withheldTag === null ? [] : [withheldTag])]
+      ? [...(withheldMessages ?? []), ...(withheldCommandComplete === null ? [] : [withheldCommandComplete])]
       : null;
-  return { ...pending, id, response, incarnation: connection.incarnation, isRolledBack };
+  return { ...pending, xid, response, serverRun: connection.serverIncarnation, isRolledBack };
 }
 
 /**
  * Returns true if the backend committed nothing of the request and did not start any later one. Either it reported that
  * it aborted the statement, or it exited without sending the transaction ID, which it sends before it commits.
  */
-function hasNotCommitted({ abortedByFatal, responseStarted, commit, connection }: InFlightRequest): boolean {
+function isKnownNotCommitted({ abortedByFatal, responseStarted, commit, connection }: InFlightRequest): boolean {
   return (
     !responseStarted &&
-    (abortedByFatal || (commit !== null && commit.id === undefined && connection.closeReason.receivedAllOutput))
+    (abortedByFatal || (commit !== null && commit.xid === undefined && connection.closeReason.receivedAllOutput))
   );
 }
 
-/** Returns true if the server ended the session before it completed the first statement of a transaction, so that the request can be retried. This happens at shutdown, or when an operator terminates a connection that this client has only just checked out. A backend that has committed never sends the termination error alone: it reports the commit first, or sends nothing (ProcessInterrupts in postgres.c, SyncRepWaitForLSN in syncrep.c). */
+/**
+ * Returns true if the server ended the session before it completed the first statement of a transaction, so that the
+ * request can be retried. This happens at shutdown, or when an operator terminates a connection that this client has
+ * only just checked out. A backend that has committed never sends the termination error alone: it reports the commit
+ * first, or sends nothing (ProcessInterrupts in postgres.c, SyncRepWaitForLSN in syncrep.c).
+ */
 function wasAbortedByServer(entry: InFlightRequest, cause: Error): boolean {
   const { request, abortedByFatal, responseStarted, statusBefore, hasCompletedStatement } = entry;
-  if (hasCompletedStatement || mayCommitMidway(request)) return false;
+  if (hasCompletedStatement || mayCommitInternally(request)) return false;
   return (
     (abortedByFatal || cause instanceof SessionEnded) &&
     !responseStarted &&
@@ -554,16 +632,19 @@ function wasAbortedByServer(entry: InFlightRequest, cause: Error): boolean {
 }
 
 const hasReliableClassification = (request: ClientRequest): boolean =>
-  !request.usedStaleCatalog && unresolvedNames(request).length === 0;
+  !request.usedStaleCatalog && getUnresolvedCatalogNames(request).length === 0;
 
 /** Returns true for DDL, and for DO blocks, because migrations often run DDL in them. */
-function changesDefinitions({ reason }: Statement): boolean {
+function mayChangeCatalog({ reason }: Statement): boolean {
   return reason.code === 'ddl' || reason.code === 'do-block';
 }
 
-/** Records the duration and response size of a single-statement request. These decide whether the statement may later be multiplexed with other clients' reads on one connection. */
-function recordRequestExecution({ request, connection, bytes }: InFlightRequest, tookMs: number): void {
+/**
+ * Records the duration and response size of a single-statement request. These decide whether the statement may later be
+ * multiplexed with other clients' reads on one connection.
+ */
+function recordRequestExecution({ request, connection, bytes }: InFlightRequest, durationMs: number): void {
   const [text] = request.texts;
   if (text !== undefined && request.statements.length === 1)
-    recordExecution(text, estimateUnloadedMs(tookMs, connection.pool?.busyCount ?? 1), bytes);
+    recordStatementRunStats(text, estimateDurationOnIdleServerMs(durationMs, connection.pool?.busyCount ?? 1), bytes);
 }

@@ -4,7 +4,7 @@
 import type { SessionEffect } from '@understudy/core/sql';
 import type { ClientRequest } from '../requests/client-request.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
-import { findResets } from '../state/resets.ts';
+import { findResetStartupSettings } from '../state/resets.ts';
 import type { SessionSettings } from '../state/session-settings.ts';
 
 /** Decides whether a session's next request may be pipelined, or must wait for the outstanding responses. */
@@ -12,16 +12,21 @@ export class PipelineGate {
   /** An in-flight request changes a session setting. */
   #hasPendingSet = false;
 
-  /** Returns true if the request must wait. Call this before sending each request. `previous` is the preceding request, if that is still in flight. */
-  mustWait(request: ClientRequest, last: InFlightRequest | undefined, settings: SessionSettings): boolean {
+  /**
+   * Returns true if the request must wait. Call this before sending each request. `previous` is the preceding request,
+   * if that is still in flight.
+   */
+  mustWait(request: ClientRequest, previous: InFlightRequest | undefined, settings: SessionSettings): boolean {
     this.#hasPendingSet =
-      last !== undefined && (this.#hasPendingSet || last.request.effects.some(changesSessionSetting));
-    if (last === undefined) return false;
-    // Wait if the previous request will be retried, so that responses stay in order. An incomplete request also waits behind a replica read: if the read had to be retried on the primary, this request could not be resent with it.
-    if (last.willRetry || (!request.complete && last.connection.role === 'replica')) return true;
-    // Changed settings are read back from the backend only while nothing is in flight, so wait for that. Otherwise, if the server failed, the new values would be lost and this request would be retried without them.
-    if (last.statusAfter === 'I' && (this.#hasPendingSet || settings.hasTouched)) return true;
-    return findResets(last.request.effects, settings.base).size > 0;
+      previous !== undefined && (this.#hasPendingSet || previous.request.effects.some(changesSessionSetting));
+    if (previous === undefined) return false;
+    // Wait if the previous request will be retried, so that responses stay in order. An incomplete request also waits
+    // behind a replica read: if the read had to be retried on the primary, this request could not be resent with it.
+    if (previous.willRetry || (!request.complete && previous.connection.role === 'replica')) return true;
+    // Changed settings are read back from the backend only while nothing is in flight, so wait for that. Otherwise, if
+    // the server failed, the new values would be lost and this request would be retried without them.
+    if (previous.statusAfter === 'I' && (this.#hasPendingSet || settings.needsReadBack)) return true;
+    return findResetStartupSettings(previous.request.effects, settings.startupSettings).size > 0;
   }
 }
 

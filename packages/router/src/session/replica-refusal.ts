@@ -1,8 +1,9 @@
-// Handles a replica's rejection of a request, whether the request ran on a dedicated connection or on a multiplexed one.
+// Handles a replica's rejection of a request, whether the request ran on a dedicated connection or on a multiplexed
+// one.
 
 import type { ErrorFields } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
-import type { SessionParts } from '../frontend/session-parts.ts';
+import type { SessionComponents } from '../frontend/session-components.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 
 /**
@@ -10,7 +11,7 @@ import type { ClientRequest } from '../requests/client-request.ts';
  * replicas reject the session's settings.
  */
 export function recordReplicaRefusal(
-  { context, classifier, state }: SessionParts,
+  { context, classifier, state }: SessionComponents,
   request: ClientRequest,
   from: BackendConnection,
   cause: ErrorFields,
@@ -18,10 +19,10 @@ export function recordReplicaRefusal(
   context.stats.countRetry(cause.code);
   request.primaryReason = `${from.member} refused it: ${cause.message}`;
   if (cause.code === '25006') {
-    for (const text of request.texts) classifier.recordReadOnlyRefusal(text);
-    request.demand = 'primary';
+    for (const text of request.texts) classifier.recordReadOnlyError(text);
+    request.destination = 'primary';
     // Force reclassification before the retry, so that the request counts as a possible write.
-    request.generation = -1;
+    request.classifierGeneration = -1;
   }
   if (cause.code === '0A000' && cause.message.includes('hot standby'))
     state.settingsRejectedByReplicas = state.settings.current;

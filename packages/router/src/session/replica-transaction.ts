@@ -3,31 +3,41 @@
 // a partly sent request.
 
 import { performance } from 'node:perf_hooks';
-import { getStandbySource } from '@understudy/core/routing';
-import { continuesAfterAbort, isEndOfTransaction, takesSnapshot } from '@understudy/core/sql';
-import { Frontend } from '@understudy/wire';
+import { getStandbyClusterSource } from '@understudy/core/routing';
+import { exitsFailedTransactionAndContinues, isEndOfTransaction, takesSnapshot } from '@understudy/core/sql';
+import { FrontendMessageType } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
-import { replayFailedError } from '../errors.ts';
+import { transactionReplayFailedError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
-import type { SessionParts } from '../frontend/session-parts.ts';
-import { type ClientRequest, onlyFetches, referencedStatements, usesPortalLater } from '../requests/client-request.ts';
+import type { SessionComponents } from '../frontend/session-components.ts';
+import {
+  type ClientRequest,
+  leavesPortalInUse,
+  onlyFetchesFromPortals,
+  referencedStatements,
+} from '../requests/client-request.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
-import type { OutcomeHandler } from './outcome-handler.ts';
+import type { RequestOutcomeHandler } from './outcome-handler.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
-import { fitsReadOnlyTransaction } from './route.ts';
+import { canRunInReplicaTransaction } from './route.ts';
 
 /** Dispatches requests whose transaction, or whose earlier messages, are already on a backend. */
-export class ReplicaTransaction {
-  readonly #parts: SessionParts;
-  readonly #wait: RequestWaiter;
+export class ReplicaTransactionDispatcher {
+  readonly #components: SessionComponents;
+  readonly #waiter: RequestWaiter;
   readonly #sender: RequestSender;
-  readonly #outcomes: OutcomeHandler;
+  readonly #outcomeHandler: RequestOutcomeHandler;
 
-  constructor(parts: SessionParts, wait: RequestWaiter, sender: RequestSender, outcomes: OutcomeHandler) {
-    this.#parts = parts;
-    this.#wait = wait;
+  constructor(
+    components: SessionComponents,
+    waiter: RequestWaiter,
+    sender: RequestSender,
+    outcomeHandler: RequestOutcomeHandler,
+  ) {
+    this.#components = components;
+    this.#waiter = waiter;
     this.#sender = sender;
-    this.#outcomes = outcomes;
+    this.#outcomeHandler = outcomeHandler;
   }
 
   /**
@@ -35,17 +45,18 @@ export class ReplicaTransaction {
    * what was committed before it began.
    */
   dispatchInTransaction(request: ClientRequest, connection: BackendConnection): DispatchResult {
-    const { context, state, inFlight } = this.#parts;
-    if (!this.#takesNewSnapshot(request) || this.#isFresh(request, connection))
+    const { context, state, inFlight } = this.#components;
+    if (!this.#takesNewSnapshot(request) || this.#isReplicaFreshEnough(request, connection))
       return this.#sender.send(request, connection, 'in a read-only transaction');
     if (inFlight.size > 0) return 'blocked';
-    // Wait briefly for the replica to catch up, and then move to the primary. A transaction that cannot be replayed on the primary would fail instead, so it waits longer.
+    // Wait briefly for the replica to catch up, and then move to the primary. A transaction that cannot be replayed on
+    // the primary would fail instead, so it waits longer.
     const { freshWaitMs, holdTimeoutMs } = context.options;
-    const waiting = this.#waitForReplay(
+    const waitResult = this.#waitForWalReplay(
       request,
-      state.transaction?.replayObstacle === null ? freshWaitMs : holdTimeoutMs,
+      state.transaction?.replayDisabledReason === null ? freshWaitMs : holdTimeoutMs,
     );
-    return waiting ?? this.moveToPrimary(request, connection, `${connection.member} is behind`);
+    return waitResult ?? this.moveToPrimary(request, connection, `${connection.member} is behind`);
   }
 
   /**
@@ -53,39 +64,47 @@ export class ReplicaTransaction {
    * was committed in the meantime.
    */
   dispatchContinuation(request: ClientRequest): DispatchResult {
-    const { context, inFlight } = this.#parts;
+    const { context, inFlight } = this.#components;
     const entry = inFlight.last;
     const isOnReplica =
       entry?.request === request &&
       entry.connection.role === 'replica' &&
-      getStandbySource(context.watch.topology) === null;
+      getStandbyClusterSource(context.topologyTracker.topology) === null;
     if (
       !isOnReplica ||
       entry.failed ||
-      !request.messages.slice(request.sent).some(({ type }) => type === Frontend.bind)
+      !request.messages.slice(request.sentMessageCount).some(({ type }) => type === FrontendMessageType.bind)
     )
       return this.#sender.sendContinuation(request);
     if (request.barrierMessageCount !== request.messages.length)
-      Object.assign(request, { barrierMessageCount: request.messages.length, barrier: null, beganAtMs: 0 });
+      Object.assign(request, { barrierMessageCount: request.messages.length, barrier: null, replicaWaitStartMs: 0 });
     if (entry.statusBefore !== 'I') return this.#continueInTransaction(request, entry);
-    if (request.demand !== 'replica' || this.#isFresh(request, entry.connection))
+    if (request.destination !== 'replica' || this.#isReplicaFreshEnough(request, entry.connection))
       return this.#sender.sendContinuation(request);
-    // If the client will fetch from a portal of this request later, wait longer for the replica, because a portal cannot move to another server.
+    // If the client will fetch from a portal of this request later, wait longer for the replica, because a portal
+    // cannot move to another server.
     const { freshWaitMs, holdTimeoutMs } = context.options;
-    const waiting =
-      this.#waitForReplay(request, freshWaitMs) ??
-      (usesPortalLater(request) ? this.#waitForReplay(request, holdTimeoutMs) : null);
-    return waiting ?? this.#sender.split(request, entry, `${entry.connection.member} is behind`);
+    const waitResult =
+      this.#waitForWalReplay(request, freshWaitMs) ??
+      (leavesPortalInUse(request) ? this.#waitForWalReplay(request, holdTimeoutMs) : null);
+    return waitResult ?? this.#sender.splitRequest(request, entry, `${entry.connection.member} is behind`);
   }
 
-  /** Dispatches further messages of a request inside a replica transaction. The transaction cannot move to the primary in the middle of a request. If the replica cannot run the remaining messages or stays too far behind, the connection is closed and the client gets an error. */
+  /**
+   * Dispatches further messages of a request inside a replica transaction. The transaction cannot move to the primary
+   * in the middle of a request. If the replica cannot run the remaining messages or stays too far behind, the
+   * connection is closed and the client gets an error.
+   */
   #continueInTransaction(request: ClientRequest, { connection, statusBefore }: InFlightRequest): DispatchResult {
-    const { context, state } = this.#parts;
-    const fits = statusBefore === 'E' || fitsReadOnlyTransaction(request);
-    if (fits && (state.keepsSnapshot(request) || this.#isFresh(request, connection)))
+    const { context, state } = this.#components;
+    const canRunOnReplica = statusBefore === 'E' || canRunInReplicaTransaction(request);
+    if (
+      canRunOnReplica &&
+      (state.runsUnderExistingSnapshot(request) || this.#isReplicaFreshEnough(request, connection))
+    )
       return this.#sender.sendContinuation(request);
-    const waiting = fits ? this.#waitForReplay(request, context.options.holdTimeoutMs) : null;
-    if (waiting === null) connection.destroy(new Error(`${connection.member} cannot take the rest of a group`));
+    const waitResult = canRunOnReplica ? this.#waitForWalReplay(request, context.options.holdTimeoutMs) : null;
+    if (waitResult === null) connection.destroy(new Error(`${connection.member} cannot take the rest of a group`));
     return 'blocked';
   }
 
@@ -94,35 +113,38 @@ export class ReplicaTransaction {
    * transaction cannot be replayed.
    */
   moveToPrimary(request: ClientRequest, from: BackendConnection, reason: string): DispatchResult {
-    const { context, state, responder } = this.#parts;
+    const { context, state, responder } = this.#components;
     const { transaction } = state;
-    if (transaction === null || transaction.replayObstacle !== null) {
+    if (transaction === null || transaction.replayDisabledReason !== null) {
       state.wasStuckOnReplica = true;
-      responder.fail(request, replayFailedError(`it began on a replica, which cannot take this statement (${reason})`));
-      return 'served';
+      responder.fail(
+        request,
+        transactionReplayFailedError(`it began on a replica, which cannot take this statement (${reason})`),
+      );
+      return 'dispatched';
     }
     transaction.connection = null;
     request.primaryReason ??= reason;
     context.stats.countRetry('moved');
-    this.#outcomes.rollBack(from);
+    this.#outcomeHandler.rollBackAbandonedTransaction(from);
     return 'blocked';
   }
 
   /** Returns true if a statement of the request takes a new snapshot. */
   #takesNewSnapshot(request: ClientRequest): boolean {
     const statements = referencedStatements(request);
-    if (onlyFetches(request)) return false;
-    if (this.#sender.predictedStatus === 'E' && !continuesAfterAbort(statements)) return false;
-    const { state, inFlight } = this.#parts;
+    if (onlyFetchesFromPortals(request)) return false;
+    if (this.#sender.predictedStatus === 'E' && !exitsFailedTransactionAndContinues(statements)) return false;
+    const { state, inFlight } = this.#components;
     const isSameTransaction = [...inFlight].every(entry => !entry.request.statements.some(isEndOfTransaction));
-    if (!state.hasSnapshot || !isSameTransaction) return statements.some(takesSnapshot);
-    const end = statements.findIndex(isEndOfTransaction);
-    return end >= 0 && statements.slice(end).some(takesSnapshot);
+    if (!state.hasRepeatableReadSnapshot || !isSameTransaction) return statements.some(takesSnapshot);
+    const transactionEndIndex = statements.findIndex(isEndOfTransaction);
+    return transactionEndIndex >= 0 && statements.slice(transactionEndIndex).some(takesSnapshot);
   }
 
-  #isFresh(request: ClientRequest, connection: BackendConnection): boolean {
-    const { context, state } = this.#parts;
-    if (getStandbySource(context.watch.topology) !== null) return true;
+  #isReplicaFreshEnough(request: ClientRequest, connection: BackendConnection): boolean {
+    const { context, state } = this.#components;
+    if (getStandbyClusterSource(context.topologyTracker.topology) !== null) return true;
     request.barrier ??= context.freshness.createBarrier();
     return context.freshness.canPipelineOn(
       connection.member,
@@ -133,10 +155,13 @@ export class ReplicaTransaction {
   }
 
   /** Waits for the replica to replay more WAL. Returns null when the request has waited for `timeoutMs`. */
-  #waitForReplay(request: ClientRequest, timeoutMs: number): DispatchResult | null {
+  #waitForWalReplay(request: ClientRequest, timeoutMs: number): DispatchResult | null {
     const now = performance.now();
-    if (request.beganAtMs === 0) request.beganAtMs = now;
-    if (request.barrier === null || now - request.beganAtMs >= timeoutMs) return null;
-    return this.#wait.blockOnCancellable(request, this.#parts.context.freshness.waitForProgress(request.barrier));
+    if (request.replicaWaitStartMs === 0) request.replicaWaitStartMs = now;
+    if (request.barrier === null || now - request.replicaWaitStartMs >= timeoutMs) return null;
+    return this.#waiter.blockOnCancellable(
+      request,
+      this.#components.context.freshness.waitForProgress(request.barrier),
+    );
   }
 }

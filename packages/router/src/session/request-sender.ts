@@ -6,20 +6,20 @@ import { recordDuration } from '@understudy/core/routing';
 import { frontend, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
-import type { PreparedStatement } from '../backend/prepared-statements.ts';
+import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import { searchPathKey } from '../backend/settings-set.ts';
-import { requestPeerInfo, requestTransactionId } from '../backend/transaction-id.ts';
+import { requestConnectionInfo, requestTransactionId } from '../backend/transaction-id.ts';
 import { RouterFailure, readInterruptedError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
-import type { SessionLoop, SessionParts } from '../frontend/session-parts.ts';
+import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import { queueBegin } from '../recovery/replay.ts';
 import type { SessionRecovery } from '../recovery/session-recovery.ts';
 import {
   type ClientRequest,
   dropSentMessages,
-  mayHaveHiddenWrite,
   mayWrite,
-  mustPrecedeSnapshot,
+  mayWriteUndetected,
+  mustRunBeforeFirstSnapshot,
   predictTransactionStatus,
 } from '../requests/client-request.ts';
 import type { PendingCommit } from '../requests/pending-commit.ts';
@@ -27,36 +27,39 @@ import { findStatementsToValidate, validateStatements } from '../requests/prepar
 import { sendRequest } from '../requests/send-request.ts';
 import { createInFlightRequest, type InFlightRequest } from '../state/in-flight-request.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
-import { createRestoreCommands } from '../state/resets.ts';
+import { createSettingRestoreCommands } from '../state/resets.ts';
 import { trackCommit, trackTransactionId } from './commit-tracking.ts';
-import { describeDemand } from './route.ts';
-import { modesToSetBeforeSnapshot } from './transaction-modes.ts';
+import { describeDestinationReason } from './route.ts';
+import { getEarlySetTransactionSql } from './transaction-modes.ts';
 
-/** `dispatched` if the request at the head of the queue was sent to a backend or answered by the router, `blocked` if it must wait. */
-export type DispatchResult = 'served' | 'blocked';
+/**
+ * `dispatched` if the request at the head of the queue was sent to a backend or answered by the router, `blocked` if it
+ * must wait.
+ */
+export type DispatchResult = 'dispatched' | 'blocked';
 
 /** Sends requests on their chosen connections, together with any internal commands that must precede them. */
 export class RequestSender {
-  readonly #parts: SessionParts;
-  readonly #wait: RequestWaiter;
+  readonly #components: SessionComponents;
+  readonly #waiter: RequestWaiter;
   readonly #loop: SessionLoop;
   readonly #recovery: SessionRecovery;
 
-  constructor(parts: SessionParts, wait: RequestWaiter, loop: SessionLoop, recovery: SessionRecovery) {
-    this.#parts = parts;
-    this.#wait = wait;
+  constructor(components: SessionComponents, waiter: RequestWaiter, loop: SessionLoop, recovery: SessionRecovery) {
+    this.#components = components;
+    this.#waiter = waiter;
     this.#loop = loop;
     this.#recovery = recovery;
   }
 
   /** The transaction status after all in-flight requests, if they succeed. */
   get predictedStatus(): TransactionStatus {
-    return this.#parts.inFlight.last?.statusAfter ?? this.#parts.state.status;
+    return this.#components.inFlight.last?.statusAfter ?? this.#components.state.status;
   }
 
   /** Returns true if the open transaction has run on a server that it has since left. */
   needsReplay(request: ClientRequest): boolean {
-    const { transaction } = this.#parts.state;
+    const { transaction } = this.#components.state;
     return transaction?.connection === null && (transaction.recorded.length > 0 || request.attempts > 0);
   }
 
@@ -65,46 +68,50 @@ export class RequestSender {
    * validation must finish first.
    */
   send(request: ClientRequest, connection: BackendConnection, reason: string): DispatchResult {
-    const { context, sendContext, recordRoute, state, backends, inFlight } = this.#parts;
+    const { context, sendContext, recordRoute, state, backends, inFlight } = this.#components;
     let commit: PendingCommit | null = null;
-    if (request.sent === 0) {
+    if (request.sentMessageCount === 0) {
       const { transaction } = state;
-      const isUnbound = transaction?.connection === null;
-      if (isUnbound && this.needsReplay(request))
-        return this.#wait.blockOn(this.#recovery.replayOn(request, transaction, connection));
-      const before = this.predictedStatus;
+      const isTransactionWithoutBackend = transaction?.connection === null;
+      if (isTransactionWithoutBackend && this.needsReplay(request))
+        return this.#waiter.blockOn(this.#recovery.replayOn(request, transaction, connection));
+      const statusBefore = this.predictedStatus;
       if (
         connection.status !== 'E' &&
         !connection.pendingResponses.isMidCopy &&
-        (before !== 'I' || !isDiscardableRead(request))
+        (statusBefore !== 'I' || !isDiscardableRead(request))
       ) {
         const toValidate = findStatementsToValidate(request, connection);
         if (toValidate.length > 0 && inFlight.size > 0) return 'blocked';
         if (toValidate.length > 0) {
-          // If validation rejects a statement, the error must fail the client's transaction, so open the transaction first. The exception is a request that sets transaction modes, which PostgreSQL would reject after validation had taken a snapshot.
-          if (isUnbound && !mustPrecedeSnapshot(request)) bindTransaction(transaction, connection);
-          return this.#wait.blockOn(this.#validateThenResume(request, toValidate, connection));
+          // If validation rejects a statement, the error must fail the client's transaction, so open the transaction
+          // first. The exception is a request that sets transaction modes, which PostgreSQL would reject after
+          // validation had taken a snapshot.
+          if (isTransactionWithoutBackend && !mustRunBeforeFirstSnapshot(request))
+            beginTransactionOn(transaction, connection);
+          return this.#waiter.blockOn(this.#validateThenResume(request, toValidate, connection));
         }
       }
-      if (isUnbound) bindTransaction(transaction, connection);
-      request.inTransaction = before !== 'I';
-      this.recordHoldTime(request);
+      if (isTransactionWithoutBackend) beginTransactionOn(transaction, connection);
+      request.inTransaction = statusBefore !== 'I';
+      this.recordPrimaryWaitTime(request);
       const isRetryable =
-        before === 'I'
+        statusBefore === 'I'
           ? connection.role === 'replica' || request.kind === 'extended'
-          : transaction !== null && transaction.replayObstacle === null;
+          : transaction !== null && transaction.replayDisabledReason === null;
       const retry =
-        isRetryable && request.complete && request.bytes <= context.options.maxRetryBytes ? 'may-retry' : 'final';
-      commit = trackCommit(this.#parts, request, connection, before);
-      if (commit !== null) requestPeerInfo(connection);
-      if (before === 'T' && connection.role === 'primary') trackTransactionId(this.#parts, request, connection, commit);
-      inFlight.push(createInFlightRequest(request, connection, before, retry, performance.now(), reason, commit));
+        isRetryable && request.complete && request.bytes <= context.options.maxRetryBytes ? 'may-retry' : 'no-retry';
+      commit = trackCommit(this.#components, request, connection, statusBefore);
+      if (commit !== null) requestConnectionInfo(connection);
+      if (statusBefore === 'T' && connection.role === 'primary')
+        trackTransactionId(this.#components, request, connection, commit);
+      inFlight.push(createInFlightRequest(request, connection, statusBefore, retry, performance.now(), reason, commit));
       context.freshness.onReadStarted(connection.member);
       request.attempts += 1;
       recordRoute(request, { member: connection.member, reason });
       if (request.statements.some(s => s.reason.code === 'whole-database')) {
-        context.pools.closeIdle();
-        context.databases.closeIdle();
+        context.pools.invalidateAllConnections();
+        context.databases.closeCatalogConnections();
         context.peers.broadcast({ kind: 'close-idle' });
       }
     }
@@ -113,107 +120,123 @@ export class RequestSender {
       connection.functionSearchPath === null || connection.onlySession === backends ? backends : null;
     connection.functionSearchPath ??= searchPathKey(state.settings.current);
     if (
-      this.#parts.catalog.facts.snapshot?.hasAmbiguousDeclarations &&
+      this.#components.catalog.facts.snapshot?.hasAmbiguousDeclarations &&
       connection.functionSearchPath !== searchPathKey(state.settings.current)
     )
       connection.functionSearchPath = 'several';
     if (
       connection.role === 'primary' &&
-      (mayWrite(request) || mayHaveHiddenWrite(request)) &&
+      (mayWrite(request) || mayWriteUndetected(request)) &&
       state.transaction?.hasReusedSequenceValues !== true
     )
       connection.sequenceOwner = backends;
     backends.countRequest();
-    if (!backends.areLoggedInWith(state.settings.base))
-      request.injectedCommands = createRestoreCommands(request, this.predictedStatus, state.settings.base);
-    const autocommit = commit?.idQueryTiming === 'after-statement' ? commit : null;
+    if (!backends.usesLoginSettings(state.settings.startupSettings))
+      request.injectedCommands = createSettingRestoreCommands(
+        request,
+        this.predictedStatus,
+        state.settings.startupSettings,
+      );
+    const autocommitToTrack = commit?.idQueryTiming === 'after-statement' ? commit : null;
     sendRequest(
       request,
       connection,
       sendContext,
-      autocommit && (() => requestTransactionId(connection, 'at-once', id => (autocommit.id = id))),
+      autocommitToTrack &&
+        (() => requestTransactionId(connection, 'flush-immediately', id => (autocommitToTrack.xid = id))),
     );
-    connection.out.flush();
-    return 'served';
+    connection.writeBuffer.flush();
+    return 'dispatched';
   }
 
-  /** Checks, before the request runs, that its prepared statements still have the result types that were described to the client. A request that may write cannot simply have its response discarded afterwards. */
+  /**
+   * Checks, before the request runs, that its prepared statements still have the result types that were described to
+   * the client. A request that may write cannot simply have its response discarded afterwards.
+   */
   async #validateThenResume(
     request: ClientRequest,
-    statements: readonly PreparedStatement[],
+    statements: readonly ClientPreparedStatement[],
     connection: BackendConnection,
   ): Promise<void> {
-    const { context, responder, queue, sendContext, state } = this.#parts;
+    const { context, responder, queue, sendContext, state } = this.#components;
     try {
-      const modeStatements = modesToSetBeforeSnapshot(request, state);
+      const modeStatements = getEarlySetTransactionSql(request, state);
       if (modeStatements !== null && modeStatements !== '') await connection.query(modeStatements);
-      request.invalidStatement = await this.#wait.interruptible(
-        validateStatements(statements, connection, sendContext.texts),
+      request.invalidStatement = await this.#waiter.awaitOrInterruptOnCancel(
+        validateStatements(statements, connection, sendContext.textCache),
         () => void connection.cancel(context.options.connectTimeoutMs),
       );
       if (request.invalidStatement !== null)
         state.transaction?.disableReplay('a statement of it could not be prepared');
     } catch (error) {
-      if (connection.lost) return;
+      if (connection.isLost) return;
       if (!(error instanceof StatementRefused) || connection.status !== 'E') throw error;
       // The transaction has failed on its backend, where the client can still roll back to a savepoint.
       state.transaction?.disableReplay('a statement of it could not be prepared');
       responder.sendError(request, new RouterFailure(error.fields), 'E', connection.parameters);
-      queue.markServed(request);
+      queue.markDispatched(request);
     }
   }
 
   /** Records how long the request waited for a primary, if it did. */
-  recordHoldTime(request: ClientRequest): void {
-    if (request.heldAtMs === 0) return;
-    recordDuration(this.#parts.context.stats.holds, performance.now() - request.heldAtMs);
-    request.heldAtMs = 0;
+  recordPrimaryWaitTime(request: ClientRequest): void {
+    if (request.primaryWaitStartMs === 0) return;
+    recordDuration(this.#components.context.stats.holds, performance.now() - request.primaryWaitStartMs);
+    request.primaryWaitStartMs = 0;
   }
 
   /** Sends further messages of a request that has already started on a backend. */
   sendContinuation(request: ClientRequest): DispatchResult {
-    const entry = this.#parts.inFlight.last;
+    const entry = this.#components.inFlight.last;
     if (entry === undefined || entry.request !== request) return 'blocked';
     if (
       entry.connection.role !== 'primary' &&
-      request.demand !== 'replica' &&
+      request.destination !== 'replica' &&
       entry.statusBefore === 'I' &&
       !entry.failed
     )
-      return this.split(request, entry, describeDemand(request));
+      return this.splitRequest(request, entry, describeDestinationReason(request));
     if (entry.responseStarted && entry.connection.role === 'primary') dropSentMessages(request);
     entry.statusAfter = predictTransactionStatus(request, entry.statusBefore);
     return this.send(request, entry.connection, '');
   }
 
-  /** Splits a request that began with reads on a replica and continues with work for the primary. The replica's part is ended with a hidden Sync. The two parts run in separate transactions, and the client receives their responses in order. */
-  split(request: ClientRequest, entry: InFlightRequest, reason: string): DispatchResult {
+  /**
+   * Splits a request that began with reads on a replica and continues with work for the primary. The replica's part is
+   * ended with a hidden Sync. The two parts run in separate transactions, and the client receives their responses in
+   * order.
+   */
+  splitRequest(request: ClientRequest, entry: InFlightRequest, reason: string): DispatchResult {
     entry.isSplit = true;
-    for (const message of request.messages.splice(0, request.sent)) request.bytes -= message.end - message.start;
-    request.sent = 0;
+    for (const message of request.messages.splice(0, request.sentMessageCount))
+      request.bytes -= message.end - message.start;
+    request.sentMessageCount = 0;
     request.primaryReason = reason;
-    const settle = (ok: boolean): void => {
+    const onDone = (ok: boolean): void => {
       if (this.#loop.ended) return;
-      this.#parts.inFlight.dropHead();
-      this.#parts.context.freshness.onReadAbandoned(entry.connection.member);
+      this.#components.inFlight.dropHead();
+      this.#components.context.freshness.onReadAbandoned(entry.connection.member);
       if (entry.connection.isMidRow) return this.#loop.end();
       request.skipped = entry.failed && !entry.connection.closeReason.fatalError;
-      if (!ok && !request.skipped) this.#wait.fail(request, readInterruptedError());
-      this.#loop.pump();
+      if (!ok && !request.skipped) this.#waiter.fail(request, readInterruptedError());
+      this.#loop.processQueue();
       this.#loop.flushClient();
     };
-    entry.connection.expect({ kind: 'sync', hidden: true, settle, rows: null });
-    entry.connection.out.add(frontend.SYNC);
-    entry.connection.out.flush();
+    entry.connection.expectResponse({ kind: 'sync', isInternal: true, onDone, rows: null });
+    entry.connection.writeBuffer.add(frontend.SYNC);
+    entry.connection.writeBuffer.flush();
     return 'blocked';
   }
 }
 
-/** Returns true if the request only reads, and neither prepares nor closes a statement. Such a request needs no validation in advance: if a result type has changed, its response can be replaced with an error. */
-const isDiscardableRead = ({ demand, messages }: ClientRequest): boolean =>
-  demand === 'replica' && messages.every(({ change }) => change === null);
+/**
+ * Returns true if the request only reads, and neither prepares nor closes a statement. Such a request needs no
+ * validation in advance: if a result type has changed, its response can be replaced with an error.
+ */
+const isDiscardableRead = ({ destination, messages }: ClientRequest): boolean =>
+  destination === 'replica' && messages.every(({ nameChange }) => nameChange === null);
 
-function bindTransaction(transaction: OpenTransaction, connection: BackendConnection): void {
+function beginTransactionOn(transaction: OpenTransaction, connection: BackendConnection): void {
   queueBegin(transaction, connection);
   transaction.connection = connection;
 }

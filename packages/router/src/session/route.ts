@@ -2,12 +2,16 @@
 // chooses the kind of destination. Topology and freshness then select the server.
 
 import { type ConsistencyLevel, EVENTUAL_CONSISTENCY } from '@understudy/core/routing';
-import { continuesAfterAbort, describeReason, isReplicaSafeInTransaction } from '@understudy/core/sql';
+import {
+  describeClassificationReason,
+  exitsFailedTransactionAndContinues,
+  isReplicaSafeInTransaction,
+} from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import {
   type ClientRequest,
-  looksLikeRead,
-  onlyTouchesSettings,
+  isOnlySetOrShow,
+  isSyntacticallyRead,
   referencedStatements,
 } from '../requests/client-request.ts';
 import type { SessionState } from '../state/session-state.ts';
@@ -35,85 +39,92 @@ export interface RouteContext {
   /** Transaction status after those requests, if all succeed. */
   readonly status: TransactionStatus;
   /** Role of the server on which a transaction will be open after those requests. Null if there is none. */
-  readonly transactionOn: 'primary' | 'replica' | null;
+  readonly transactionServerRole: 'primary' | 'replica' | null;
   /** Whether the cluster accepts writes, or is a standby of another cluster. */
-  readonly cluster: 'takes-writes' | 'standby';
+  readonly clusterMode: 'read-write' | 'standby';
 }
 
 /** Returns the next step for a request. The checks are in order of precedence. */
 export function decideRoute(request: ClientRequest, state: SessionState, context: RouteContext): Route {
-  const { hasInFlight, status, transactionOn, cluster } = context;
-  if (request.sent > 0 && !request.skipped) return { kind: 'continue' };
-  if (request.skipped || state.hasPendingLoss || request.texts.some(text => text.parsed.demand === 'router')) {
+  const { hasInFlight, status, transactionServerRole, clusterMode } = context;
+  if (request.sentMessageCount > 0 && !request.skipped) return { kind: 'continue' };
+  if (request.skipped || state.hasUnresolvedLoss || request.texts.some(text => text.parsed.destination === 'router')) {
     return { kind: hasInFlight ? 'await' : 'router' };
   }
-  // BEGIN is deferred: a transaction starts on a backend only with its first statement, because that statement determines which server is needed.
-  if (transactionOn === null && state.isDeferredTransactionControl(request))
+  // BEGIN is deferred: a transaction starts on a backend only with its first statement, because that statement
+  // determines which server is needed.
+  if (transactionServerRole === null && state.isDeferredTransactionControl(request))
     return { kind: hasInFlight ? 'await' : 'router' };
   if (status !== 'I') return routeInTransaction(request, state, context);
   const reason = state.findPrimaryReason(request);
   if (reason !== null) return { kind: 'primary', reason };
-  // The request is incomplete, and its later messages may need the primary. Start it there if those messages would have to share state with the earlier ones: settings changed by functions, or a transaction-wide snapshot.
+  // The request is incomplete, and its later messages may need the primary. Start it there if those messages would have
+  // to share state with the earlier ones: settings changed by functions, or a transaction-wide snapshot.
   if (
     !request.complete &&
     (state.usesTransactionSnapshot || request.texts.some(text => text.parsed.sideEffects !== 'nothing'))
   )
     return { kind: 'primary', reason: 'more may follow in its transaction' };
-  if (request.demand === 'replica') return { kind: 'read', level: null };
-  // A standby cluster has no writable primary, so run SET and SHOW on any replica. The router reads the new values back and applies them to other servers.
-  if (cluster === 'standby' && onlyTouchesSettings(request)) return { kind: 'read', level: EVENTUAL_CONSISTENCY };
+  if (request.destination === 'replica') return { kind: 'read', level: null };
+  // A standby cluster has no writable primary, so run SET and SHOW on any replica. The router reads the new values back
+  // and applies them to other servers.
+  if (clusterMode === 'standby' && isOnlySetOrShow(request)) return { kind: 'read', level: EVENTUAL_CONSISTENCY };
   // Nothing can write in a standby cluster, whatever code a read calls.
-  if (cluster === 'standby' && looksLikeRead(request)) return { kind: 'read', level: null };
-  return { kind: 'primary', reason: describeDemand(request) };
+  if (clusterMode === 'standby' && isSyntacticallyRead(request)) return { kind: 'read', level: null };
+  return { kind: 'primary', reason: describeDestinationReason(request) };
 }
 
 function routeInTransaction(
   request: ClientRequest,
   state: SessionState,
-  { status, transactionOn, cluster }: RouteContext,
+  { status, transactionServerRole, clusterMode }: RouteContext,
 ): Route {
   const { transaction } = state;
   // In a failed transaction, every server returns the same error.
-  const willBeRejected = status === 'E' && !continuesAfterAbort(referencedStatements(request));
-  // A transaction cannot leave its replica in the middle of a request, and the rest of an incomplete request may need the primary. So move the transaction now, unless it has a REPEATABLE READ snapshot, which the move would lose.
+  const willBeRejected = status === 'E' && !exitsFailedTransactionAndContinues(referencedStatements(request));
+  // A transaction cannot leave its replica in the middle of a request, and the rest of an incomplete request may need
+  // the primary. So move the transaction now, unless it has a REPEATABLE READ snapshot, which the move would lose.
   const mayGetStuckOnReplica =
-    !request.complete && transaction?.replayObstacle === null && !state.keepsSnapshot(request);
-  const fits =
-    cluster === 'standby' ||
+    !request.complete && transaction?.replayDisabledReason === null && !state.runsUnderExistingSnapshot(request);
+  const canRunOnReplica =
+    clusterMode === 'standby' ||
     willBeRejected ||
-    (request.primaryReason === null && !mayGetStuckOnReplica && fitsReadOnlyTransaction(request));
-  if (transactionOn === 'replica') {
+    (request.primaryReason === null && !mayGetStuckOnReplica && canRunInReplicaTransaction(request));
+  if (transactionServerRole === 'replica') {
     // The transaction was chained (AND CHAIN) to a read-only one on this replica, but is not read-only itself.
     if (
       status === 'T' &&
       transaction !== null &&
       transaction.modes !== null &&
-      !state.mayRunOnReplica(transaction, cluster)
+      !state.mayRunOnReplica(transaction, clusterMode)
     ) {
       return { kind: 'move', reason: 'in a transaction' };
     }
-    return fits ? { kind: 'transaction-replica' } : { kind: 'move', reason: describeDemand(request) };
+    return canRunOnReplica
+      ? { kind: 'transaction-replica' }
+      : { kind: 'move', reason: describeDestinationReason(request) };
   }
-  if (transactionOn === 'primary' || transaction === null) return { kind: 'primary', reason: 'in a transaction' };
-  const mayBegin =
-    transaction.recorded.every(({ request: done }) => fitsReadOnlyTransaction(done)) &&
-    state.mayRunOnReplica(transaction, cluster);
-  if (!fits || !mayBegin) return { kind: 'primary', reason: 'in a transaction' };
+  if (transactionServerRole === 'primary' || transaction === null)
+    return { kind: 'primary', reason: 'in a transaction' };
+  const mayBeginOnReplica =
+    transaction.recorded.every(({ request: recordedRequest }) => canRunInReplicaTransaction(recordedRequest)) &&
+    state.mayRunOnReplica(transaction, clusterMode);
+  if (!canRunOnReplica || !mayBeginOnReplica) return { kind: 'primary', reason: 'in a transaction' };
   const reason = state.findPrimaryReason(request);
   return reason === null ? { kind: 'read', level: null } : { kind: 'primary', reason };
 }
 
 /** Returns true if a replica may run the request inside a read-only transaction. */
-export function fitsReadOnlyTransaction(request: ClientRequest): boolean {
+export function canRunInReplicaTransaction(request: ClientRequest): boolean {
   return (
     request.kind !== 'function' &&
-    !request.runsUnknown &&
+    !request.runsUnknownSql &&
     request.texts.every(text => isReplicaSafeInTransaction(text.parsed))
   );
 }
 
 /** Returns a human-readable reason for the kind of server that the request needs. */
-export function describeDemand(request: ClientRequest): string {
-  const text = request.texts.find(t => t.parsed.demand === request.demand) ?? request.texts[0];
-  return describeReason(text?.parsed.reason ?? { code: 'empty', detail: '' });
+export function describeDestinationReason(request: ClientRequest): string {
+  const text = request.texts.find(t => t.parsed.destination === request.destination) ?? request.texts[0];
+  return describeClassificationReason(text?.parsed.reason ?? { code: 'empty', detail: '' });
 }

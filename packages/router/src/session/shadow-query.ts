@@ -1,10 +1,11 @@
-// A shadow query runs on the primary as a stand-in for a long read on a replica. It is the same statement, modified to sleep before it reads any row. `LongReadMonitor` starts and ends these queries.
+// A shadow query runs on the primary as a stand-in for a long read on a replica. It is the same statement, modified to
+// sleep before it reads any row. `LongReadMonitor` starts and ends these queries.
 
-import { type SessionEffect, toOffsettableQuery } from '@understudy/core/sql';
-import { type ErrorFields, Frontend, frontend, HEADER_BYTES, readErrorFields } from '@understudy/wire';
+import { rewriteToAcceptOffset, type SessionEffect } from '@understudy/core/sql';
+import { type ErrorFields, FRAME_HEADER_BYTES, FrontendMessageType, frontend, readErrorFields } from '@understudy/wire';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
 import { SessionEnded } from '../backend/errors.ts';
-import type { ResponseProgress } from '../backend/pending-responses.ts';
+import type { ResponseStatus } from '../backend/pending-responses.ts';
 import { affectsNameResolution, type SettingsSet } from '../backend/settings-set.ts';
 import type { ClientMessage, ClientRequest } from '../requests/client-request.ts';
 import type { RecordedRequest } from '../state/open-transaction.ts';
@@ -15,7 +16,7 @@ import type { SessionSettings } from '../state/session-settings.ts';
  * longer than any client waits for a statement.
  */
 const SLEEP_CLAUSE = Buffer.from('\nOFFSET (SELECT 0 FROM pg_catalog.pg_sleep(86400))');
-const NO_TYPES = Buffer.alloc(3);
+const ZERO_BYTES = Buffer.alloc(3);
 const QUERY_CANCELED = '57014';
 
 /** Reports an operator's action on the shadow query, which must be applied to the real read. */
@@ -42,21 +43,21 @@ export class ShadowQuery implements BackendConnectionOwner {
     this.#connection = connection;
     this.#observer = observer;
     connection.owner = this;
-    connection.prepared.dropUnnamed();
-    connection.prepared.endGroup();
-    for (const message of messages) connection.out.add(message);
+    connection.statementCache.dropUnnamed();
+    connection.statementCache.endSyncGroup();
+    for (const message of messages) connection.writeBuffer.add(message);
     this.started = new Promise(resolve => {
-      connection.expect({ kind: 'parse', hidden: true, settle: null, rows: null });
-      connection.expect({ kind: 'bind', hidden: true, settle: () => resolve(), rows: null });
-      connection.expect({ kind: 'execute', hidden: true, settle: null, rows: null });
+      connection.expectResponse({ kind: 'parse', isInternal: true, onDone: null, rows: null });
+      connection.expectResponse({ kind: 'bind', isInternal: true, onDone: () => resolve(), rows: null });
+      connection.expectResponse({ kind: 'execute', isInternal: true, onDone: null, rows: null });
     });
-    connection.expect({
+    connection.expectResponse({
       kind: 'sync',
-      hidden: true,
-      settle: ok => (ok ? this.#releaseConnection() : undefined),
+      isInternal: true,
+      onDone: ok => (ok ? this.#releaseConnection() : undefined),
       rows: null,
     });
-    connection.out.flush();
+    connection.writeBuffer.flush();
   }
 
   /** Cancels the shadow query after the real read has completed. */
@@ -79,19 +80,19 @@ export class ShadowQuery implements BackendConnectionOwner {
     const connection = this.#connection;
     // Defer the release, because the connection is still processing its ReadyForQuery.
     queueMicrotask(() => {
-      if (!connection.lost) connection.pool?.release(connection);
+      if (!connection.isLost) connection.pool?.release(connection);
     });
   }
 
   onResponse(
     _from: BackendConnection,
-    answer: ResponseProgress,
+    progress: ResponseStatus,
     _type: number,
     chunk: Buffer,
     start: number,
     end: number,
   ): void {
-    if (answer !== 'fails' || this.#isFinished) return;
+    if (progress !== 'failed' || this.#isFinished) return;
     const { severity, code } = readErrorFields(chunk, start, end);
     // Ignore FATAL errors here. They close the connection, and `onLost` handles that.
     if (severity !== 'ERROR') return;
@@ -113,10 +114,14 @@ export class ShadowQuery implements BackendConnectionOwner {
 /** The first PostgreSQL major version with transaction_timeout. */
 const TRANSACTION_TIMEOUT_VERSION = 17;
 
-/** Returns the client's settings with statement and transaction timeouts disabled. A timeout of the shadow query would be taken for an operator's cancel, and would cancel the real read. The real read enforces its own timeouts, which its transaction may have raised. */
-export function shadowQuerySettings({ parameters }: BackendConnection, client: SettingsSet): SettingsSet {
+/**
+ * Returns the client's settings with statement and transaction timeouts disabled. A timeout of the shadow query would
+ * be taken for an operator's cancel, and would cancel the real read. The real read enforces its own timeouts, which its
+ * transaction may have raised.
+ */
+export function shadowQuerySettings({ parameters }: BackendConnection, clientSettings: SettingsSet): SettingsSet {
   const version = Number.parseInt(parameters.get('server_version') ?? '0', 10);
-  return client.with([
+  return clientSettings.with([
     ['statement_timeout', '0'],
     ['transaction_timeout', version >= TRANSACTION_TIMEOUT_VERSION ? '0' : null],
     // Without this, a sleeping backend would not notice that the router is gone, and would keep its locks.
@@ -128,22 +133,23 @@ export function shadowQuerySettings({ parameters }: BackendConnection, client: S
  * Returns the session's settings plus the search path and role set by its open transaction, which determine the tables
  * that a query refers to.
  */
-export function settingsInTransaction(
+export function getSettingsInTransaction(
   recorded: readonly RecordedRequest[],
-  { base, current }: SessionSettings,
+  { startupSettings, current }: SessionSettings,
 ): SettingsSet {
   let settings = current;
   const savepoints: { readonly name: string; readonly settings: SettingsSet }[] = [];
   for (const statement of recorded.flatMap(({ request }) => request.statements)) {
-    if (statement.kind === 'session') settings = settings.with(nameResolutionChanges(statement.effect, base));
+    if (statement.kind === 'session')
+      settings = settings.with(nameResolutionChanges(statement.effect, startupSettings));
     if (statement.kind !== 'transaction') continue;
     const { control } = statement;
     if (control.kind === 'savepoint') savepoints.push({ name: control.name, settings });
     if (control.kind !== 'release' && control.kind !== 'rollback-to') continue;
-    const at = savepoints.findLastIndex(({ name }) => name === control.name);
-    if (at === -1) continue;
-    if (control.kind === 'rollback-to') settings = savepoints[at]!.settings;
-    savepoints.length = control.kind === 'release' ? at : at + 1;
+    const index = savepoints.findLastIndex(({ name }) => name === control.name);
+    if (index === -1) continue;
+    if (control.kind === 'rollback-to') settings = savepoints[index]!.settings;
+    savepoints.length = control.kind === 'release' ? index : index + 1;
   }
   return settings;
 }
@@ -155,11 +161,13 @@ function nameResolutionChanges(
   if (effect.kind === 'reset-all') return nameResolutionChanges({ kind: 'reset', name: 'search_path' }, base);
   if ((effect.kind !== 'set' && effect.kind !== 'reset') || !affectsNameResolution(effect.name)) return [];
   const { name } = effect;
-  const words =
+  const literals =
     effect.kind === 'set'
-      ? effect.value?.match(/'(?:[^']|'')*'/g)?.map(word => word.slice(1, -1).replaceAll("''", "'"))
+      ? effect.value?.match(/'(?:[^']|'')*'/g)?.map(literal => literal.slice(1, -1).replaceAll("''", "'"))
       : null;
-  const value = words?.map(word => (name === 'search_path' ? `"${word.replaceAll('"', '""')}"` : word)).join(', ');
+  const value = literals
+    ?.map(literal => (name === 'search_path' ? `"${literal.replaceAll('"', '""')}"` : literal))
+    .join(', ');
   const set = [name, value ?? base.values.get(name) ?? null] as const;
   // Setting the session user also resets the role.
   return name === 'session_authorization' ? [set, ['role', null]] : [set];
@@ -173,22 +181,22 @@ export function buildShadowMessages(request: ClientRequest): readonly Buffer[] |
   if (request.kind === 'query') {
     const [{ chunk, start, end }] = request.messages as [ClientMessage];
     return [
-      buildSleepingParse(chunk.subarray(start + HEADER_BYTES, end - 1), NO_TYPES.subarray(1)),
+      buildSleepingParse(chunk.subarray(start + FRAME_HEADER_BYTES, end - 1), ZERO_BYTES.subarray(1)),
       frontend.bind('', ''),
       frontend.FLUSH,
       frontend.execute(),
       frontend.SYNC,
     ];
   }
-  const bind = request.messages.find(message => message.type === Frontend.bind);
+  const bind = request.messages.find(message => message.type === FrontendMessageType.bind);
   if (bind?.statement == null) return null;
-  const { tail } = bind.statement.text;
-  const textEnd = tail.indexOf(0);
-  const { portal } = frontend.readBindTarget(bind.chunk, bind.start, bind.end);
+  const { textAndParameterTypes } = bind.statement.text;
+  const textEnd = textAndParameterTypes.indexOf(0);
+  const { portal } = frontend.readBindNames(bind.chunk, bind.start, bind.end);
   return [
-    buildSleepingParse(tail.subarray(0, textEnd), tail.subarray(textEnd + 1)),
-    frontend.renamedBindHead(bind.chunk, bind.start, bind.end, ''),
-    bind.chunk.subarray(frontend.bindTailStart(bind.chunk, bind.start, bind.end), bind.end),
+    buildSleepingParse(textAndParameterTypes.subarray(0, textEnd), textAndParameterTypes.subarray(textEnd + 1)),
+    frontend.encodeRenamedBindPrefix(bind.chunk, bind.start, bind.end, ''),
+    bind.chunk.subarray(frontend.findBindParametersOffset(bind.chunk, bind.start, bind.end), bind.end),
     frontend.FLUSH,
     frontend.execute(portal),
     frontend.SYNC,
@@ -196,8 +204,8 @@ export function buildShadowMessages(request: ClientRequest): readonly Buffer[] |
 }
 
 function buildSleepingParse(text: Buffer, types: Buffer): Buffer {
-  return frontend.parseWithTail(
+  return frontend.encodeParseWithName(
     '',
-    Buffer.concat([...toOffsettableQuery(text), SLEEP_CLAUSE, NO_TYPES.subarray(0, 1), types]),
+    Buffer.concat([...rewriteToAcceptOffset(text), SLEEP_CLAUSE, ZERO_BYTES.subarray(0, 1), types]),
   );
 }

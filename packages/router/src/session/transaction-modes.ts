@@ -1,22 +1,27 @@
 // Keeps the router's internal queries from breaking a client's SET TRANSACTION, which PostgreSQL rejects once the
 // transaction has taken a snapshot.
 
-import { buildEarlySetTransaction } from '@understudy/core/sql';
-import { Frontend } from '@understudy/wire';
-import { type ClientRequest, mustPrecedeSnapshot } from '../requests/client-request.ts';
+import { buildPreSnapshotSetTransaction } from '@understudy/core/sql';
+import { FrontendMessageType } from '@understudy/wire';
+import { type ClientRequest, mustRunBeforeFirstSnapshot } from '../requests/client-request.ts';
 import type { SessionState } from '../state/session-state.ts';
 
-/** Call this before an internal query that takes a snapshot. If the request sets its transaction's modes, returns a SET TRANSACTION that sets them in advance, so that the client's statement changes nothing and is still accepted. Returns '' if no such SQL is needed, and null if it would not help. */
-export function modesToSetBeforeSnapshot(
+/**
+ * Call this before an internal query that takes a snapshot. If the request sets its transaction's modes, returns a SET
+ * TRANSACTION that sets them in advance, so that the client's statement changes nothing and is still accepted. Returns
+ * '' if no such SQL is needed, and null if it would not help.
+ */
+export function getEarlySetTransactionSql(
   request: ClientRequest,
   { hasBackendTransaction, transaction }: SessionState,
 ): string | null {
-  if (!hasBackendTransaction || transaction?.hasRead === true || !mustPrecedeSnapshot(request)) return '';
-  // If the request parses or binds another statement first, that takes a snapshot, and the client's SET TRANSACTION must fail as it would on a plain server.
-  const executeIndex = request.messages.findIndex(({ type }) => type === Frontend.execute);
+  if (!hasBackendTransaction || transaction?.hasRunQuery === true || !mustRunBeforeFirstSnapshot(request)) return '';
+  // If the request parses or binds another statement first, that takes a snapshot, and the client's SET TRANSACTION
+  // must fail as it would on a plain server.
+  const executeIndex = request.messages.findIndex(({ type }) => type === FrontendMessageType.execute);
   const executed = request.messages[executeIndex]?.statement;
-  const isFirst =
+  const isFirstStatementToRun =
     executeIndex < 0 ||
     request.messages.slice(0, executeIndex).every(({ statement }) => statement === null || statement === executed);
-  return isFirst ? buildEarlySetTransaction(request.statements) : null;
+  return isFirstStatementToRun ? buildPreSnapshotSetTransaction(request.statements) : null;
 }

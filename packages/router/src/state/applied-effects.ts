@@ -1,7 +1,7 @@
 // Works out which session effects of a request actually took place when one of its statements failed.
 
 import type { SessionEffect, Statement } from '@understudy/core/sql';
-import { mayCommitMidway } from '../requests/client-request.ts';
+import { mayCommitInternally } from '../requests/client-request.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
 
 /** Effects that an error does not roll back, whether they come from an earlier statement or from the failing one. */
@@ -12,7 +12,7 @@ const NON_TRANSACTIONAL_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<Se
   'deallocate',
   'load',
   'random-seed',
-  'bind',
+  'pin-backend',
   // A client that has read sequence state is likely to do so again, so it stays on the backend that has this state.
   'read-sequence-state',
 ]);
@@ -20,26 +20,31 @@ const NON_TRANSACTIONAL_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<Se
 /**
  * Returns the effects that the request had on its session, leaving out those that an error prevented or rolled back.
  */
-export function appliedEffects(entry: InFlightRequest): readonly SessionEffect[] {
+export function getAppliedSessionEffects(entry: InFlightRequest): readonly SessionEffect[] {
   const { statements, effects } = entry.request;
   if (!entry.failed || effects.length === 0) return effects;
-  // The request may have committed some effects before the error, and those persist. Assume that all did. The router later queries the backend for the actual state.
-  if (statements.some(({ kind }) => kind === 'transaction') || mayCommitMidway(entry.request)) {
-    // The exception is a DISCARD that did not run. Applying it would forget session state that the later query cannot detect.
+  // The request may have committed some effects before the error, and those persist. Assume that all did. The router
+  // later queries the backend for the actual state.
+  if (statements.some(({ kind }) => kind === 'transaction') || mayCommitInternally(entry.request)) {
+    // The exception is a DISCARD that did not run. Applying it would forget session state that the later query cannot
+    // detect.
     const notExecuted = new Set(
       statements.slice(entry.completedCount).flatMap(each => (each.kind === 'session' ? [each.effect] : [])),
     );
     return effects.filter(effect => effect.kind !== 'discard' || !notExecuted.has(effect));
   }
-  if (statements.length === 1 && statements[0]?.kind === 'session') return selfCommittedEffects(entry);
-  return [...selfCommittedEffects(entry), ...effects.filter(({ kind }) => NON_TRANSACTIONAL_EFFECTS.has(kind))];
+  if (statements.length === 1 && statements[0]?.kind === 'session') return getCommittedDiscardEffects(entry);
+  return [...getCommittedDiscardEffects(entry), ...effects.filter(({ kind }) => NON_TRANSACTIONAL_EFFECTS.has(kind))];
 }
 
 /**
  * Returns the effect of a completed DISCARD ALL at the start of the request. It commits by itself, so a later error
  * does not undo it (PreventInTransactionBlock in xact.c).
  */
-export function selfCommittedEffects({ request, hasCompletedStatement }: InFlightRequest): readonly SessionEffect[] {
+export function getCommittedDiscardEffects({
+  request,
+  hasCompletedStatement,
+}: InFlightRequest): readonly SessionEffect[] {
   const [first] = request.statements;
   return hasCompletedStatement &&
     first?.kind === 'session' &&
@@ -58,7 +63,7 @@ export function isRollback(statement: Statement): boolean {
 }
 
 /** Returns the request's effects, except those of statements that the backend certainly did not reach. */
-export function reachedEffects({
+export function getAttemptedSessionEffects({
   request,
   failed,
   statusBefore,
@@ -69,7 +74,8 @@ export function reachedEffects({
   if (statusBefore === 'E' && completedCount === 0) return [];
   if (request.kind === 'extended')
     return request.executedTexts.slice(0, Math.max(bindCount, completedCount)).flatMap(text => text.parsed.effects);
-  // Include the failing statement's effects, because a query (or a cursor's query) may have called set_config() before it failed. A failed SET or similar command has no effect.
+  // Include the failing statement's effects, because a query (or a cursor's query) may have called set_config() before
+  // it failed. A failed SET or similar command has no effect.
   const failing = request.statements[completedCount];
   const notExecuted = failing?.kind === 'session' ? failing.effect : null;
   return request.executedTexts

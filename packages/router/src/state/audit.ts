@@ -1,7 +1,9 @@
-// The session audit: one query that asks a backend which session state it holds. SQL text can only suggest that a session has created temporary tables, locks or settings. The audit, run after the transaction, gives the definite answer. State that ties the session to its backend is returned as pins.
+// The session audit: one query that asks a backend which session state it holds. SQL text can only suggest that a
+// session has created temporary tables, locks or settings. The audit, run after the transaction, gives the definite
+// answer. State that ties the session to its backend is returned as pins.
 
-import { decodeHexText, hexEncodeSql, quoteAsciiLiteral } from '../backend/settings-set.ts';
-import type { AuditResult, PinReason } from './pins.ts';
+import { decodeHexText, hexEncodeSqlExpression, quoteAsciiLiteral } from '../backend/settings-set.ts';
+import type { BackendPinReason, SessionAuditResult } from './pins.ts';
 
 /**
  * Builds the query for the session state that another client must not see. It returns one row: temporary objects,
@@ -13,17 +15,17 @@ import type { AuditResult, PinReason } from './pins.ts';
  * transaction that may have had side effects, so it scans no catalog and calls the functions behind PostgreSQL's views
  * directly, once each.
  */
-export const buildAuditQuery = (user: string, customNames: readonly string[]): string => `SELECT
-  EXISTS (SELECT FROM pg_catalog.pg_depend WHERE refclassid OPERATOR(pg_catalog.=) ${PG_NAMESPACE} AND refobjid OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema()),
+export const buildSessionAuditQuery = (user: string, customNames: readonly string[]): string => `SELECT
+  EXISTS (SELECT FROM pg_catalog.pg_depend WHERE refclassid OPERATOR(pg_catalog.=) ${PG_NAMESPACE_OID} AND refobjid OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema()),
   EXISTS (SELECT FROM pg_catalog.pg_lock_status() WHERE locktype OPERATOR(pg_catalog.=) 'advisory' AND pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid()),
   EXISTS (SELECT FROM pg_catalog.pg_cursor() WHERE is_holdable),
   pg_catalog.bool_or(from_sql),
-  ${hexEncodeSql('pg_catalog.to_json(ARRAY(SELECT pg_catalog.pg_listening_channels()))')},
-  ${hexEncodeSql(`SELECT pg_catalog.json_object_agg(pg_catalog.lower(name), CASE WHEN source OPERATOR(pg_catalog.=) 'session' THEN pg_catalog.current_setting(name) END)
+  ${hexEncodeSqlExpression('pg_catalog.to_json(ARRAY(SELECT pg_catalog.pg_listening_channels()))')},
+  ${hexEncodeSqlExpression(`SELECT pg_catalog.json_object_agg(pg_catalog.lower(name), CASE WHEN source OPERATOR(pg_catalog.=) 'session' THEN pg_catalog.current_setting(name) END)
     FROM pg_catalog.pg_show_all_settings() WHERE source OPERATOR(pg_catalog.=) 'session' OR name OPERATOR(pg_catalog.~~) '%.%'`)},
-  ${hexEncodeSql("pg_catalog.current_setting('role')")},
-  ${hexEncodeSql(`NULLIF(pg_catalog.current_setting('session_authorization'), ${quoteAsciiLiteral(user)})`)},
-  ${hexEncodeSql(`SELECT pg_catalog.json_object_agg(asked, pg_catalog.current_setting(asked, true))
+  ${hexEncodeSqlExpression("pg_catalog.current_setting('role')")},
+  ${hexEncodeSqlExpression(`NULLIF(pg_catalog.current_setting('session_authorization'), ${quoteAsciiLiteral(user)})`)},
+  ${hexEncodeSqlExpression(`SELECT pg_catalog.json_object_agg(asked, pg_catalog.current_setting(asked, true))
     FROM pg_catalog.unnest(ARRAY[${customNames.map(quoteAsciiLiteral).join(', ')}]::pg_catalog.text[]) AS asked`)},
   pg_catalog.bool_or(NOT from_sql)
   FROM pg_catalog.pg_prepared_statement()`;
@@ -36,28 +38,28 @@ const TRANSACTION_SETTINGS: ReadonlySet<string> = new Set([
 ]);
 
 /** NamespaceRelationId in pg_namespace.h */
-const PG_NAMESPACE = "'2615'";
+const PG_NAMESPACE_OID = "'2615'";
 
 /** Parses the row returned by the audit query. Returns null if the row is missing or malformed. */
-export function parseAuditRow(row: readonly (string | null)[] | undefined): AuditResult | null {
+export function parseSessionAuditRow(row: readonly (string | null)[] | undefined): SessionAuditResult | null {
   if (row === undefined || row.length !== 10) return null;
   const [temporary, locks, cursors, prepared] = row;
   const [channels, settings, role, user, custom] = row.slice(4, -1).map(decodeHexText);
-  const pins: PinReason[] = [];
+  const pins: BackendPinReason[] = [];
   if (temporary === 't') pins.push('temporary objects');
   if (locks === 't') pins.push('advisory locks');
   if (cursors === 't') pins.push('cursors with hold');
   if (prepared === 't') pins.push('statements prepared with SQL');
-  const listed = parseValues(settings);
-  const sessionSettings = toMap(listed, name => !TRANSACTION_SETTINGS.has(name));
+  const listedSettings = parseValues(settings);
+  const sessionSettings = toMap(listedSettings, name => !TRANSACTION_SETTINGS.has(name));
   if (role !== null && role !== undefined && role !== 'none') sessionSettings.set('role', role);
   if (user !== null && user !== undefined) sessionSettings.set('session_authorization', user);
   return {
     pins,
     channels: JSON.parse(channels ?? '[]') as string[],
     settings: sessionSettings,
-    custom: toMap(parseValues(custom), name => !(name in listed)),
-    hasStatements: row.at(-1) === 't',
+    customSettings: toMap(parseValues(custom), name => !(name in listedSettings)),
+    hasPreparedStatements: row.at(-1) === 't',
   };
 }
 

@@ -8,29 +8,33 @@ import type { SessionEffect } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { quoteAsciiLiteral } from '../backend/settings-set.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
-import { isPinningEffect } from './pins.ts';
+import { pinsSessionToBackend } from './pins.ts';
 import type { SessionState } from './session-state.ts';
 
 const isCustom = (name: string | null): name is string => name !== null && name.includes('.');
 
 /** Returns the custom setting names that these effects define. */
-export function customNamesDefinedBy(effects: readonly SessionEffect[]): readonly string[] {
-  if (effects.length === 0) return NONE;
+export function customSettingNamesDefinedBy(effects: readonly SessionEffect[]): readonly string[] {
+  if (effects.length === 0) return NO_NAMES;
   return effects.flatMap(effect => {
-    const namesSetting = effect.kind === 'set' || effect.kind === 'reset' || effect.kind === 'set-config';
-    return namesSetting && isCustom(effect.name) ? [effect.name] : NONE;
+    const hasSettingName = effect.kind === 'set' || effect.kind === 'reset' || effect.kind === 'set-config';
+    return hasSettingName && isCustom(effect.name) ? [effect.name] : NO_NAMES;
   });
 }
 
-const NONE: readonly string[] = [];
+const NO_NAMES: readonly string[] = [];
 
-/** Returns true if the request may reveal which custom setting names are defined. That includes any request that keeps the session on this connection (through a transaction, a temporary table or similar), because later statements could then read them. `codeReadsSettings` means that functions in the database read settings. */
+/**
+ * Returns true if the request may reveal which custom setting names are defined. That includes any request that keeps
+ * the session on this connection (through a transaction, a temporary table or similar), because later statements could
+ * then read them. `codeReadsSettings` means that functions in the database read settings.
+ */
 export function mayReadCustomSettings(
   { texts, statements, effects }: ClientRequest,
   inTransaction: boolean,
   codeReadsSettings: boolean,
 ): boolean {
-  if (effects.some(isPinningEffect)) return true;
+  if (effects.some(pinsSessionToBackend)) return true;
   if (
     inTransaction ||
     statements.some(({ kind }) => kind === 'transaction' || (codeReadsSettings && kind !== 'session'))
@@ -46,34 +50,38 @@ export function mayReadCustomSettings(
 }
 
 /** Returns true if the client has used custom settings that are no longer set. */
-export function hasUnsetCustomNames({ settings, settingNames }: SessionState): boolean {
-  for (const name of settingNames) if (!settings.current.values.has(name)) return true;
+export function hasResetCustomSettings({ settings, customSettingNames }: SessionState): boolean {
+  for (const name of customSettingNames) if (!settings.current.values.has(name)) return true;
   return false;
 }
 
 /** Returns true if the connection defines a custom name that the client has never used and the request does not set. */
-export function hasForeignSettingNames(
+export function hasOtherClientsSettingNames(
   { customSettingNames }: BackendConnection,
-  { settings, settingNames: sessionNames }: SessionState,
+  { settings, customSettingNames: sessionNames }: SessionState,
   request: ClientRequest | null,
 ): boolean {
   if (customSettingNames.size === 0) return false;
-  const definedByRequest = request === null ? NONE : customNamesDefinedBy(request.effects);
+  const definedByRequest = request === null ? NO_NAMES : customSettingNamesDefinedBy(request.effects);
   for (const name of customSettingNames)
     if (!sessionNames.has(name) && !settings.current.values.has(name) && !definedByRequest.includes(name)) return true;
   return false;
 }
 
-/** Defines on this connection the custom setting names that the client has used on other connections. Returns null if none is missing. */
+/**
+ * Defines on this connection the custom setting names that the client has used on other connections. Returns null if
+ * none is missing.
+ */
 export function defineMissingSettingNames(
   connection: BackendConnection,
-  { settingNames }: SessionState,
+  { customSettingNames }: SessionState,
 ): Promise<void> | null {
-  const missing = [...settingNames].filter(name => !connection.customSettingNames.has(name));
+  const missing = [...customSettingNames].filter(name => !connection.customSettingNames.has(name));
   if (missing.length === 0) return null;
   for (const name of missing) connection.customSettingNames.add(name);
   const sql = `SELECT ${missing.map(name => `pg_catalog.set_config(${quoteAsciiLiteral(name)}, '', false)`).join(', ')}`;
-  // Ignore errors. A library loaded on this connection may have reserved the prefix, and the name then cannot be defined.
+  // Ignore errors. A library loaded on this connection may have reserved the prefix, and the name then cannot be
+  // defined.
   return connection.query(sql).then(
     () => undefined,
     () => undefined,

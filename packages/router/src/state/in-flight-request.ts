@@ -1,7 +1,7 @@
 // The record of a request that was sent to a backend and is not complete yet. It tracks how much of the response the
 // client has seen, which decides whether the request can still be retried.
 
-import { Backend, type TransactionStatus } from '@understudy/wire';
+import { BackendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { RouterFailure } from '../errors.ts';
 import { type ClientRequest, isCommit, mayWrite, predictTransactionStatus } from '../requests/client-request.ts';
@@ -23,7 +23,7 @@ export interface InFlightRequest {
   /**
    * Response messages withheld from the client while the request could still be retried. Null once they are released.
    */
-  withheld: Buffer[] | null;
+  withheldMessages: Buffer[] | null;
   /** An error that the client receives instead of the rest of the response. */
   replacementError: RouterFailure | null;
   /** The response is discarded, because the request will be retried. */
@@ -33,13 +33,16 @@ export interface InFlightRequest {
   failed: boolean;
   /** Size of the response so far. */
   bytes: number;
-  /** Checksum of the response, for comparison in a transaction replay. Null for an autocommit request, or if the response is too large. */
+  /**
+   * Checksum of the response, for comparison in a transaction replay. Null for an autocommit request, or if the
+   * response is too large.
+   */
   digest: ResponseDigest | null;
   /**
    * Rows returned by an INSERT in a transaction, which contain the generated sequence values. Null if they are not
    * needed or too large.
    */
-  rows: Buffer[] | null;
+  returnedRows: Buffer[] | null;
   /** At least one statement has completed, and may have committed by itself. */
   hasCompletedStatement: boolean;
   /** Number of BindComplete messages received. */
@@ -50,7 +53,7 @@ export interface InFlightRequest {
    * The CommandComplete of a simple Query that was converted to the extended protocol. It is withheld until the commit,
    * because the client takes it to mean that the change is committed.
    */
-  withheldTag: Buffer | null;
+  withheldCommandComplete: Buffer | null;
   /** The backend sent a FATAL error instead of a result, so the statement certainly did not take effect. */
   abortedByFatal: boolean;
   /** The rest of the client's request goes to another server. The router ends this part with a Sync of its own. */
@@ -66,7 +69,7 @@ export function createInFlightRequest(
   request: ClientRequest,
   connection: BackendConnection,
   statusBefore: TransactionStatus,
-  retry: 'may-retry' | 'final',
+  retryMode: 'may-retry' | 'no-retry',
   sentAtMs: number,
   reason: string,
   commit: PendingCommit | null = null,
@@ -80,18 +83,18 @@ export function createInFlightRequest(
     reason,
     statusBefore,
     statusAfter,
-    withheld: retry === 'may-retry' || commit !== null ? [] : null,
+    withheldMessages: retryMode === 'may-retry' || commit !== null ? [] : null,
     replacementError: null,
     willRetry: false,
     responseStarted: false,
     failed: false,
     bytes: 0,
     digest: isAutocommit ? null : new ResponseDigest(),
-    rows: !isAutocommit && mayReturnSequenceValues(request) ? [] : null,
+    returnedRows: !isAutocommit && mayReturnSequenceValues(request) ? [] : null,
     hasCompletedStatement: false,
     bindCount: 0,
     completedCount: 0,
-    withheldTag: null,
+    withheldCommandComplete: null,
     abortedByFatal: false,
     isSplit: false,
     commit,
@@ -103,15 +106,18 @@ export function isConvertedToExtended({ request, commit }: InFlightRequest): boo
   return commit?.idQueryTiming === 'after-statement' && request.kind === 'query';
 }
 
-/** Returns true for acknowledgements and descriptions, which precede any result. A request can be retried elsewhere as long as only these have arrived. */
-export function isPreliminaryMessage(type: number): boolean {
+/**
+ * Returns true for acknowledgements and descriptions, which precede any result. A request can be retried elsewhere as
+ * long as only these have arrived.
+ */
+export function isPreResultMessage(type: number): boolean {
   switch (type) {
-    case Backend.parseComplete:
-    case Backend.bindComplete:
-    case Backend.closeComplete:
-    case Backend.parameterDescription:
-    case Backend.rowDescription:
-    case Backend.noData:
+    case BackendMessageType.parseComplete:
+    case BackendMessageType.bindComplete:
+    case BackendMessageType.closeComplete:
+    case BackendMessageType.parameterDescription:
+    case BackendMessageType.rowDescription:
+    case BackendMessageType.noData:
       return true;
     default:
       return false;
@@ -143,9 +149,9 @@ export function toStatementSample(
 ): CompletedStatement {
   return {
     fingerprint: request.texts[0]?.fingerprint ?? NO_TEXT,
-    kind: request.demand === 'replica' && statusBefore === 'I' ? 'read' : mayWrite(request) ? 'write' : 'other',
+    kind: request.destination === 'replica' && statusBefore === 'I' ? 'read' : mayWrite(request) ? 'write' : 'other',
     member: connection.member,
-    reason: reason,
+    reason,
     waitMs: Math.max(0, sentAtMs - request.arrivedAtMs),
     runMs: nowMs - sentAtMs,
     endedAtMs: performance.timeOrigin + nowMs,

@@ -5,11 +5,11 @@ import {
   buildBeginStatements,
   isEndOfTransaction,
   mergeTransactionModes,
-  NO_TRANSACTION_MODES,
   type RoutingHints,
   type Statement,
   type TransactionModes,
   takesSnapshot,
+  UNSPECIFIED_TRANSACTION_MODES,
 } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
@@ -17,8 +17,11 @@ import type { ClientRequest } from '../requests/client-request.ts';
 /** Limits on the record of a transaction. A larger transaction cannot be replayed. */
 const MAX_RECORDED_REQUESTS = 1_000;
 const MAX_RECORDED_BYTES = 1024 * 1024;
-/** A longer response gets no digest, so its transaction cannot be replayed. Fetching that response again would take longer than a client is willing to wait. */
-export const MAX_DIGEST_BYTES: number = 4 * 1024 * 1024;
+/**
+ * A longer response gets no digest, so its transaction cannot be replayed. Fetching that response again would take
+ * longer than a client is willing to wait.
+ */
+export const MAX_DIGESTED_RESPONSE_BYTES: number = 4 * 1024 * 1024;
 /** Maximum size of the rows kept from an INSERT … RETURNING. */
 export const MAX_RETURNED_ROWS_BYTES: number = 16 * 1024;
 
@@ -28,12 +31,18 @@ export interface RecordedRequest {
   /** Checksum of the response; see `ResponseDigest`. */
   readonly digest: string;
   /** Rows returned by an INSERT, if they were kept; see sequence-values.ts. */
-  readonly rows: readonly Buffer[];
-  /** The transaction had already failed before this request. The cause may be something that a replay does not repeat, such as a router error or a skipped read, so the replay must fail the transaction itself. */
+  readonly returnedRows: readonly Buffer[];
+  /**
+   * The transaction had already failed before this request. The cause may be something that a replay does not repeat,
+   * such as a router error or a skipped read, so the replay must fail the transaction itself.
+   */
   readonly followsFailure: boolean;
 }
 
-/** A client's open transaction. It starts on a backend only with its first statement, because that statement determines which server is needed. As long as its record is complete, the transaction can move to another server. */
+/**
+ * A client's open transaction. It starts on a backend only with its first statement, because that statement determines
+ * which server is needed. As long as its record is complete, the transaction can move to another server.
+ */
 export class OpenTransaction {
   /**
    * The modes that the client declared. Null if BEGIN came together with other statements; that request is then the
@@ -42,32 +51,38 @@ export class OpenTransaction {
   #modes: TransactionModes | null;
   /** Routing hints from the text that began the transaction. */
   readonly hints: RoutingHints;
-  /** Modes inherited through AND CHAIN from the previous transaction. Unlike other modes, they stay in effect if this transaction fails. Null if they are unknown. */
-  readonly inherited: TransactionModes | null;
+  /**
+   * Modes inherited through AND CHAIN from the previous transaction. Unlike other modes, they stay in effect if this
+   * transaction fails. Null if they are unknown.
+   */
+  readonly inheritedModes: TransactionModes | null;
   #connection: BackendConnection | null = null;
   #hasBeenOnPrimary = false;
-  #hasRead = false;
-  #laterIsolation: TransactionModes['isolation'] = null;
+  #hasRunQuery = false;
+  #isolationOverride: TransactionModes['isolation'] = null;
   readonly #recorded: RecordedRequest[] = [];
   #bytes = 0;
-  #replayObstacle: string | null = null;
+  #replayDisabledReason: string | null = null;
   /** Transaction ID on the current backend (xid8, in decimal). Null if the backend has not reported one. */
   id: string | null = null;
   /** The current backend has been queried for the transaction ID. */
   isIdRequested = false;
   /** A replay reused sequence values from another server, so currval() on the current backend does not return them. */
   hasReusedSequenceValues = false;
-  /** The transaction's requests that may have changed session state which was not yet read back from the backend. Set only when the commit was lost. */
+  /**
+   * The transaction's requests that may have changed session state which was not yet read back from the backend. Set
+   * only when the commit was lost.
+   */
   unauditedRequests: readonly ClientRequest[] = [];
 
   constructor(
     modes: TransactionModes | null,
     hints: RoutingHints,
-    inherited: TransactionModes | null = NO_TRANSACTION_MODES,
+    inheritedModes: TransactionModes | null = UNSPECIFIED_TRANSACTION_MODES,
   ) {
     this.#modes = modes;
     this.hints = hints;
-    this.inherited = inherited;
+    this.inheritedModes = inheritedModes;
   }
 
   /** The connection on which the transaction is open. Null before it starts on a backend, and after it has left one. */
@@ -100,7 +115,9 @@ export class OpenTransaction {
 
   /** The statements that begin the transaction on a backend. Empty if the first of {@link recorded} does that. */
   get beginStatements(): readonly string[] {
-    return this.#modes === null ? [] : buildBeginStatements(this.#modes, this.inherited ?? NO_TRANSACTION_MODES);
+    return this.#modes === null
+      ? []
+      : buildBeginStatements(this.#modes, this.inheritedModes ?? UNSPECIFIED_TRANSACTION_MODES);
   }
 
   get recorded(): readonly RecordedRequest[] {
@@ -108,49 +125,52 @@ export class OpenTransaction {
   }
 
   /** True if the transaction has run a query. SET, SHOW and similar commands do not count. */
-  get hasRead(): boolean {
-    return this.#hasRead;
+  get hasRunQuery(): boolean {
+    return this.#hasRunQuery;
   }
 
   /** The isolation level that was set last. Null means the session's default. */
   get isolation(): TransactionModes['isolation'] {
-    return this.#laterIsolation ?? this.#modes?.isolation ?? null;
+    return this.#isolationOverride ?? this.#modes?.isolation ?? null;
   }
 
   /** Why the transaction cannot be replayed, or null if it can. */
-  get replayObstacle(): string | null {
-    return this.#replayObstacle;
+  get replayDisabledReason(): string | null {
+    return this.#replayDisabledReason;
   }
 
   /** Records a completed request. `digest` is null if the response was too long. */
   record(
     request: ClientRequest,
     digest: string | null,
-    rows: readonly Buffer[] = [],
+    returnedRows: readonly Buffer[] = [],
     followsFailure: boolean = false,
   ): void {
-    if (this.#replayObstacle !== null) return;
+    if (this.#replayDisabledReason !== null) return;
     if (digest === null) return this.disableReplay('one of its answers was too long');
-    this.#bytes += rows.reduce((sum, { length }) => sum + length, request.bytes);
+    this.#bytes += returnedRows.reduce((sum, { length }) => sum + length, request.bytes);
     if (this.#recorded.length >= MAX_RECORDED_REQUESTS || this.#bytes > MAX_RECORDED_BYTES)
       return this.disableReplay('it has done too much');
-    this.#recorded.push({ request, digest, rows, followsFailure });
+    this.#recorded.push({ request, digest, returnedRows, followsFailure });
   }
 
-  /** Records whether these statements took a snapshot or set the isolation level. When uncertain, assumes that the transaction has no fixed snapshot, which is safe because each read is then checked for freshness. */
+  /**
+   * Records whether these statements took a snapshot or set the isolation level. When uncertain, assumes that the
+   * transaction has no fixed snapshot, which is safe because each read is then checked for freshness.
+   */
   trackSnapshot(statements: readonly Statement[], outcome: 'done' | 'failed'): void {
     // If the statements also end a transaction, a read among them may have belonged to that earlier one.
-    this.#hasRead ||= outcome === 'done' && statements.some(takesSnapshot) && !statements.some(isEndOfTransaction);
+    this.#hasRunQuery ||= outcome === 'done' && statements.some(takesSnapshot) && !statements.some(isEndOfTransaction);
     for (const each of statements) {
       const command = each.kind === 'transaction' ? each.control : each.kind === 'session' ? each.effect : null;
       const level = command?.kind === 'begin' || command?.kind === 'set-transaction' ? command.modes.isolation : null;
-      if (level !== null && (outcome === 'done' || level !== 'repeatable read')) this.#laterIsolation = level;
+      if (level !== null && (outcome === 'done' || level !== 'repeatable read')) this.#isolationOverride = level;
     }
   }
 
   /** Drops the record. The transaction can no longer move to another server. */
   disableReplay(reason: string): void {
-    this.#replayObstacle ??= reason;
+    this.#replayDisabledReason ??= reason;
     this.#recorded.length = 0;
   }
 }

@@ -1,9 +1,14 @@
-// Tracks pins: the state that ties a session to its backend on the primary, such as temporary tables, advisory locks and LISTEN. A pinned session keeps its connection between transactions. The router infers pins from SQL, and confirms them with an audit, a query that asks the backend which state it holds.
+// Tracks pins: the state that ties a session to its backend on the primary, such as temporary tables, advisory locks
+// and LISTEN. A pinned session keeps its connection between transactions. The router infers pins from SQL, and confirms
+// them with an audit, a query that asks the backend which state it holds.
 
 import type { SessionEffect } from '@understudy/core/sql';
 
-/** A kind of session state that lives on the session's backend and cannot be recreated elsewhere. It is lost with the primary. The values are shown to the client in error messages. */
-export type PinReason =
+/**
+ * A kind of session state that lives on the session's backend and cannot be recreated elsewhere. It is lost with the
+ * primary. The values are shown to the client in error messages.
+ */
+export type BackendPinReason =
   | 'temporary objects'
   | 'advisory locks'
   | 'cursors with hold'
@@ -15,28 +20,32 @@ export type PinReason =
   | 'what ends with its connection';
 
 /** The session state that an audit found on a backend. */
-export interface AuditResult {
-  readonly pins: readonly PinReason[];
+export interface SessionAuditResult {
+  readonly pins: readonly BackendPinReason[];
   readonly channels: readonly string[];
   /** Every setting that was set in the session. */
   readonly settings: ReadonlyMap<string, string>;
   /** The requested custom settings that have a value. */
-  readonly custom: ReadonlyMap<string, string>;
+  readonly customSettings: ReadonlyMap<string, string>;
   /** The backend has protocol-level prepared statements. */
-  readonly hasStatements: boolean;
+  readonly hasPreparedStatements: boolean;
 }
 
 /** State that no command undoes. It lasts until the backend exits. */
-const PERMANENT_PINS: readonly PinReason[] = ['a random seed', 'loaded libraries', 'what ends with its connection'];
+const PERMANENT_PINS: readonly BackendPinReason[] = [
+  'a random seed',
+  'loaded libraries',
+  'what ends with its connection',
+];
 /** State that reads can observe. While the session has any of it, its reads must stay on the primary. */
-const PINS_VISIBLE_TO_READS: ReadonlySet<PinReason> = new Set<PinReason>([
+const PINS_VISIBLE_TO_READS: ReadonlySet<BackendPinReason> = new Set<BackendPinReason>([
   'temporary objects',
   'settings that cannot be known',
   'a random seed',
   'loaded libraries',
 ]);
 /** State that an audit cannot detect. It is assumed to exist once a statement that creates it has run. */
-const UNAUDITABLE_PINS: ReadonlySet<PinReason> = new Set<PinReason>([
+const UNAUDITABLE_PINS: ReadonlySet<BackendPinReason> = new Set<BackendPinReason>([
   'settings that cannot be known',
   'sequence values',
   ...PERMANENT_PINS,
@@ -46,16 +55,16 @@ const UNAUDITABLE_PINS: ReadonlySet<PinReason> = new Set<PinReason>([
  * The pins of one session. A statement that may create or drop such state sets `needsAudit`. The audit at the end of
  * the transaction then finds the actual state, including changes that were rolled back or made inside a function.
  */
-export class SessionPins {
-  readonly #pins = new Set<PinReason>();
+export class BackendPins {
+  readonly #pins = new Set<BackendPinReason>();
   /** Channels that the session listens on. They can be restored on a new primary. */
   #channels: ReadonlySet<string> = NO_CHANNELS;
   /** Channels that the session may have been listening on when the open transaction began. */
-  #channelsBefore: ReadonlySet<string> = NO_CHANNELS;
+  #channelsAtTransactionStart: ReadonlySet<string> = NO_CHANNELS;
   /** The backend must be audited before it can be shared again. */
   needsAudit = false;
 
-  add(pin: PinReason): void {
+  add(pin: BackendPinReason): void {
     this.#pins.add(pin);
   }
 
@@ -70,9 +79,9 @@ export class SessionPins {
         effect.channel === null ? NO_CHANNELS : new Set([...this.#channels].filter(c => c !== effect.channel));
     }
     if (effect.kind === 'discard') this.#discard(effect.target);
-    const all = pinClearedBy(effect);
-    if (all !== null) this.#pins.delete(all);
-    if (isPinningEffect(effect) || (wasPinned && mayReleasePin(effect))) this.needsAudit = true;
+    const clearedPin = pinClearedBy(effect);
+    if (clearedPin !== null) this.#pins.delete(clearedPin);
+    if (pinsSessionToBackend(effect) || (wasPinned && mayReleasePin(effect))) this.needsAudit = true;
   }
 
   #discard(target: 'all' | 'plans' | 'sequences' | 'temp'): void {
@@ -96,19 +105,22 @@ export class SessionPins {
   }
 
   /** Replaces the assumed state with the result of an audit. */
-  applyAudit(audit: Pick<AuditResult, 'pins' | 'channels'>): void {
+  applyAudit(audit: Pick<SessionAuditResult, 'pins' | 'channels'>): void {
     for (const pin of this.#pins) if (!UNAUDITABLE_PINS.has(pin)) this.#pins.delete(pin);
     for (const pin of audit.pins) this.#pins.add(pin);
     this.#channels = audit.channels.length === 0 ? NO_CHANNELS : new Set(audit.channels);
-    this.#channelsBefore = this.#channels;
+    this.#channelsAtTransactionStart = this.#channels;
     this.needsAudit = false;
   }
 
-  /** Records the end of a transaction. If its outcome is unknown, the session keeps the channels from both before and after the transaction until the next audit, because extra notifications are safer than missed ones. */
-  transactionEnded(outcome: 'committed' | 'unknown'): void {
-    if (this.#channels === this.#channelsBefore) return;
-    this.#channelsBefore =
-      outcome === 'committed' ? this.#channels : new Set([...this.#channelsBefore, ...this.#channels]);
+  /**
+   * Records the end of a transaction. If its outcome is unknown, the session keeps the channels from both before and
+   * after the transaction until the next audit, because extra notifications are safer than missed ones.
+   */
+  recordTransactionEnd(outcome: 'committed' | 'unknown'): void {
+    if (this.#channels === this.#channelsAtTransactionStart) return;
+    this.#channelsAtTransactionStart =
+      outcome === 'committed' ? this.#channels : new Set([...this.#channelsAtTransactionStart, ...this.#channels]);
   }
 
   /**
@@ -116,8 +128,8 @@ export class SessionPins {
    * Returns true if there was any.
    */
   revertUncommittedChannels(): boolean {
-    const hadChanges = this.#channels !== this.#channelsBefore;
-    this.#channels = this.#channelsBefore;
+    const hadChanges = this.#channels !== this.#channelsAtTransactionStart;
+    this.#channels = this.#channelsAtTransactionStart;
     return hadChanges;
   }
 
@@ -137,7 +149,7 @@ export class SessionPins {
   }
 
   /** True if reads must run on the session's backend too. */
-  get pinsReads(): boolean {
+  get requiresReadsOnPrimary(): boolean {
     for (const pin of this.#pins) if (PINS_VISIBLE_TO_READS.has(pin)) return true;
     return false;
   }
@@ -151,7 +163,7 @@ export class SessionPins {
     return this.#channels;
   }
 
-  has(pin: PinReason): boolean {
+  has(pin: BackendPinReason): boolean {
     return this.#pins.has(pin);
   }
 
@@ -159,7 +171,7 @@ export class SessionPins {
   clear(): void {
     this.#pins.clear();
     this.#channels = NO_CHANNELS;
-    this.#channelsBefore = NO_CHANNELS;
+    this.#channelsAtTransactionStart = NO_CHANNELS;
     this.needsAudit = false;
   }
 
@@ -167,7 +179,7 @@ export class SessionPins {
    * Clears the pins after the backend was lost, but keeps the channels. Returns a human-readable list of what was lost,
    * or '' if nothing was.
    */
-  takeLost(): string {
+  clearAndDescribeLostState(): string {
     const lost = this.description;
     this.#pins.clear();
     this.needsAudit = false;
@@ -178,10 +190,10 @@ export class SessionPins {
 const NO_CHANNELS: ReadonlySet<string> = new Set();
 
 /** Returns true if the effect pins the session to its connection. */
-export const isPinningEffect = (effect: SessionEffect): boolean =>
+export const pinsSessionToBackend = (effect: SessionEffect): boolean =>
   effect.kind === 'listen' || pinCreatedBy(effect) !== null;
 
-function pinCreatedBy(effect: SessionEffect): PinReason | null {
+function pinCreatedBy(effect: SessionEffect): BackendPinReason | null {
   switch (effect.kind) {
     case 'temporary-object':
       return 'temporary objects';
@@ -190,14 +202,14 @@ function pinCreatedBy(effect: SessionEffect): PinReason | null {
     case 'prepare':
       return 'statements prepared with SQL';
     case 'declare-cursor':
-      return effect.hold ? 'cursors with hold' : null;
+      return effect.withHold ? 'cursors with hold' : null;
     case 'read-sequence-state':
       return 'sequence values';
     case 'random-seed':
       return 'a random seed';
     case 'load':
       return 'loaded libraries';
-    case 'bind':
+    case 'pin-backend':
       return 'what ends with its connection';
     default:
       return null;
@@ -205,7 +217,7 @@ function pinCreatedBy(effect: SessionEffect): PinReason | null {
 }
 
 /** Returns the pin that the effect removes entirely, or null. */
-function pinClearedBy(effect: SessionEffect): PinReason | null {
+function pinClearedBy(effect: SessionEffect): BackendPinReason | null {
   switch (effect.kind) {
     case 'advisory-unlock':
       return effect.all ? 'advisory locks' : null;

@@ -1,48 +1,53 @@
-// Makes RESET work on shared connections. RESET must return to the client's startup settings, such as a tenant's search path, but a shared connection logged in without them and would return to the server's defaults.
+// Makes RESET work on shared connections. RESET must return to the client's startup settings, such as a tenant's search
+// path, but a shared connection logged in without them and would return to the server's defaults.
 //
-// The router therefore sets the startup values again right after a RESET. If a function or DO block may run a RESET, which the router cannot intercept, the client instead gets connections that log in with its startup settings.
+// The router therefore sets the startup values again right after a RESET. If a function or DO block may run a RESET,
+// which the router cannot intercept, the client instead gets connections that log in with its startup settings.
 
 import type { SessionEffect, Statement } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import { quoteAsciiLiteral, quoteSettingName, type SettingsSet } from '../backend/settings-set.ts';
 import {
   type ClientRequest,
-  hiddenSideEffects,
+  getIndirectSessionEffects,
   isCommit,
   predictTransactionStatus,
 } from '../requests/client-request.ts';
-import { appliedEffects, isRollback } from './applied-effects.ts';
+import { getAppliedSessionEffects, isRollback } from './applied-effects.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
 import type { SessionSettings } from './session-settings.ts';
 
 /** The startup settings that were reset, by name, each with the scope of the reset. */
-export type ResetSettings = ReadonlyMap<string, 'session' | 'transaction'>;
+export type ResetStartupSettings = ReadonlyMap<string, 'session' | 'transaction'>;
 
-const NONE: ResetSettings = new Map();
+const NO_RESETS: ResetStartupSettings = new Map();
 
 /** RESET ALL does not affect these (GUC_NO_RESET_ALL in guc_tables.c). */
 const IDENTITY_SETTINGS: ReadonlySet<string> = new Set(['session_authorization', 'role']);
 
-function namesResetBy(effect: SessionEffect, base: SettingsSet): readonly string[] {
-  const { values } = base;
+function namesResetBy(effect: SessionEffect, startupSettings: SettingsSet): readonly string[] {
+  const { values } = startupSettings;
   // The session user and the role are restored last, because they determine which other settings may be set.
-  const identity = (): string[] => [...IDENTITY_SETTINGS].filter(name => values.has(name));
+  const identitySettingNames = (): string[] => [...IDENTITY_SETTINGS].filter(name => values.has(name));
   if (effect.kind === 'discard' && effect.target === 'all')
-    return [...namesResetBy({ kind: 'reset-all' }, base), ...identity()];
+    return [...namesResetBy({ kind: 'reset-all' }, startupSettings), ...identitySettingNames()];
   if (effect.kind === 'reset-all') return [...values.keys()].filter(name => !IDENTITY_SETTINGS.has(name));
   const isReset = effect.kind === 'reset' || (effect.kind === 'set' && effect.value === null);
-  if (isReset && effect.name === 'session_authorization') return identity();
+  if (isReset && effect.name === 'session_authorization') return identitySettingNames();
   return isReset && values.has(effect.name) ? [effect.name] : [];
 }
 
 /** Returns the startup settings that these effects reset and do not set again afterwards. */
-export function findResets(effects: readonly SessionEffect[], base: SettingsSet): ResetSettings {
-  if (effects.length === 0 || base.values.size === 0) return NONE;
+export function findResetStartupSettings(
+  effects: readonly SessionEffect[],
+  startupSettings: SettingsSet,
+): ResetStartupSettings {
+  if (effects.length === 0 || startupSettings.values.size === 0) return NO_RESETS;
   const resets = new Map<string, 'session' | 'transaction'>();
   for (const effect of effects) {
     if (effect.kind === 'set' || effect.kind === 'set-config') resets.delete(effect.name ?? '');
     const scope = effect.kind === 'set' && effect.scope === 'transaction' ? 'transaction' : 'session';
-    for (const name of namesResetBy(effect, base)) resets.set(name, scope);
+    for (const name of namesResetBy(effect, startupSettings)) resets.set(name, scope);
   }
   return resets;
 }
@@ -51,19 +56,22 @@ export function findResets(effects: readonly SessionEffect[], base: SettingsSet)
  * Returns the resets of a successful request, except those undone by a later rollback or end of transaction in the same
  * request.
  */
-export function findSurvivingResets({ effects, statements }: ClientRequest, base: SettingsSet): ResetSettings {
-  const all = findResets(effects, base);
-  if (all.size === 0) return NONE;
-  const since = (end: (statement: Statement) => boolean): ResetSettings =>
-    findResets(
+export function findResetsStillInEffect(
+  { effects, statements }: ClientRequest,
+  startupSettings: SettingsSet,
+): ResetStartupSettings {
+  const allResets = findResetStartupSettings(effects, startupSettings);
+  if (allResets.size === 0) return NO_RESETS;
+  const resetsAfterLast = (isBoundary: (statement: Statement) => boolean): ResetStartupSettings =>
+    findResetStartupSettings(
       statements
-        .slice(statements.findLastIndex(end) + 1)
+        .slice(statements.findLastIndex(isBoundary) + 1)
         .flatMap(each => (each.kind === 'session' ? [each.effect] : [])),
-      base,
+      startupSettings,
     );
   return new Map(
-    [...all].filter(([name, scope]) =>
-      since(each => isRollback(each) || (scope === 'transaction' && isCommit(each))).has(name),
+    [...allResets].filter(([name, scope]) =>
+      resetsAfterLast(each => isRollback(each) || (scope === 'transaction' && isCommit(each))).has(name),
     ),
   );
 }
@@ -71,15 +79,18 @@ export function findSurvivingResets({ effects, statements }: ClientRequest, base
 /** Returns true if anything in the request runs, or may still arrive, after a RESET of a startup setting. */
 function continuesAfterReset(
   { statements, texts, executedTexts, complete }: ClientRequest,
-  base: SettingsSet,
+  startupSettings: SettingsSet,
 ): boolean {
-  const at = statements.findIndex(each => each.kind === 'session' && namesResetBy(each.effect, base).length > 0);
-  if (at === -1) return false;
-  // A statement may be parsed after the RESET without being executed. A write counts even if it precedes the RESET, because its deferred triggers run at the commit.
+  const resetIndex = statements.findIndex(
+    each => each.kind === 'session' && namesResetBy(each.effect, startupSettings).length > 0,
+  );
+  if (resetIndex === -1) return false;
+  // A statement may be parsed after the RESET without being executed. A write counts even if it precedes the RESET,
+  // because its deferred triggers run at the commit.
   return (
     !complete ||
     texts.at(-1) !== executedTexts.at(-1) ||
-    statements.some((each, i) => each.kind === 'write' || (i > at && usesSettings(each)))
+    statements.some((each, i) => each.kind === 'write' || (i > resetIndex && usesSettings(each)))
   );
 }
 
@@ -90,8 +101,11 @@ function usesSettings(statement: Statement): boolean {
   );
 }
 
-/** Returns true if a function or DO block may reset one of the startup settings during the request or its transaction. `resetByCode` holds the names that the database's functions reset. */
-export function codeMayReset(
+/**
+ * Returns true if a function or DO block may reset one of the startup settings during the request or its transaction.
+ * `resetByCode` holds the names that the database's functions reset.
+ */
+export function functionsMayResetStartupSettings(
   request: ClientRequest,
   status: TransactionStatus,
   resetByCode: ReadonlySet<string> | undefined,
@@ -99,7 +113,7 @@ export function codeMayReset(
 ): boolean {
   const resetsAny =
     resetByCode?.has('all') === true ||
-    (request.statements.some(isDoBlock) && hiddenSideEffects(request) === 'unknown');
+    (request.statements.some(isDoBlock) && getIndirectSessionEffects(request) === 'unknown');
   if (!resetsAny && !resetByCode?.size) return false;
   if (
     status === 'I' &&
@@ -108,36 +122,43 @@ export function codeMayReset(
   )
     return false;
   for (const name of values.keys())
-    if (!PER_CLIENT_SETTINGS.has(name) && (resetsAny || resetByCode?.has(name))) return true;
+    if (!PER_PROCESS_SETTINGS.has(name) && (resetsAny || resetByCode?.has(name))) return true;
   return false;
 }
 
-/** Returns the startup settings that a completed request may have left at the server's default. `resetByCode` is as in {@link functionsMayResetStartupSettings}. */
-export function findLapsedSettings(
+/**
+ * Returns the startup settings that a completed request may have left at the server's default. `resetByCode` is as in
+ * {@link functionsMayResetStartupSettings}.
+ */
+export function findSettingsPossiblyAtServerDefault(
   entry: InFlightRequest,
   resetByCode: ReadonlySet<string> | undefined,
-  base: SettingsSet,
+  startupSettings: SettingsSet,
 ): readonly string[] {
   const { request } = entry;
-  const sideEffects = hiddenSideEffects(request);
-  const applied = appliedEffects(entry);
-  const resets = request.injectedCommands === null ? findResets(applied, base) : NONE;
+  const sideEffects = getIndirectSessionEffects(request);
+  const applied = getAppliedSessionEffects(entry);
+  const resets = request.injectedCommands === null ? findResetStartupSettings(applied, startupSettings) : NO_RESETS;
   const resetsAny = sideEffects === 'unknown' || resetByCode?.has('all') === true;
-  // The classifier reports only custom settings among the effects of a DO block, so assume that the block may have reset the role or the session user.
+  // The classifier reports only custom settings among the effects of a DO block, so assume that the block may have
+  // reset the role or the session user.
   const mayBeResetByText = (name: string): boolean =>
     (IDENTITY_SETTINGS.has(name) && sideEffects !== 'nothing' && request.statements.some(isDoBlock)) ||
     applied.some(effect => effect.kind === 'set-config' && effect.name === name && effect.resets === true);
   const mayBeResetByCode = (name: string): boolean =>
     sideEffects !== 'nothing' && (resetsAny || resetByCode?.has(name) === true);
-  return [...base.values.keys()].filter(
+  return [...startupSettings.values.keys()].filter(
     name => resets.get(name) === 'session' || mayBeResetByText(name) || mayBeResetByCode(name),
   );
 }
 
 /** Returns true if the request resets a setting that the session's current role may not be allowed to set again. */
-export function mayLackRestorePrivilege({ effects }: ClientRequest, { base, current }: SessionSettings): boolean {
+export function mayLackPrivilegeToRestoreSettings(
+  { effects }: ClientRequest,
+  { startupSettings, current }: SessionSettings,
+): boolean {
   if (effects.length === 0 || ![...IDENTITY_SETTINGS].some(name => current.values.has(name))) return false;
-  return [...findResets(effects, base).keys()].some(name => !UNPRIVILEGED_SETTINGS.has(name));
+  return [...findResetStartupSettings(effects, startupSettings).keys()].some(name => !UNPRIVILEGED_SETTINGS.has(name));
 }
 
 const UNPRIVILEGED_SETTINGS: ReadonlySet<string> = new Set([
@@ -152,23 +173,33 @@ const UNPRIVILEGED_SETTINGS: ReadonlySet<string> = new Set([
 
 const isDoBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
 
-/** Settings that typically differ for each application process. They do not justify connections that log in with them, because every process would get a separate pool. */
-const PER_CLIENT_SETTINGS: ReadonlySet<string> = new Set(['application_name']);
+/**
+ * Settings that typically differ for each application process. They do not justify connections that log in with them,
+ * because every process would get a separate pool.
+ */
+const PER_PROCESS_SETTINGS: ReadonlySet<string> = new Set(['application_name']);
 
-/** Returns the function for {@link ClientRequest.injectedCommands} that restores startup settings after a RESET. `statusAfter` is the transaction status after the request. Returns null if nothing in the transaction runs after a RESET, because the router then corrects the settings before the backend's next request. */
-export function createRestoreCommands(
+/**
+ * Returns the function for {@link ClientRequest.injectedCommands} that restores startup settings after a RESET.
+ * `statusAfter` is the transaction status after the request. Returns null if nothing in the transaction runs after a
+ * RESET, because the router then corrects the settings before the backend's next request.
+ */
+export function createSettingRestoreCommands(
   request: ClientRequest,
-  after: TransactionStatus,
-  base: SettingsSet,
+  statusAfter: TransactionStatus,
+  startupSettings: SettingsSet,
 ): ClientRequest['injectedCommands'] {
-  if (request.effects.length === 0 || (after === 'I' && !continuesAfterReset(request, base))) return null;
+  if (request.effects.length === 0 || (statusAfter === 'I' && !continuesAfterReset(request, startupSettings)))
+    return null;
   return statement => {
     if (statement.kind !== 'session') return [];
-    const sets = [...findResets([statement.effect], base)].map(([name, scope]) =>
-      buildSetStatement(name, base.values.get(name)!, scope),
+    const setStatements = [...findResetStartupSettings([statement.effect], startupSettings)].map(([name, scope]) =>
+      buildSetStatement(name, startupSettings.values.get(name)!, scope),
     );
     // DISCARD ALL commits by itself. Commit the restored settings too, so that a later rollback does not undo them.
-    return statement.effect.kind === 'discard' && sets.length > 0 ? ['BEGIN', ...sets, 'COMMIT'] : sets;
+    return statement.effect.kind === 'discard' && setStatements.length > 0
+      ? ['BEGIN', ...setStatements, 'COMMIT']
+      : setStatements;
   };
 }
 
@@ -182,8 +213,8 @@ function buildSetStatement(name: string, value: string, scope: 'session' | 'tran
 }
 
 /** Follows SplitIdentifierString in varlena.c. */
-function unquoteIdentifier(word: string): string {
-  return word.startsWith('"')
-    ? word.slice(1, -1).replaceAll('""', '"')
-    : word.replaceAll(/[A-Z]/g, letter => letter.toLowerCase());
+function unquoteIdentifier(identifier: string): string {
+  return identifier.startsWith('"')
+    ? identifier.slice(1, -1).replaceAll('""', '"')
+    : identifier.replaceAll(/[A-Z]/g, letter => letter.toLowerCase());
 }

@@ -6,7 +6,7 @@ import { readErrorFields } from '@understudy/wire';
 
 /** A checksum of a response that does not depend on how its bytes were split into chunks. */
 export class ResponseDigest {
-  #sum = 0;
+  #crc = 0;
   #bytes = 0;
   #chunk: Buffer | null = null;
   #start = 0;
@@ -31,11 +31,11 @@ export class ResponseDigest {
   /** Length and CRC-32. Equal responses give equal values, and different ones almost never do. */
   get value(): string {
     this.#flushRange();
-    return `${this.#bytes}:${this.#sum}`;
+    return `${this.#bytes}:${this.#crc}`;
   }
 
   #flushRange(): void {
-    if (this.#chunk !== null) this.#sum = crc32(this.#chunk.subarray(this.#start, this.#end), this.#sum);
+    if (this.#chunk !== null) this.#crc = crc32(this.#chunk.subarray(this.#start, this.#end), this.#crc);
     this.#chunk = null;
   }
 }
@@ -44,7 +44,7 @@ export class ResponseDigest {
  * Adds an error's SQLSTATE and message to the digest. Other fields, such as the source location, may differ between
  * servers.
  */
-export function digestError(digest: ResponseDigest, chunk: Buffer, start: number, end: number): void {
+export function addErrorToDigest(digest: ResponseDigest, chunk: Buffer, start: number, end: number): void {
   const { code, message } = readErrorFields(chunk, start, end);
   digest.add(Buffer.from(`${code} ${message}`));
 }

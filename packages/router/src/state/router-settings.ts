@@ -4,20 +4,20 @@
 import type { ConsistencyLevel } from '@understudy/core/routing';
 import {
   type ConsistencyLevelName,
-  type ContinuityMode,
   parseRouterSet,
   ROUTER_SETTING_PREFIX,
   type RoutePreference,
   type RouterSetting,
-  type RouterVariable,
+  type RouterShowVariable,
+  type TransactionRecoveryMode,
 } from '@understudy/core/sql';
-import type { LocalResult } from '../requests/local-response.ts';
+import type { LocalStatementResult } from '../requests/local-response.ts';
 
 /** A session's values of the `understudy.…` settings. */
 export interface RouterSettings {
   readonly route: RoutePreference;
   readonly consistency: ConsistencyLevelName;
-  readonly continuity: ContinuityMode;
+  readonly continuity: TransactionRecoveryMode;
   readonly maxLagMs: number;
 }
 
@@ -49,22 +49,25 @@ export function toConsistencyLevel(consistency: ConsistencyLevelName, maxLagMs: 
   return consistency === 'bounded' ? { kind: 'bounded', maxLagMs } : { kind: consistency };
 }
 
-/** Returns the result of `SHOW understudy.…`. `token` is the session's read-your-writes token, which encodes the minimum LSN that its reads must see. */
+/**
+ * Returns the result of `SHOW understudy.…`. `token` is the session's read-your-writes token, which encodes the minimum
+ * LSN that its reads must see.
+ */
 export function showRouterVariable(
-  variable: RouterVariable,
+  variable: RouterShowVariable,
   routerSettings: RouterSettings,
   token: string,
-  last: LastRoute | null,
-): LocalResult {
+  lastRoute: LastRoute | null,
+): LocalStatementResult {
   const column = `understudy.${variable}`;
-  return { columns: [column], rows: [[formatVariable(variable, routerSettings, token, last)]], tag: 'SHOW' };
+  return { columns: [column], rows: [[formatVariable(variable, routerSettings, token, lastRoute)]], tag: 'SHOW' };
 }
 
 function formatVariable(
-  variable: RouterVariable,
+  variable: RouterShowVariable,
   routerSettings: RouterSettings,
   token: string,
-  last: LastRoute | null,
+  lastRoute: LastRoute | null,
 ): string {
   switch (variable) {
     case 'route':
@@ -78,7 +81,7 @@ function formatVariable(
     case 'token':
       return token;
     case 'last_route':
-      return last === null ? 'none' : `${last.member}: ${last.reason}`;
+      return lastRoute === null ? 'none' : `${lastRoute.member}: ${lastRoute.reason}`;
   }
 }
 
@@ -92,7 +95,7 @@ export type LoginSettingsResult =
 
 /** Configured defaults for sessions that set nothing themselves. */
 export interface RouterSettingDefaults {
-  readonly continuity: ContinuityMode;
+  readonly continuity: TransactionRecoveryMode;
   readonly consistency: ConsistencyLevelName;
   readonly maxLagMs: number;
   readonly levels: {
@@ -112,7 +115,7 @@ export interface RouterSettingDefaults {
 export function resolveLoginSettings(
   parameters: ReadonlyMap<string, string>,
   defaults: RouterSettingDefaults,
-  stored: readonly string[] = [],
+  storedSettings: readonly string[] = [],
 ): LoginSettingsResult {
   const user = parameters.get('user') ?? '';
   const { roles, databases } = defaults.levels;
@@ -126,9 +129,9 @@ export function resolveLoginSettings(
     continuity: defaults.continuity,
     maxLagMs: defaults.maxLagMs,
   };
-  for (const each of stored) {
-    const end = each.indexOf('=');
-    const command = parseRouterSet(each.slice(0, end), [each.slice(end + 1)], 'session');
+  for (const each of storedSettings) {
+    const equalsIndex = each.indexOf('=');
+    const command = parseRouterSet(each.slice(0, equalsIndex), [each.slice(equalsIndex + 1)], 'session');
     if (command.kind === 'set' && command.setting.name !== 'token')
       routerSettings = applyRouterSetting(routerSettings, command.setting, routerSettings);
   }

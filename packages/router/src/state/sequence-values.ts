@@ -2,15 +2,22 @@
 // rows, and on another server the sequence would generate different ones. The INSERT is therefore rewritten to use the
 // original values. As for every replayed statement, the response digest decides whether the result is the same.
 
-import { rewriteInsertWithValues } from '@understudy/core/sql';
-import { Backend, backend, Frontend, frontend, HEADER_BYTES, MessageReader } from '@understudy/wire';
+import { rewriteInsertWithGeneratedValues } from '@understudy/core/sql';
+import {
+  BackendMessageType,
+  backend,
+  FRAME_HEADER_BYTES,
+  FrontendMessageType,
+  frontend,
+  MessageReader,
+} from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
-import { CLIENT_RESPONSES } from '../backend/pending-responses.ts';
+import { PENDING_RESPONSE_BY_KIND } from '../backend/pending-responses.ts';
 import type { CachedQueryText } from '../backend/query-text-cache.ts';
 import { quoteAsciiLiteral } from '../backend/settings-set.ts';
 import type { ClientMessage, ClientRequest } from '../requests/client-request.ts';
-import { HIDDEN_PARSE } from '../requests/prepare.ts';
+import { HIDDEN_PARSE_RESPONSE } from '../requests/prepare.ts';
 import { changesNameResolution } from '../requests/send-request.ts';
 import type { RecordedRequest } from './open-transaction.ts';
 
@@ -18,15 +25,20 @@ import type { RecordedRequest } from './open-transaction.ts';
  * Returns true if the request is exactly one INSERT, whose returned rows should be kept. A leading BEGIN is allowed,
  * because drivers send it with the first statement.
  */
-export function mayReturnSequenceValues({ complete, executedTexts, runsUnknown, statements }: ClientRequest): boolean {
+export function mayReturnSequenceValues({
+  complete,
+  executedTexts,
+  runsUnknownSql,
+  statements,
+}: ClientRequest): boolean {
   const [first] = statements;
-  const count = first?.kind === 'transaction' && first.control.kind === 'begin' ? 2 : 1;
-  const last = statements[count - 1];
+  const expectedCount = first?.kind === 'transaction' && first.control.kind === 'begin' ? 2 : 1;
+  const last = statements[expectedCount - 1];
   return (
     complete &&
-    !runsUnknown &&
-    executedTexts.length === count &&
-    statements.length === count &&
+    !runsUnknownSql &&
+    executedTexts.length === expectedCount &&
+    statements.length === expectedCount &&
     last?.kind === 'write' &&
     last.reason.code === 'insert'
   );
@@ -37,15 +49,16 @@ export function mayReturnSequenceValues({ complete, executedTexts, runsUnknown, 
  * Requests that cannot be rewritten are absent from the map and are replayed unchanged. Throws if the connection is
  * lost.
  */
-export async function preserveSequenceValues(
+export async function rewriteInsertsToReuseSequenceValues(
   recorded: readonly RecordedRequest[],
   connection: BackendConnection,
 ): Promise<ReadonlyMap<RecordedRequest, ClientRequest>> {
   const rewritten = new Map<RecordedRequest, ClientRequest>();
-  // The INSERTs are described before the replayed transaction begins. If the transaction changed the search path or the role, their table names could resolve to other tables here, so rewrite nothing.
+  // The INSERTs are described before the replayed transaction begins. If the transaction changed the search path or the
+  // role, their table names could resolve to other tables here, so rewrite nothing.
   if (recorded.some(({ request }) => request.effects.some(changesNameResolution))) return rewritten;
   for (const each of recorded) {
-    if (each.rows.length === 0) continue;
+    if (each.returnedRows.length === 0) continue;
     try {
       const request = await rewriteInsert(each, connection);
       if (request !== null) rewritten.set(each, request);
@@ -57,7 +70,7 @@ export async function preserveSequenceValues(
 }
 
 async function rewriteInsert(
-  { request, rows }: RecordedRequest,
+  { request, returnedRows }: RecordedRequest,
   connection: BackendConnection,
 ): Promise<ClientRequest | null> {
   const text = getParseBody(request);
@@ -67,42 +80,46 @@ async function rewriteInsert(
   if (table === undefined) return null;
   const generated: { name: string; values: string[] }[] = [];
   for (const [attribute, name, sequence] of await connection.query(buildSequenceColumnsQuery(table))) {
-    const at = columns.findIndex(column => column.table === table && column.attribute === Number(attribute));
-    if (at < 0 || name == null || sequence == null) continue;
-    const values = rows.map(row => readIntegerColumn(row, at));
+    const columnIndex = columns.findIndex(column => column.table === table && column.attribute === Number(attribute));
+    if (columnIndex < 0 || name == null || sequence == null) continue;
+    const values = returnedRows.map(row => readIntegerColumn(row, columnIndex));
     if (values.includes(null)) return null;
     if (!(await reserveSequenceValues(values as string[], sequence, connection))) return null;
     generated.push({ name, values: values as string[] });
   }
   const sql =
-    generated.length === 0 ? null : rewriteInsertWithValues(text.tail.subarray(0, text.textBytes - 1), generated);
+    generated.length === 0
+      ? null
+      : rewriteInsertWithGeneratedValues(text.textAndParameterTypes.subarray(0, text.textBytes - 1), generated);
   return sql === null
     ? null
-    : withText(request, Buffer.concat([sql, text.tail.subarray(text.textBytes - 1)]), sql.length + 1);
+    : withText(request, Buffer.concat([sql, text.textAndParameterTypes.subarray(text.textBytes - 1)]), sql.length + 1);
 }
 
 /**
- * Returns true if the sequence will not hand out these values to another session. Usually it is already past them. If the new primary never received the sequence's latest position, this function calls nextval() up to the highest value.
+ * Returns true if the sequence will not hand out these values to another session. Usually it is already past them. If
+ * the new primary never received the sequence's latest position, this function calls nextval() up to the highest value.
  *
- * An advisory lock serializes the sessions that do this. An earlier session may advance the sequence past a later session's values. That is safe, because the earlier session discards the values that it did not need.
+ * An advisory lock serializes the sessions that do this. An earlier session may advance the sequence past a later
+ * session's values. That is safe, because the earlier session discards the values that it did not need.
  */
 async function reserveSequenceValues(
   values: readonly string[],
   sequence: string,
   connection: BackendConnection,
 ): Promise<boolean> {
-  const wanted = values.map(BigInt);
-  const last = wanted.reduce((most, value) => (value > most ? value : most));
+  const neededValues = values.map(BigInt);
+  const highest = neededValues.reduce((max, value) => (value > max ? value : max));
   const name = `${quoteAsciiLiteral(sequence)}::pg_catalog.regclass`;
   const rows = await connection.query(
     `WITH RECURSIVE turn AS MATERIALIZED (SELECT pg_catalog.pg_advisory_xact_lock(${ADVISORY_LOCK_KEY}, ${name}::pg_catalog.oid::pg_catalog.int4)),
       drawn(value) AS (SELECT pg_catalog.nextval(${name}) FROM turn
-        UNION ALL SELECT pg_catalog.nextval(${name}) FROM drawn WHERE value OPERATOR(pg_catalog.<) ${last})
+        UNION ALL SELECT pg_catalog.nextval(${name}) FROM drawn WHERE value OPERATOR(pg_catalog.<) ${highest})
       SELECT value FROM drawn LIMIT ${MAX_NEXTVAL_CALLS}`,
   );
-  const numbers = new Set(rows.map(([value]) => BigInt(value ?? 0)));
-  const [first = 0n] = numbers;
-  return wanted.every(value => value < first || numbers.has(value));
+  const generatedValues = new Set(rows.map(([value]) => BigInt(value ?? 0)));
+  const [first = 0n] = generatedValues;
+  return neededValues.every(value => value < first || generatedValues.has(value));
 }
 
 /** Maximum number of values consumed to catch up with those that the client has seen. */
@@ -118,15 +135,19 @@ const buildSequenceColumnsQuery = (table: number): string => `SELECT a.attnum, a
     SELECT 1 FROM pg_catalog.pg_index AS i WHERE i.indrelid OPERATOR(pg_catalog.=) a.attrelid AND i.indisunique AND i.indpred IS NULL
       AND i.indnkeyatts OPERATOR(pg_catalog.=) 1 AND i.indkey[0] OPERATOR(pg_catalog.=) a.attnum)`;
 
-const NO_TYPES: Buffer = Buffer.alloc(2);
+const NO_PARAMETER_TYPES: Buffer = Buffer.alloc(2);
 
 /** Returns the statement's text and parameter types, as they follow the name in a Parse message. */
-function getParseBody({ kind, messages }: ClientRequest): Pick<CachedQueryText, 'tail' | 'textBytes'> | null {
-  if (kind === 'extended') return messages.findLast(({ type }) => type === Frontend.execute)?.statement?.text ?? null;
-  const [only] = messages;
-  if (only?.type !== Frontend.query) return null;
-  const text = only.chunk.subarray(only.start + HEADER_BYTES, only.end);
-  return { tail: Buffer.concat([text, NO_TYPES]), textBytes: text.length };
+function getParseBody({
+  kind,
+  messages,
+}: ClientRequest): Pick<CachedQueryText, 'textAndParameterTypes' | 'textBytes'> | null {
+  if (kind === 'extended')
+    return messages.findLast(({ type }) => type === FrontendMessageType.execute)?.statement?.text ?? null;
+  const [message] = messages;
+  if (message?.type !== FrontendMessageType.query) return null;
+  const text = message.chunk.subarray(message.start + FRAME_HEADER_BYTES, message.end);
+  return { textAndParameterTypes: Buffer.concat([text, NO_PARAMETER_TYPES]), textBytes: text.length };
 }
 
 interface Column {
@@ -136,49 +157,53 @@ interface Column {
 
 /** Returns the source table and attribute number of each result column. */
 function describeColumns(
-  { tail }: Pick<CachedQueryText, 'tail'>,
+  { textAndParameterTypes }: Pick<CachedQueryText, 'textAndParameterTypes'>,
   connection: BackendConnection,
 ): Promise<readonly Column[]> {
   return new Promise((resolve, reject) => {
     let columns: readonly Column[] = [];
     const onError = (): void => undefined;
-    connection.prepared.dropUnnamed();
-    connection.out.add(frontend.parseWithTail('', tail));
-    connection.expect({ ...HIDDEN_PARSE, onError });
-    connection.out.add(frontend.describe({ kind: 'statement', name: '' }));
-    connection.expect({
-      ...CLIENT_RESPONSES.describe,
-      hidden: true,
+    connection.statementCache.dropUnnamed();
+    connection.writeBuffer.add(frontend.encodeParseWithName('', textAndParameterTypes));
+    connection.expectResponse({ ...HIDDEN_PARSE_RESPONSE, onError });
+    connection.writeBuffer.add(frontend.describe({ kind: 'statement', name: '' }));
+    connection.expectResponse({
+      ...PENDING_RESPONSE_BY_KIND.describe,
+      isInternal: true,
       onError,
-      read: (type, chunk, start, end) => {
-        if (type === Backend.rowDescription) columns = readColumns(chunk, start, end);
+      onMessage: (type, chunk, start, end) => {
+        if (type === BackendMessageType.rowDescription) columns = readColumns(chunk, start, end);
       },
     });
-    const settle = (ok: boolean): void => (ok ? resolve(columns) : reject(new Error('the connection was lost')));
-    connection.expect({ ...CLIENT_RESPONSES.sync, hidden: true, settle });
-    connection.prepared.endGroup();
-    connection.out.add(frontend.SYNC);
-    connection.out.flush();
+    const onDone = (ok: boolean): void => (ok ? resolve(columns) : reject(new Error('the connection was lost')));
+    connection.expectResponse({ ...PENDING_RESPONSE_BY_KIND.sync, isInternal: true, onDone });
+    connection.statementCache.endSyncGroup();
+    connection.writeBuffer.add(frontend.SYNC);
+    connection.writeBuffer.flush();
   });
 }
 
 function readColumns(chunk: Buffer, start: number, end: number): readonly Column[] {
-  const r = new MessageReader(chunk, start + HEADER_BYTES, end);
-  return Array.from({ length: r.int16() }, () => {
-    r.cstring();
-    const [table, attribute] = [r.int32(), r.int16()];
+  const reader = new MessageReader(chunk, start + FRAME_HEADER_BYTES, end);
+  return Array.from({ length: reader.int16() }, () => {
+    reader.cstring();
+    const [table, attribute] = [reader.int32(), reader.int16()];
     // Skip type, length, modifier and format.
-    r.int32();
-    r.int16();
-    r.int32();
-    r.int16();
+    reader.int32();
+    reader.int16();
+    reader.int32();
+    reader.int16();
     return { table, attribute };
   });
 }
 
-/** Reads a non-negative integer column in text format or as a binary integer of 2, 4 or 8 bytes. Returns null for any other value. The format is guessed from the bytes. A wrong guess is safe, because the replayed response then has a different digest and the replay fails. */
-function readIntegerColumn(row: Buffer, at: number): string | null {
-  const value = backend.readRawRow(row)[at] ?? null;
+/**
+ * Reads a non-negative integer column in text format or as a binary integer of 2, 4 or 8 bytes. Returns null for any
+ * other value. The format is guessed from the bytes. A wrong guess is safe, because the replayed response then has a
+ * different digest and the replay fails.
+ */
+function readIntegerColumn(row: Buffer, columnIndex: number): string | null {
+  const value = backend.readDataRowAsBuffers(row)[columnIndex] ?? null;
   if (value === null) return null;
   if (value.every(byte => byte >= 0x30 && byte <= 0x39)) return value.toString('latin1');
   const number =
@@ -191,30 +216,42 @@ function readIntegerColumn(row: Buffer, at: number): string | null {
 }
 
 /** Returns a copy of the request with its statement text replaced. */
-function withText(request: ClientRequest, tail: Buffer, textBytes: number): ClientRequest {
+function withText(request: ClientRequest, textAndParameterTypes: Buffer, textBytes: number): ClientRequest {
   if (request.kind !== 'extended') {
-    const chunk = Buffer.concat([Buffer.from([Frontend.query, 0, 0, 0, 0]), tail.subarray(0, textBytes)]);
+    const chunk = Buffer.concat([
+      Buffer.from([FrontendMessageType.query, 0, 0, 0, 0]),
+      textAndParameterTypes.subarray(0, textBytes),
+    ]);
     chunk.writeInt32BE(chunk.length - 1, 1);
     return {
       ...request,
       messages: request.messages.map(message => ({ ...message, chunk, start: 0, end: chunk.length })),
     };
   }
-  const before = request.messages.findLast(({ type }) => type === Frontend.execute)?.statement;
-  if (before == null) return request;
-  const text: CachedQueryText = { ...before.text, tail, textBytes, uses: 0, statements: [], parseResults: new Map() };
-  const isParsed = request.messages.some(({ type, statement }) => type === Frontend.parse && statement === before);
+  const original = request.messages.findLast(({ type }) => type === FrontendMessageType.execute)?.statement;
+  if (original == null) return request;
+  const text: CachedQueryText = {
+    ...original.text,
+    textAndParameterTypes,
+    textBytes,
+    useCount: 0,
+    statements: [],
+    parseResults: new Map(),
+  };
+  const isParsed = request.messages.some(
+    ({ type, statement }) => type === FrontendMessageType.parse && statement === original,
+  );
   const statement = {
-    ...before,
+    ...original,
     text,
     backendStatement: null,
-    state: isParsed ? ('pending' as const) : before.state,
+    state: isParsed ? ('pending' as const) : original.state,
     parsedFromCache: false,
   };
   const messages = request.messages.map((message): ClientMessage => {
-    if (message.statement !== before) return message;
-    if (message.type !== Frontend.parse) return { ...message, statement };
-    const chunk = frontend.parseWithTail(before.clientName, tail);
+    if (message.statement !== original) return message;
+    if (message.type !== FrontendMessageType.parse) return { ...message, statement };
+    const chunk = frontend.encodeParseWithName(original.clientName, textAndParameterTypes);
     return { ...message, statement, chunk, start: 0, end: chunk.length };
   });
   return { ...request, messages };

@@ -2,10 +2,10 @@
 // queries that read changed settings back.
 
 import type { SessionEffect } from '@understudy/core/sql';
-import { decodeHexText, hexEncodeSql, quoteAsciiLiteral, SettingsSet } from '../backend/settings-set.ts';
+import { decodeHexText, hexEncodeSqlExpression, quoteAsciiLiteral, SettingsSet } from '../backend/settings-set.ts';
 
 /** Settings that SET SESSION CHARACTERISTICS changes. */
-const CHARACTERISTICS = [
+const SESSION_CHARACTERISTICS = [
   'default_transaction_isolation',
   'default_transaction_read_only',
   'default_transaction_deferrable',
@@ -18,36 +18,43 @@ export interface BackendSetting {
   readonly isSetInSession: boolean;
 }
 
-/** The settings of a client's session. The router does not interpret SET. It records the names of the settings that a statement may change, and reads their values back from the backend after the transaction. Rollbacks, savepoints and functions are therefore correct by construction. */
+/**
+ * The settings of a client's session. The router does not interpret SET. It records the names of the settings that a
+ * statement may change, and reads their values back from the backend after the transaction. Rollbacks, savepoints and
+ * functions are therefore correct by construction.
+ */
 export class SessionSettings {
   /** The client's startup settings, to which RESET returns. */
-  #base: SettingsSet;
+  #startupSettings: SettingsSet;
   /** Role and database defaults that applied at this client's login, but no longer apply to new connections. */
   #preservedDefaults: SettingsSet = SettingsSet.EMPTY;
   readonly #user: string;
   #current: SettingsSet;
-  #touched: Set<string> | null = null;
+  #changedNames: Set<string> | null = null;
   /** A setting may have been reset, so its value alone does not show whether the session set it. */
   #mayBeReset = false;
   /** Startup settings that the backend may have reverted to its own default. */
-  #lapsed: Set<string> | null = null;
+  #namesPossiblyAtServerDefault: Set<string> | null = null;
 
   /** `user` is the role that logged in. */
-  constructor(base: SettingsSet, user: string) {
+  constructor(startupSettings: SettingsSet, user: string) {
     this.#user = user;
-    this.#base = base;
-    this.#current = base;
+    this.#startupSettings = startupSettings;
+    this.#current = startupSettings;
   }
 
-  get base(): SettingsSet {
-    return this.#base;
+  get startupSettings(): SettingsSet {
+    return this.#startupSettings;
   }
 
-  /** Preserves the role and database defaults that applied at the client's login. When they are changed on the server, new connections get the new values, so the old ones are added to the client's startup settings. */
+  /**
+   * Preserves the role and database defaults that applied at the client's login. When they are changed on the server,
+   * new connections get the new values, so the old ones are added to the client's startup settings.
+   */
   preserveLoginDefaults(defaults: SettingsSet): void {
     if (defaults === this.#preservedDefaults) return;
     this.#preservedDefaults = defaults;
-    this.#base = mergeWithDefaults(defaults, this.#base);
+    this.#startupSettings = mergeWithDefaults(defaults, this.#startupSettings);
     this.#current = mergeWithDefaults(defaults, this.#current);
   }
 
@@ -55,125 +62,159 @@ export class SessionSettings {
     return this.#current;
   }
 
-  get hasTouched(): boolean {
-    return this.#touched !== null;
+  get needsReadBack(): boolean {
+    return this.#changedNames !== null;
   }
 
-  /** Returns the query that reads back the settings that may have changed, and clears the list of them. Returns null if the list is empty. */
+  /**
+   * Returns the query that reads back the settings that may have changed, and clears the list of them. Returns null if
+   * the list is empty.
+   */
   takeReadBackQuery(): { readonly names: readonly string[]; readonly sql: string } | null {
-    if (this.#touched === null) return null;
-    const names = [...this.#touched];
+    if (this.#changedNames === null) return null;
+    const names = [...this.#changedNames];
     const sql = this.#mayBeReset ? buildSettingsAndSourcesQuery(names, this.#user) : buildSettingsQuery(names);
-    this.clearTouched();
+    this.clearChangedNames();
     return { names, sql };
   }
 
-  clearTouched(): void {
-    this.#touched = null;
+  clearChangedNames(): void {
+    this.#changedNames = null;
     this.#mayBeReset = false;
   }
 
-  /** Records that a change of settings may have been rolled back. The read-back must then also check whether each setting is still set in the session. */
-  markPossiblyUndone(): void {
-    if (this.#touched !== null) this.#mayBeReset = true;
+  /**
+   * Records that a change of settings may have been rolled back. The read-back must then also check whether each
+   * setting is still set in the session.
+   */
+  markPossiblyRolledBack(): void {
+    if (this.#changedNames !== null) this.#mayBeReset = true;
   }
 
   /** Records that these startup settings may have been reset without being restored to the client's values. */
-  markPossiblyLapsed(names: Iterable<string>): void {
-    for (const name of names) (this.#lapsed ??= new Set()).add(name);
+  markPossiblyAtServerDefault(names: Iterable<string>): void {
+    for (const name of names) (this.#namesPossiblyAtServerDefault ??= new Set()).add(name);
   }
 
-  /** Returns true if the session deliberately set `role` to `none` or a custom setting to '', overriding a default. The backend shows the same values when these settings are simply unset, so the value counts as deliberate only if a default would otherwise apply. `loginDefaults` holds the names for which the backend has a default. */
-  #isCleared(name: string, value: string | null, loginDefaults: ReadonlySet<string>): boolean {
+  /**
+   * Returns true if the session deliberately set `role` to `none` or a custom setting to '', overriding a default. The
+   * backend shows the same values when these settings are simply unset, so the value counts as deliberate only if a
+   * default would otherwise apply. `loginDefaults` holds the names for which the backend has a default.
+   */
+  #isExplicitlyCleared(name: string, value: string | null, loginDefaults: ReadonlySet<string>): boolean {
     if (name === 'role' ? value !== 'none' : value !== '' || !isCustom(name)) return false;
-    return loginDefaults.has(name) || (this.#base.values.has(name) && this.#lapsed?.has(name) !== true);
+    return (
+      loginDefaults.has(name) ||
+      (this.#startupSettings.values.has(name) && this.#namesPossiblyAtServerDefault?.has(name) !== true)
+    );
   }
 
-  /** Records the settings that an effect may change. Returns false if it changes a setting whose name cannot be determined. */
+  /**
+   * Records the settings that an effect may change. Returns false if it changes a setting whose name cannot be
+   * determined.
+   */
   applyEffect(effect: SessionEffect): boolean {
     switch (effect.kind) {
       case 'set':
         if (effect.scope === 'transaction') return true;
-        if (effect.value === null) this.#touchAsReset([effect.name]);
-        else this.#touch([effect.name]);
+        if (effect.value === null) this.#markPossiblyReset([effect.name]);
+        else this.#markChanged([effect.name]);
         // Setting the session user also resets the role.
-        if (effect.name === 'session_authorization') this.#touchAsReset(['role']);
+        if (effect.name === 'session_authorization') this.#markPossiblyReset(['role']);
         return true;
       case 'reset':
-        this.#touchAsReset([effect.name, ...(effect.name === 'session_authorization' ? ['role'] : [])]);
+        this.#markPossiblyReset([effect.name, ...(effect.name === 'session_authorization' ? ['role'] : [])]);
         return true;
       case 'set-config':
         if (effect.scope === 'transaction') return true;
         if (effect.name === null) return false;
         // set_config() with a NULL value resets the setting, and only the `source` column of pg_settings shows that.
-        if (this.#base.values.has(effect.name) && (effect.resets || !isCustom(effect.name)))
-          this.#touchAsReset([effect.name]);
-        else this.#touch([effect.name]);
+        if (this.#startupSettings.values.has(effect.name) && (effect.resets || !isCustom(effect.name)))
+          this.#markPossiblyReset([effect.name]);
+        else this.#markChanged([effect.name]);
         return true;
       case 'set-characteristics':
-        // The command may change only some of the three settings. Check their source, so that the others do not count as set in the session.
-        this.#touchAsReset(CHARACTERISTICS);
+        // The command may change only some of the three settings. Check their source, so that the others do not count
+        // as set in the session.
+        this.#markPossiblyReset(SESSION_CHARACTERISTICS);
         return true;
       case 'reset-all':
-        this.#touchAsReset(this.#current.values.keys());
+        this.#markPossiblyReset(this.#current.values.keys());
         return true;
       case 'discard':
-        if (effect.target === 'all') this.#touchAsReset(this.#current.values.keys());
+        if (effect.target === 'all') this.#markPossiblyReset(this.#current.values.keys());
         return true;
       default:
         return true;
     }
   }
 
-  #touch(names: Iterable<string>): void {
-    for (const name of names) (this.#touched ??= new Set()).add(name);
+  #markChanged(names: Iterable<string>): void {
+    for (const name of names) (this.#changedNames ??= new Set()).add(name);
   }
 
-  #touchAsReset(names: Iterable<string>): void {
+  #markPossiblyReset(names: Iterable<string>): void {
     this.#mayBeReset = true;
-    this.#touch(names);
+    this.#markChanged(names);
   }
 
-  /** Applies the values read back from a backend. Returns the settings now in effect on that backend. They differ from the session's where a RESET went to the server's default instead of the client's startup value. */
+  /**
+   * Applies the values read back from a backend. Returns the settings now in effect on that backend. They differ from
+   * the session's where a RESET went to the server's default instead of the client's startup value.
+   */
   applyReadBack(
     reported: readonly BackendSetting[],
-    applied: SettingsSet,
+    backendSettings: SettingsSet,
     loginDefaults: ReadonlySet<string>,
   ): SettingsSet {
-    const { base } = this;
+    const { startupSettings } = this;
     const changes = reported.map(
       ({ name, value, isSetInSession }) =>
-        [name, isSetInSession || this.#isCleared(name, value, loginDefaults) ? value : null] as const,
+        [name, isSetInSession || this.#isExplicitlyCleared(name, value, loginDefaults) ? value : null] as const,
     );
-    this.#lapsed = null;
+    this.#namesPossiblyAtServerDefault = null;
     this.#current = this.#current.with(
-      changes.map(([name, value]) => [name, value ?? base.values.get(name) ?? null] as const),
+      changes.map(([name, value]) => [name, value ?? startupSettings.values.get(name) ?? null] as const),
     );
-    return applied.with(changes);
+    return backendSettings.with(changes);
   }
 
-  /** The names of the custom settings that the session has set or may have set. They must be queried by name, because pg_settings does not list them. */
+  /**
+   * The names of the custom settings that the session has set or may have set. They must be queried by name, because
+   * pg_settings does not list them.
+   */
   get customNames(): readonly string[] {
-    return [...new Set([...this.base.values.keys(), ...this.#current.values.keys(), ...(this.#touched ?? [])])].filter(
-      isCustom,
-    );
+    return [
+      ...new Set([
+        ...this.startupSettings.values.keys(),
+        ...this.#current.values.keys(),
+        ...(this.#changedNames ?? []),
+      ]),
+    ].filter(isCustom);
   }
 
-  /** Replaces all settings with the result of an audit (the query for all session state on a backend). `sessionValues` holds the settings that pg_settings shows as set in the session, and `customValues` the values of {@link customNames}. Returns the settings now in effect on the backend. A custom setting is empty after a reset, so only the session's history shows whether an empty value was set on purpose. */
+  /**
+   * Replaces all settings with the result of an audit (the query for all session state on a backend). `sessionValues`
+   * holds the settings that pg_settings shows as set in the session, and `customValues` the values of {@link
+   * customNames}. Returns the settings now in effect on the backend. A custom setting is empty after a reset, so only
+   * the session's history shows whether an empty value was set on purpose.
+   */
   applyAudit(
     sessionValues: ReadonlyMap<string, string>,
-    custom: ReadonlyMap<string, string>,
+    customValues: ReadonlyMap<string, string>,
     loginDefaults: ReadonlySet<string>,
   ): SettingsSet {
-    const isKept = (name: string, value: string): boolean =>
-      this.#isCleared(name, value, loginDefaults) ||
-      (!this.#base.values.has(name) && this.#current.values.get(name) === value);
-    const kept = [...custom].filter(([name, value]) => value !== '' || isKept(name, value));
-    const all = new Map([...sessionValues, ...kept]);
-    if (!sessionValues.has('role') && isKept('role', 'none')) all.set('role', 'none');
-    this.#lapsed = null;
-    this.#current = SettingsSet.of(new Map([...this.base.values, ...all]));
-    return SettingsSet.of(all);
+    const isDeliberateValue = (name: string, value: string): boolean =>
+      this.#isExplicitlyCleared(name, value, loginDefaults) ||
+      (!this.#startupSettings.values.has(name) && this.#current.values.get(name) === value);
+    const customValuesInEffect = [...customValues].filter(
+      ([name, value]) => value !== '' || isDeliberateValue(name, value),
+    );
+    const allValues = new Map([...sessionValues, ...customValuesInEffect]);
+    if (!sessionValues.has('role') && isDeliberateValue('role', 'none')) allValues.set('role', 'none');
+    this.#namesPossiblyAtServerDefault = null;
+    this.#current = SettingsSet.of(new Map([...this.startupSettings.values, ...allValues]));
+    return SettingsSet.of(allValues);
   }
 }
 
@@ -201,12 +242,12 @@ function mergeWithDefaults(defaults: SettingsSet, overrides: SettingsSet): Setti
  * error.
  */
 export function buildSettingsQuery(names: readonly string[]): string {
-  return `SELECT ${names.map(name => `${hexEncodeSql(valueSql(name))}, true`).join(', ')}`;
+  return `SELECT ${names.map(name => `${hexEncodeSqlExpression(valueSql(name))}, true`).join(', ')}`;
 }
 
 /** Like {@link buildSettingsQuery}, but also checks whether each setting was set in the session and not reset. */
 function buildSettingsAndSourcesQuery(names: readonly string[], user: string): string {
-  return `SELECT ${names.map(name => `${hexEncodeSql(valueSql(name))}, ${isSetInSessionSql(name, user)}`).join(', ')}`;
+  return `SELECT ${names.map(name => `${hexEncodeSqlExpression(valueSql(name))}, ${isSetInSessionSql(name, user)}`).join(', ')}`;
 }
 
 const valueSql = (name: string): string => `pg_catalog.current_setting(${quoteAsciiLiteral(name)}, true)`;

@@ -1,10 +1,13 @@
-// The state of a client's session that is independent of any connection: its settings, its pins (state such as temporary tables that ties it to one backend), its open transaction, and any loss of a transaction or of session state that the client has yet to be told about. Because the router keeps this state, a session can change backends between transactions and survive a failover.
+// The state of a client's session that is independent of any connection: its settings, its pins (state such as
+// temporary tables that ties it to one backend), its open transaction, and any loss of a transaction or of session
+// state that the client has yet to be told about. Because the router keeps this state, a session can change backends
+// between transactions and survive a failover.
 
 import {
   type ConsistencyLevel,
-  newSessionCausality,
-  ROUTE_PRIMARY_DESCRIPTION,
-  type SessionCausality,
+  newSessionConsistencyState,
+  PRIMARY_ROUTE_SETTING_DESCRIPTION,
+  type SessionConsistencyState,
 } from '@understudy/core/routing';
 import {
   canRunTransactionOnReplica,
@@ -13,14 +16,14 @@ import {
   getSoleTransactionControl,
   isEndOfTransaction,
   NO_HINTS,
-  NO_TRANSACTION_MODES,
   type RoutingHints,
   type SessionEffect,
-  type SessionSideEffect,
+  type SideEffectLevel,
   type Statement,
   type TransactionModes,
+  UNSPECIFIED_TRANSACTION_MODES,
 } from '@understudy/core/sql';
-import { Frontend, type TransactionStatus } from '@understudy/wire';
+import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { PARSE_RESULT_TTL_MS } from '../backend/query-text-cache.ts';
 import type { SettingsSet } from '../backend/settings-set.ts';
@@ -29,22 +32,25 @@ import {
   type ClientMessage,
   type ClientRequest,
   isCommit,
-  mayHaveHiddenWrite,
   mayWrite,
+  mayWriteUndetected,
   opensTransaction,
   runsUserCode,
   transactionEndKind,
 } from '../requests/client-request.ts';
-import { appliedEffects, isRollback } from './applied-effects.ts';
+import { getAppliedSessionEffects, isRollback } from './applied-effects.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
 import { OpenTransaction } from './open-transaction.ts';
-import { SessionPins } from './pins.ts';
+import { BackendPins } from './pins.ts';
 import { type LastRoute, type RouterSettings, toConsistencyLevel } from './router-settings.ts';
 import type { SessionSettings } from './session-settings.ts';
-import { SettingScopes } from './setting-scopes.ts';
+import { RouterSettingScopes } from './setting-scopes.ts';
 
-/** The response to the next request after the session's transaction or state was lost with a server. A null `failure` means that the request succeeds as a ROLLBACK, since nothing is left to roll back. */
-export interface LossResponse {
+/**
+ * The response to the next request after the session's transaction or state was lost with a server. A null `failure`
+ * means that the request succeeds as a ROLLBACK, since nothing is left to roll back.
+ */
+export interface ResponseAfterConnectionLoss {
   readonly failure: RouterFailure | null;
   readonly status: TransactionStatus;
 }
@@ -59,19 +65,22 @@ const CONNECTION_BOUND_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<Ses
   'load',
   'discard',
   'random-seed',
-  'bind',
+  'pin-backend',
 ]);
 
 /** The connection-independent state of one session. */
 export class SessionState {
   readonly settings: SessionSettings;
-  readonly pins: SessionPins = new SessionPins();
+  readonly pins: BackendPins = new BackendPins();
   /** Custom setting names that the client has used. A dedicated backend would have them defined. */
-  readonly settingNames: Set<string> = new Set();
-  /** Completed requests whose server was lost before the router could query it for the session state that they may have changed. */
+  readonly customSettingNames: Set<string> = new Set();
+  /**
+   * Completed requests whose server was lost before the router could query it for the session state that they may have
+   * changed.
+   */
   readonly unauditedRequests: ClientRequest[] = [];
-  causality: SessionCausality = newSessionCausality();
-  readonly scopes: SettingScopes;
+  causality: SessionConsistencyState = newSessionConsistencyState();
+  readonly routerSettingScopes: RouterSettingScopes;
   lastRoute: LastRoute | null = null;
   /** Settings that a replica rejected. Reads stay on the primary while they are in effect. */
   settingsRejectedByReplicas: SettingsSet | null = null;
@@ -89,25 +98,28 @@ export class SessionState {
   /** When the session last ran user code, which may have included DDL (monotonic clock). */
   #ranCodeAtMs = Number.NEGATIVE_INFINITY;
   /** The open transaction may have written. */
-  wrote = false;
+  transactionHasWritten = false;
   /** The open transaction may have written although no statement is classified as a write. */
-  #mayHaveHiddenWrite = false;
-  /** Null unless the transaction that the client believes to be open was lost. Otherwise shows whether the client has received the error yet. */
+  #mayHaveWrittenUndetected = false;
+  /**
+   * Null unless the transaction that the client believes to be open was lost. Otherwise shows whether the client has
+   * received the error yet.
+   */
   #lostTransaction: 'unreported' | 'reported' | null = null;
   /** The modes that the next transaction gets if the client ends the lost one with AND CHAIN. */
-  #lostModes: TransactionModes = NO_TRANSACTION_MODES;
+  #modesAfterLostTransaction: TransactionModes = UNSPECIFIED_TRANSACTION_MODES;
   /** Human-readable reason why the lost transaction was not replayed. */
-  #lostReason = '';
+  #noReplayReason = '';
   /** Human-readable list of other lost session state that has not been reported yet. */
-  #lostState = '';
+  #unreportedLostState = '';
 
   constructor(routerSettings: RouterSettings, settings: SessionSettings) {
     this.settings = settings;
-    this.scopes = new SettingScopes(routerSettings);
+    this.routerSettingScopes = new RouterSettingScopes(routerSettings);
   }
 
   get routerSettings(): RouterSettings {
-    return this.scopes.current;
+    return this.routerSettingScopes.current;
   }
 
   recordPossibleDdl(nowMs: number): void {
@@ -125,21 +137,26 @@ export class SessionState {
   /** Returns why a request must go to the primary, or null if a replica may run it. */
   findPrimaryReason(request: ClientRequest): string | null {
     if (request.primaryReason !== null) return request.primaryReason;
-    if (this.routerSettings.route === 'primary') return ROUTE_PRIMARY_DESCRIPTION;
+    if (this.routerSettings.route === 'primary') return PRIMARY_ROUTE_SETTING_DESCRIPTION;
     if (this.settingsRejectedByReplicas === this.settings.current)
       return 'replicas do not take the settings of the session';
-    if (this.pins.pinsReads) return 'the session has state on the primary that reads can see';
+    if (this.pins.requiresReadsOnPrimary) return 'the session has state on the primary that reads can see';
     if (this.settings.current.values.get('default_transaction_isolation') === 'serializable') {
       return 'replicas cannot be read at isolation level serializable';
     }
     return null;
   }
 
-  /** Returns true if the open transaction may run on a replica. It must be read-only, and the session must have no state on the primary. In a standby cluster there is no such state, and every transaction is read-only unless it declares otherwise. */
-  mayRunOnReplica({ modes, hints }: OpenTransaction, cluster: 'takes-writes' | 'standby'): boolean {
+  /**
+   * Returns true if the open transaction may run on a replica. It must be read-only, and the session must have no state
+   * on the primary. In a standby cluster there is no such state, and every transaction is read-only unless it declares
+   * otherwise.
+   */
+  mayRunOnReplica({ modes, hints }: OpenTransaction, clusterMode: 'read-write' | 'standby'): boolean {
     if (modes === null || hints.route === 'primary') return false;
     const { readOnly, ...defaults } = getDefaultTransactionModes(this.settings.current.values);
-    if (cluster === 'standby') return canRunTransactionOnReplica(modes, { ...defaults, readOnly: readOnly ?? true });
+    if (clusterMode === 'standby')
+      return canRunTransactionOnReplica(modes, { ...defaults, readOnly: readOnly ?? true });
     return (
       !this.pins.hasBackendState &&
       !this.wasStuckOnReplica &&
@@ -157,10 +174,13 @@ export class SessionState {
   }
 
   /** True if the open transaction is on a replica, or is on no server yet and may start on a replica. */
-  get isReplicaTransaction(): boolean {
+  get isOrMayBeReplicaTransaction(): boolean {
     const { status, transaction } = this;
     if (status !== 'T' || transaction === null) return false;
-    return this.onReplica || (transaction.connection === null && this.mayRunOnReplica(transaction, 'takes-writes'));
+    return (
+      this.isTransactionOnReplica ||
+      (transaction.connection === null && this.mayRunOnReplica(transaction, 'read-write'))
+    );
   }
 
   /** True if the default isolation level uses one snapshot per transaction (REPEATABLE READ or SERIALIZABLE). */
@@ -169,21 +189,21 @@ export class SessionState {
   }
 
   /** True if the open transaction is REPEATABLE READ and has taken its snapshot. */
-  get hasSnapshot(): boolean {
+  get hasRepeatableReadSnapshot(): boolean {
     const { transaction } = this;
-    if (transaction === null || transaction.modes === null || !transaction.hasRead) return false;
+    if (transaction === null || transaction.modes === null || !transaction.hasRunQuery) return false;
     return (
       (transaction.isolation ?? this.settings.current.values.get('default_transaction_isolation')) === 'repeatable read'
     );
   }
 
   /** Returns true if the whole request runs under the transaction's existing snapshot. */
-  keepsSnapshot({ statements }: ClientRequest): boolean {
-    return this.hasSnapshot && !statements.some(isEndOfTransaction);
+  runsUnderExistingSnapshot({ statements }: ClientRequest): boolean {
+    return this.hasRepeatableReadSnapshot && !statements.some(isEndOfTransaction);
   }
 
   /** True if the open transaction is a read-only one on a replica. */
-  get onReplica(): boolean {
+  get isTransactionOnReplica(): boolean {
     return this.transaction?.connection?.role === 'replica';
   }
 
@@ -192,77 +212,94 @@ export class SessionState {
     return this.status !== 'I' && this.transaction?.connection !== null;
   }
 
-  /** Updates the session after a request of a transaction has completed on a replica. Returns `dirty` if the connection must not serve another client. */
-  finishedOnReplica(entry: InFlightRequest, status: TransactionStatus): 'clean' | 'spoiled' {
+  /**
+   * Updates the session after a request of a transaction has completed on a replica. Returns `dirty` if the connection
+   * must not serve another client.
+   */
+  applyReplicaCompletion(entry: InFlightRequest, status: TransactionStatus): 'clean' | 'dirty' {
     for (const effect of this.#applyCompletedRequest(entry, status))
       this.#dirtiesReplica ||= CONNECTION_BOUND_EFFECTS.has(effect.kind);
     if (status !== 'I') return 'clean';
     const isDirty = this.#dirtiesReplica;
     this.#dirtiesReplica = false;
-    return isDirty ? 'spoiled' : 'clean';
+    return isDirty ? 'dirty' : 'clean';
   }
 
-  /** Updates the session after a request has completed on the primary. Returns true if it committed a transaction that may have written. */
-  finishedOnPrimary(entry: InFlightRequest, status: TransactionStatus, sideEffects: SessionSideEffect): boolean {
+  /**
+   * Updates the session after a request has completed on the primary. Returns true if it committed a transaction that
+   * may have written.
+   */
+  applyPrimaryCompletion(entry: InFlightRequest, status: TransactionStatus, sideEffects: SideEffectLevel): boolean {
     const { request } = entry;
     for (const effect of this.#applyCompletedRequest(entry, status)) this.pins.applyEffect(effect);
-    this.wrote ||= mayWrite(request);
-    this.#mayHaveHiddenWrite ||= mayHaveHiddenWrite(request);
+    this.transactionHasWritten ||= mayWrite(request);
+    this.#mayHaveWrittenUndetected ||= mayWriteUndetected(request);
     if (sideEffects === 'unknown') this.pins.add('settings that cannot be known');
-    // Query the backend's state after the transaction if functions may have changed it. For a pinned session, also do so if the pin may be gone: DDL can drop temporary objects, and user code can release locks.
+    // Query the backend's state after the transaction if functions may have changed it. For a pinned session, also do
+    // so if the pin may be gone: DDL can drop temporary objects, and user code can release locks.
     this.pins.needsAudit ||=
       sideEffects !== 'nothing' ||
       (this.pins.isPinned && request.statements.some(s => s.reason.code === 'ddl' || runsUserCode(s)));
     if (status !== 'I' && !request.statements.some(isEndOfTransaction)) return false;
-    this.pins.transactionEnded('unknown');
-    const committed = (this.wrote || this.#mayHaveHiddenWrite) && (status === 'I' || request.statements.some(isCommit));
+    this.pins.recordTransactionEnd('unknown');
+    const committed =
+      (this.transactionHasWritten || this.#mayHaveWrittenUndetected) &&
+      (status === 'I' || request.statements.some(isCommit));
     // Statements after the COMMIT may have written in the next transaction.
-    this.wrote = status !== 'I' && mayWrite(request);
-    this.#mayHaveHiddenWrite = status !== 'I' && mayHaveHiddenWrite(request);
+    this.transactionHasWritten = status !== 'I' && mayWrite(request);
+    this.#mayHaveWrittenUndetected = status !== 'I' && mayWriteUndetected(request);
     return committed;
   }
 
   /** Updates the session after a request has completed on any server. Returns the request's effects on the session. */
   #applyCompletedRequest(entry: InFlightRequest, status: TransactionStatus): readonly SessionEffect[] {
     const { request, failed } = entry;
-    const mayUndo = failed || this.status === 'E' || request.statements.some(isRollback);
+    const mayHaveRolledBack = failed || this.status === 'E' || request.statements.some(isRollback);
     this.#updateTransaction(entry, status);
     this.status = status;
     // The statements before the failing one did run.
-    if (failed) this.scopes.applyStatements(request.statements.slice(0, entry.completedCount), false, true);
-    this.scopes.applyStatements(request.statements, failed, status !== 'I');
-    const done = appliedEffects(entry);
-    for (const effect of done) if (!this.settings.applyEffect(effect)) this.pins.add('settings that cannot be known');
-    if (mayUndo) this.settings.markPossiblyUndone();
-    return done;
+    if (failed)
+      this.routerSettingScopes.applyStatements(request.statements.slice(0, entry.completedCount), false, true);
+    this.routerSettingScopes.applyStatements(request.statements, failed, status !== 'I');
+    const effects = getAppliedSessionEffects(entry);
+    for (const effect of effects)
+      if (!this.settings.applyEffect(effect)) this.pins.add('settings that cannot be known');
+    if (mayHaveRolledBack) this.settings.markPossiblyRolledBack();
+    return effects;
   }
 
   /** Records the request in the open transaction, or drops the record when the transaction has ended. */
-  #updateTransaction({ request, connection, digest, rows, failed }: InFlightRequest, status: TransactionStatus): void {
+  #updateTransaction(
+    { request, connection, digest, returnedRows, failed }: InFlightRequest,
+    status: TransactionStatus,
+  ): void {
     if (status === 'I') {
       this.transaction = null;
       return;
     }
-    // The request may have ended one transaction and begun the next. Session changes are read back only when no transaction is open, so a replay of the new transaction elsewhere would lack any changes made before it. Start a new replayable record only if there are none.
-    const isStateUnchanged = !this.settings.hasTouched && !this.pins.needsAudit && request.effects.length === 0;
+    // The request may have ended one transaction and begun the next. Session changes are read back only when no
+    // transaction is open, so a replay of the new transaction elsewhere would lack any changes made before it. Start a
+    // new replayable record only if there are none.
+    const isStateUnchanged = !this.settings.needsReadBack && !this.pins.needsAudit && request.effects.length === 0;
     const next = isStateUnchanged ? (this.#chainedTransaction(request) ?? this.#newlyBegunTransaction(request)) : null;
     if (next !== null) {
       this.transaction = next;
       next.connection = connection;
       return;
     }
-    // If the request ended a transaction and left another open, replay is disabled, because replaying the request would repeat what it committed. That holds even if no transaction was open before the request.
+    // If the request ended a transaction and left another open, replay is disabled, because replaying the request would
+    // repeat what it committed. That holds even if no transaction was open before the request.
     const followsEndedTransaction = request.statements.some(isEndOfTransaction);
     if (this.transaction === null || followsEndedTransaction) {
       this.transaction = new OpenTransaction(
         null,
         getHints(request),
-        followsEndedTransaction ? null : NO_TRANSACTION_MODES,
+        followsEndedTransaction ? null : UNSPECIFIED_TRANSACTION_MODES,
       );
       if (followsEndedTransaction) this.transaction.disableReplay('it began with the end of another one');
     }
     this.transaction.connection = connection;
-    this.transaction.record(request, digest?.value ?? null, rows ?? [], this.status === 'E');
+    this.transaction.record(request, digest?.value ?? null, returnedRows ?? [], this.status === 'E');
     this.transaction.trackSnapshot(request.statements, failed ? 'failed' : 'done');
   }
 
@@ -271,17 +308,19 @@ export class SessionState {
    * are unknown.
    */
   #chainedTransaction(request: ClientRequest): OpenTransaction | null {
-    const before = this.transaction;
-    if (before === null || request.statements.length !== 1 || !request.statements.every(isEndOfTransaction))
+    const previous = this.transaction;
+    if (previous === null || request.statements.length !== 1 || !request.statements.every(isEndOfTransaction))
       return null;
     // A failed transaction reverts the modes set by BEGIN and SET TRANSACTION.
     if (this.status === 'E')
-      return before.inherited === null ? null : new OpenTransaction(before.inherited, before.hints, before.inherited);
-    if (before.modes === null || before.replayObstacle !== null) return null;
-    const mayHaveOtherModes = before.recorded.some(({ request: done }) =>
-      done.effects.some(({ kind }) => kind === 'set-transaction' || kind === 'set-config'),
+      return previous.inheritedModes === null
+        ? null
+        : new OpenTransaction(previous.inheritedModes, previous.hints, previous.inheritedModes);
+    if (previous.modes === null || previous.replayDisabledReason !== null) return null;
+    const mayHaveOtherModes = previous.recorded.some(({ request: recordedRequest }) =>
+      recordedRequest.effects.some(({ kind }) => kind === 'set-transaction' || kind === 'set-config'),
     );
-    return mayHaveOtherModes ? null : new OpenTransaction(before.modes, before.hints, before.modes);
+    return mayHaveOtherModes ? null : new OpenTransaction(previous.modes, previous.hints, previous.modes);
   }
 
   /**
@@ -291,9 +330,12 @@ export class SessionState {
   #newlyBegunTransaction(request: ClientRequest): OpenTransaction | null {
     const last = request.statements.at(-1);
     if (last?.kind !== 'transaction' || last.control.kind !== 'begin') return null;
-    const before = request.statements.at(-2);
-    const isFirst = before === undefined ? this.status === 'I' : isEndOfTransaction(before) && !isChained(before);
-    return isFirst ? new OpenTransaction(last.control.modes, getHints(request)) : null;
+    const previousStatement = request.statements.at(-2);
+    const beginsNewTransaction =
+      previousStatement === undefined
+        ? this.status === 'I'
+        : isEndOfTransaction(previousStatement) && !isChained(previousStatement);
+    return beginsNewTransaction ? new OpenTransaction(last.control.modes, getHints(request)) : null;
   }
 
   /**
@@ -303,9 +345,9 @@ export class SessionState {
   isDeferredTransactionControl(request: ClientRequest): boolean {
     if (
       !request.complete ||
-      request.runsUnknown ||
+      request.runsUnknownSql ||
       request.statements.length !== 1 ||
-      !request.messages.every(needsNoNameCheck)
+      !request.messages.every(hasValidStatementName)
     )
       return false;
     if (this.status === 'I')
@@ -329,13 +371,13 @@ export class SessionState {
     } else if (modes !== null) this.transaction?.setModes(modes);
     else if (request.statements.some(isChained)) {
       const { modes: inherited, hints } =
-        this.transaction ?? new OpenTransaction(NO_TRANSACTION_MODES, getHints(request));
+        this.transaction ?? new OpenTransaction(UNSPECIFIED_TRANSACTION_MODES, getHints(request));
       this.transaction = new OpenTransaction(inherited, hints, inherited);
     } else {
       this.transaction = null;
       this.status = 'I';
     }
-    this.scopes.applyStatements(request.statements, false, this.status !== 'I');
+    this.routerSettingScopes.applyStatements(request.statements, false, this.status !== 'I');
     if (modes !== null) return 'SET';
     return control?.kind === 'begin' ? control.tag : control?.kind === 'rollback' ? 'ROLLBACK' : 'COMMIT';
   }
@@ -344,17 +386,22 @@ export class SessionState {
    * Records the loss of a connection and of the transaction open on it. `hadInFlight` means that requests were in
    * flight, which get their own errors. `reason` explains why the transaction is not replayed.
    */
-  connectionLost(from: BackendConnection, hadInFlight: boolean, reason: string = ''): void {
-    this.#lostReason = reason;
-    if (from.role === 'primary') this.#lostState = [this.#lostState, this.pins.takeLost()].filter(Boolean).join(', ');
+  recordConnectionLost(from: BackendConnection, hadInFlight: boolean, reason: string = ''): void {
+    this.#noReplayReason = reason;
+    if (from.role === 'primary')
+      this.#unreportedLostState = [this.#unreportedLostState, this.pins.clearAndDescribeLostState()]
+        .filter(Boolean)
+        .join(', ');
     else this.#dirtiesReplica = false;
     if (!hadInFlight && this.transaction?.connection === from) this.#lostTransaction = 'unreported';
   }
 
   /** Records that the server was lost before the last transaction's settings were read back. */
-  settingsLost(): void {
-    this.#lostState = [this.#lostState, 'settings of the last transaction'].filter(Boolean).join(', ');
-    this.settings.clearTouched();
+  recordSettingsLost(): void {
+    this.#unreportedLostState = [this.#unreportedLostState, 'settings of the last transaction']
+      .filter(Boolean)
+      .join(', ');
+    this.settings.clearChangedNames();
   }
 
   /**
@@ -366,20 +413,23 @@ export class SessionState {
       if (!this.settings.applyEffect(effect)) this.pins.add('settings that cannot be known');
       this.pins.applyEffect(effect);
     }
-    // If the transaction rolled back to a savepoint, some of its LISTEN and UNLISTEN commands may have been undone, so the resulting channels are unknown.
+    // If the transaction rolled back to a savepoint, some of its LISTEN and UNLISTEN commands may have been undone, so
+    // the resulting channels are unknown.
     const { transaction } = this;
     const isFullyCommitted =
       transaction === null ||
-      (transaction.replayObstacle === null &&
+      (transaction.replayDisabledReason === null &&
         !transaction.recorded.some(({ request }) => request.statements.some(isRollback)));
-    this.pins.transactionEnded(isFullyCommitted ? 'committed' : 'unknown');
-    this.#lostState = [this.#lostState, this.pins.takeLost()].filter(Boolean).join(', ');
-    if (hasSideEffects || this.settings.hasTouched) this.settingsLost();
-    this.scopes.applyStatements(statements, false, false);
+    this.pins.recordTransactionEnd(isFullyCommitted ? 'committed' : 'unknown');
+    this.#unreportedLostState = [this.#unreportedLostState, this.pins.clearAndDescribeLostState()]
+      .filter(Boolean)
+      .join(', ');
+    if (hasSideEffects || this.settings.needsReadBack) this.recordSettingsLost();
+    this.routerSettingScopes.applyStatements(statements, false, false);
     this.status = 'I';
     this.transaction = null;
-    this.wrote = false;
-    this.#mayHaveHiddenWrite = false;
+    this.transactionHasWritten = false;
+    this.#mayHaveWrittenUndetected = false;
   }
 
   /**
@@ -398,47 +448,53 @@ export class SessionState {
     this.status = status;
     this.#lostTransaction = status === 'I' ? null : 'reported';
     // As after any failure, the modes set by BEGIN are reverted.
-    if (this.transaction !== null) this.#lostModes = this.transaction.inherited ?? NO_TRANSACTION_MODES;
+    if (this.transaction !== null)
+      this.#modesAfterLostTransaction = this.transaction.inheritedModes ?? UNSPECIFIED_TRANSACTION_MODES;
     this.transaction = null;
-    this.scopes.applyStatements([], true, status !== 'I');
+    this.routerSettingScopes.applyStatements([], true, status !== 'I');
     if (status !== 'I') return;
-    this.wrote = false;
-    this.#mayHaveHiddenWrite = false;
+    this.transactionHasWritten = false;
+    this.#mayHaveWrittenUndetected = false;
   }
 
-  /** True if lost session state has not been reported yet, or if the client has not yet ended a lost transaction. The router then answers the next request itself; see {@link respondAfterLoss}. */
-  get hasPendingLoss(): boolean {
-    return this.#lostTransaction !== null || this.#lostState !== '';
+  /**
+   * True if lost session state has not been reported yet, or if the client has not yet ended a lost transaction. The
+   * router then answers the next request itself; see {@link respondAfterLoss}.
+   */
+  get hasUnresolvedLoss(): boolean {
+    return this.#lostTransaction !== null || this.#unreportedLostState !== '';
   }
 
   /**
    * Returns the response to the next request after a loss. PostgreSQL's rules for a failed transaction apply: only
    * COMMIT or ROLLBACK ends it.
    */
-  respondAfterLoss(request: ClientRequest): LossResponse {
+  respondAfterLoss(request: ClientRequest): ResponseAfterConnectionLoss {
     if (this.#lostTransaction === null) {
-      const lostState = this.#lostState;
-      this.#lostState = '';
+      const lostState = this.#unreportedLostState;
+      this.#unreportedLostState = '';
       this.markRequestRejected(request);
       if (this.status === 'E' && transactionEndKind(request) !== null && !opensTransaction(request))
         this.markLossReported('I');
       return { failure: sessionStateLostError(lostState), status: this.status };
     }
     const wasReported = this.#lostTransaction === 'reported';
-    const end = transactionEndKind(request);
+    const endKind = transactionEndKind(request);
     // A client that has seen no error expects the modes that it set.
-    const modes = wasReported ? this.#lostModes : (this.transaction?.modes ?? NO_TRANSACTION_MODES);
-    this.markLossReported(end === null ? 'E' : 'I');
-    if (end === 'rollback' || (end === 'commit' && wasReported)) {
+    const modes = wasReported
+      ? this.#modesAfterLostTransaction
+      : (this.transaction?.modes ?? UNSPECIFIED_TRANSACTION_MODES);
+    this.markLossReported(endKind === null ? 'E' : 'I');
+    if (endKind === 'rollback' || (endKind === 'commit' && wasReported)) {
       if (request.statements.some(isChained)) {
         this.transaction = new OpenTransaction(modes, getHints(request), modes);
         this.status = 'T';
-        this.scopes.applyStatements(request.statements, false, true);
+        this.routerSettingScopes.applyStatements(request.statements, false, true);
       }
       return { failure: null, status: this.status };
     }
     return {
-      failure: wasReported ? inFailedTransactionError() : rolledBackError(this.#lostReason),
+      failure: wasReported ? inFailedTransactionError() : rolledBackError(this.#noReplayReason),
       status: this.status,
     };
   }
@@ -453,8 +509,12 @@ const isChained = (statement: Statement): boolean =>
 
 const getHints = (request: ClientRequest): RoutingHints => request.texts[0]?.parsed.hints ?? NO_HINTS;
 
-/** Returns true if the message cannot fail because of a missing or duplicate statement name, and is no DEALLOCATE. Other messages must go to a backend, which produces the right response. */
-function needsNoNameCheck({ type, statement, targetsPortal }: ClientMessage): boolean {
-  if (statement === null) return type !== Frontend.bind && (type !== Frontend.describe || targetsPortal);
+/**
+ * Returns true if the message cannot fail because of a missing or duplicate statement name, and is no DEALLOCATE. Other
+ * messages must go to a backend, which produces the right response.
+ */
+function hasValidStatementName({ type, statement, targetsPortal }: ClientMessage): boolean {
+  if (statement === null)
+    return type !== FrontendMessageType.bind && (type !== FrontendMessageType.describe || targetsPortal);
   return statement.state !== 'refused' && statement.conflictsWith === null && statement.deallocates === null;
 }

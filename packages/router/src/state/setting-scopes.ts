@@ -7,7 +7,7 @@ import { applyRouterSetting, type RouterSettings } from './router-settings.ts';
 type Setting = Exclude<RouterSetting, { readonly name: 'token' }>;
 
 /** The router settings inside an open transaction. */
-interface Scope {
+interface TransactionScope {
   /** The values that remain after a commit. */
   readonly session: RouterSettings;
   /** The values in effect now, including SET LOCAL. */
@@ -18,17 +18,20 @@ interface Scope {
  * A session's router settings, following the rules in guc.c: SET is undone when its transaction or savepoint is rolled
  * back, and SET LOCAL ends with the transaction.
  */
-export class SettingScopes {
+export class RouterSettingScopes {
   readonly #defaults: RouterSettings;
-  #session: RouterSettings;
-  /** The values inside the open transaction. Null if it has not changed a router setting. `#sessionValues` keeps the values from before the transaction until it commits. */
-  #open: Scope | null = null;
+  #sessionValues: RouterSettings;
+  /**
+   * The values inside the open transaction. Null if it has not changed a router setting. `#sessionValues` keeps the
+   * values from before the transaction until it commits.
+   */
+  #transactionScope: TransactionScope | null = null;
   #failed = false;
-  #savepoints: { readonly name: string; readonly scope: Scope }[] = [];
+  #savepoints: { readonly name: string; readonly scope: TransactionScope }[] = [];
 
   constructor(defaults: RouterSettings) {
     this.#defaults = defaults;
-    this.#session = defaults;
+    this.#sessionValues = defaults;
   }
 
   /** True if the session still has its initial router settings. */
@@ -37,29 +40,32 @@ export class SettingScopes {
   }
 
   get current(): RouterSettings {
-    return this.#open?.current ?? this.#session;
+    return this.#transactionScope?.current ?? this.#sessionValues;
   }
 
   /**
    * Applies SET or RESET, outside or inside a transaction block. As in PostgreSQL, SET LOCAL outside a block has no
    * effect.
    */
-  set(setting: Setting, scope: 'session' | 'transaction', where: 'outside' | 'inside'): void {
+  set(setting: Setting, scope: 'session' | 'transaction', transactionBlock: 'outside' | 'inside'): void {
     const withSetting = (routerSettings: RouterSettings): RouterSettings =>
       applyRouterSetting(routerSettings, setting, this.#defaults);
-    if (where === 'outside') {
-      if (scope === 'session') this.#session = withSetting(this.#session);
+    if (transactionBlock === 'outside') {
+      if (scope === 'session') this.#sessionValues = withSetting(this.#sessionValues);
       return;
     }
-    const before = this.#open ?? { session: this.#session, current: this.#session };
-    this.#open = {
-      session: scope === 'session' ? withSetting(before.session) : before.session,
-      current: withSetting(before.current),
+    const previous = this.#transactionScope ?? { session: this.#sessionValues, current: this.#sessionValues };
+    this.#transactionScope = {
+      session: scope === 'session' ? withSetting(previous.session) : previous.session,
+      current: withSetting(previous.current),
     };
   }
 
-  /** Applies executed statements that may end a transaction, use savepoints or reset settings. `failed` means that one of them failed, and `isInTransaction` that a transaction block is open afterwards. */
-  applyStatements(statements: readonly Statement[], failed: boolean, open: boolean): void {
+  /**
+   * Applies executed statements that may end a transaction, use savepoints or reset settings. `failed` means that one
+   * of them failed, and `isInTransaction` that a transaction block is open afterwards.
+   */
+  applyStatements(statements: readonly Statement[], failed: boolean, isInTransaction: boolean): void {
     if (failed) this.#failed = true;
     else {
       for (const statement of statements) {
@@ -67,8 +73,9 @@ export class SettingScopes {
         else if (statement.kind === 'session') this.#applyReset(statement.effect);
       }
     }
-    // If no transaction block is open now, end the scope here. This covers implicit transactions and failures, which have no COMMIT or ROLLBACK statement.
-    if (!open) this.#endTransaction(this.#failed ? 'rollback' : 'commit');
+    // If no transaction block is open now, end the scope here. This covers implicit transactions and failures, which
+    // have no COMMIT or ROLLBACK statement.
+    if (!isInTransaction) this.#endTransaction(this.#failed ? 'rollback' : 'commit');
   }
 
   #applyTransactionControl(control: Extract<Statement, { readonly kind: 'transaction' }>['control']): void {
@@ -83,21 +90,21 @@ export class SettingScopes {
       case 'savepoint':
         this.#savepoints.push({
           name: control.name,
-          scope: this.#open ?? { session: this.#session, current: this.#session },
+          scope: this.#transactionScope ?? { session: this.#sessionValues, current: this.#sessionValues },
         });
         return;
       case 'release': {
-        const at = this.#savepoints.findLastIndex(({ name }) => name === control.name);
-        if (at >= 0) this.#savepoints.length = at;
+        const index = this.#savepoints.findLastIndex(({ name }) => name === control.name);
+        if (index >= 0) this.#savepoints.length = index;
         return;
       }
       case 'rollback-to': {
-        const at = this.#savepoints.findLastIndex(({ name }) => name === control.name);
+        const index = this.#savepoints.findLastIndex(({ name }) => name === control.name);
         this.#failed = false;
-        const savepoint = this.#savepoints[at];
+        const savepoint = this.#savepoints[index];
         if (savepoint === undefined) return;
-        this.#open = savepoint.scope;
-        this.#savepoints.length = at + 1;
+        this.#transactionScope = savepoint.scope;
+        this.#savepoints.length = index + 1;
         return;
       }
       default:
@@ -106,15 +113,15 @@ export class SettingScopes {
   }
 
   #endTransaction(outcome: 'commit' | 'rollback'): void {
-    if (outcome === 'commit' && this.#open !== null) this.#session = this.#open.session;
-    this.#open = null;
+    if (outcome === 'commit' && this.#transactionScope !== null) this.#sessionValues = this.#transactionScope.session;
+    this.#transactionScope = null;
     this.#failed = false;
     this.#savepoints = [];
   }
 
   #applyReset(effect: SessionEffect): void {
-    if (effect.kind === 'reset-all') this.#open = { session: this.#defaults, current: this.#defaults };
+    if (effect.kind === 'reset-all') this.#transactionScope = { session: this.#defaults, current: this.#defaults };
     // DISCARD ALL commits by itself.
-    else if (effect.kind === 'discard' && effect.target === 'all') this.#session = this.#defaults;
+    else if (effect.kind === 'discard' && effect.target === 'all') this.#sessionValues = this.#defaults;
   }
 }

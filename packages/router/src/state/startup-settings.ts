@@ -10,7 +10,7 @@ export interface StartupSettings {
   /** Settings that SET can make. They are applied to whichever backend serves the client. */
   readonly settings: SettingsSet;
   /** Settings that must be given when a backend starts. Clients that differ in these share no backend. */
-  readonly fixed: ReadonlyMap<string, string>;
+  readonly startupOnly: ReadonlyMap<string, string>;
 }
 
 /**
@@ -31,32 +31,40 @@ const NON_SETTING_PARAMETERS: ReadonlySet<string> = new Set(['user', 'database',
 /** Classifies the parameters of a startup message. Router settings and protocol options are left out. */
 export function parseStartupSettings(parameters: ReadonlyMap<string, string>): StartupSettings {
   const settings = new Map<string, string>();
-  const fixed = new Map<string, string>();
+  const startupOnly = new Map<string, string>();
   const addSetting = (name: string, value: string): void => {
     const key = normalizeSettingName(name);
     if (key.startsWith('_pq_.') || key.startsWith('understudy.')) return;
-    if (STARTUP_ONLY_SETTINGS.has(key)) fixed.set(key, value);
+    if (STARTUP_ONLY_SETTINGS.has(key)) startupOnly.set(key, value);
     else settings.set(key, value);
   };
   const options = parseOptions(parameters.get('options') ?? '');
-  if (options === null) fixed.set('options', parameters.get('options') as string);
+  if (options === null) startupOnly.set('options', parameters.get('options') as string);
   else for (const [name, value] of options) addSetting(name, value);
   // As in PostgreSQL, a named parameter overrides `options`.
   for (const [name, value] of parameters) if (!NON_SETTING_PARAMETERS.has(name)) addSetting(name, value);
-  return { settings: SettingsSet.of(settings), fixed };
+  return { settings: SettingsSet.of(settings), startupOnly };
 }
 
-/** Moves a setting into `startupOnly` if applying it with SET after login would give a different result than passing it at login. */
-export function adjustForLogin(
-  { settings, fixed }: StartupSettings,
+/**
+ * Moves a setting into `startupOnly` if applying it with SET after login would give a different result than passing it
+ * at login.
+ */
+export function moveLoginSensitiveSettings(
+  { settings, startupOnly }: StartupSettings,
   { hasLoginTrigger, hasDateStyle }: LoginProfile,
 ): StartupSettings {
   // A login event trigger may read any setting, so all must be passed at login.
-  if (hasLoginTrigger) return { settings: SettingsSet.EMPTY, fixed: new Map([...settings.values, ...fixed]) };
-  // DateStyle has a format and a field order. If the client gives only one (such as `ISO`), a login takes the other from the server configuration, but SET takes it from the role or database default.
+  if (hasLoginTrigger)
+    return { settings: SettingsSet.EMPTY, startupOnly: new Map([...settings.values, ...startupOnly]) };
+  // DateStyle has a format and a field order. If the client gives only one (such as `ISO`), a login takes the other
+  // from the server configuration, but SET takes it from the role or database default.
   const style = settings.values.get('datestyle');
-  if (!hasDateStyle || style === undefined) return { settings, fixed };
-  return { settings: settings.with([['datestyle', null]]), fixed: new Map([...fixed, ['datestyle', style]]) };
+  if (!hasDateStyle || style === undefined) return { settings, startupOnly };
+  return {
+    settings: settings.with([['datestyle', null]]),
+    startupOnly: new Map([...startupOnly, ['datestyle', style]]),
+  };
 }
 
 /**

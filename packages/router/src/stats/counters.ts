@@ -2,8 +2,11 @@
 
 import { type Histogram, histogramCount, newHistogram, recordDuration } from '@understudy/core/routing';
 
-/** The reason why a held statement (one that waits for a primary) failed: no server became available in time, or too many statements were already held. */
-export type HoldFailure = 'timed-out' | 'full';
+/**
+ * The reason why a held statement (one that waits for a primary) failed: no server became available in time, or too
+ * many statements were already held.
+ */
+export type PrimaryWaitFailureReason = 'timed-out' | 'full';
 
 /** Counters of one router since it started. */
 export class RouterCounters {
@@ -19,7 +22,7 @@ export class RouterCounters {
   readonly responseTimes: Map<string, Histogram> = new Map();
   /** Times for which statements were held while waiting for a primary. */
   readonly holds: Histogram = newHistogram();
-  readonly holdFailures: Record<HoldFailure, number> = { 'timed-out': 0, full: 0 };
+  readonly holdFailures: Record<PrimaryWaitFailureReason, number> = { 'timed-out': 0, full: 0 };
 
   recordResponseTime(member: string, ms: number): void {
     let responseTimes = this.responseTimes.get(member);

@@ -4,7 +4,7 @@
  * Labels for the outcomes of work interrupted by the loss of a primary. The keys are causes in {@link
  * RouterCounters.retries}.
  */
-const OUTCOMES = {
+const OUTCOME_LABELS = {
   'carried-over': 'open transactions that went on elsewhere',
   'commit-committed': 'commits without an answer that were there',
   'commit-rolled-back': 'commits without an answer that were not there, to be made again',
@@ -14,28 +14,33 @@ const OUTCOMES = {
   'commit-unknown': 'commits whose outcome is unknown',
 } as const;
 
-type Outcome = keyof typeof OUTCOMES;
-export type InterruptedCounts = Readonly<Partial<Record<Outcome, number>>>;
+type Outcome = keyof typeof OUTCOME_LABELS;
+export type FailoverOutcomeCounts = Readonly<Partial<Record<Outcome, number>>>;
 
-/** Delays of the two reports after a change of primary. The first covers most of the work. The second covers clients that were idle in a transaction, which notice the failover only at their next statement. */
+/**
+ * Delays of the two reports after a change of primary. The first covers most of the work. The second covers clients
+ * that were idle in a transaction, which notice the failover only at their next statement.
+ */
 const REPORT_DELAYS_MS = [3_000, 30_000];
 
 /**
  * Reports, some time after each change of primary, the outcomes of the work interrupted since the previous report.
  * Reports nothing if there was none.
  */
-export class InterruptedWorkReporter {
+export class FailoverOutcomeReporter {
   readonly #retries: ReadonlyMap<string, number>;
-  readonly #onReport: (term: number, counts: InterruptedCounts) => void;
-  #reported: InterruptedCounts = {};
+  readonly #onReport: (term: number, counts: FailoverOutcomeCounts) => void;
+  #reportedTotals: FailoverOutcomeCounts = {};
   #timers: readonly NodeJS.Timeout[] = [];
 
-  constructor(retries: ReadonlyMap<string, number>, onReport: (term: number, counts: InterruptedCounts) => void) {
+  constructor(retries: ReadonlyMap<string, number>, onReport: (term: number, counts: FailoverOutcomeCounts) => void) {
     this.#retries = retries;
     this.#onReport = onReport;
   }
 
-  /** Call this when a new primary starts taking writes. `term` is the number that increases with each change of primary. */
+  /**
+   * Call this when a new primary starts taking writes. `term` is the number that increases with each change of primary.
+   */
   onPrimaryChange(term: number): void {
     this.stop();
     this.#timers = REPORT_DELAYS_MS.map(ms => setTimeout(() => this.#report(term), ms).unref());
@@ -46,28 +51,31 @@ export class InterruptedWorkReporter {
   }
 
   #report(term: number): void {
-    const now = Object.fromEntries(
-      Object.keys(OUTCOMES).map(outcome => [outcome, this.#retries.get(outcome) ?? 0]),
-    ) as InterruptedCounts;
-    const counts = diffInterruptedCounts(this.#reported, now);
-    this.#reported = now;
+    const current = Object.fromEntries(
+      Object.keys(OUTCOME_LABELS).map(outcome => [outcome, this.#retries.get(outcome) ?? 0]),
+    ) as FailoverOutcomeCounts;
+    const counts = diffFailoverOutcomeCounts(this.#reportedTotals, current);
+    this.#reportedTotals = current;
     if (Object.keys(counts).length > 0) this.#onReport(term, counts);
   }
 }
 
 /** Returns the increase of each count, omitting those that did not increase. */
-export function diffInterruptedCounts(before: InterruptedCounts, now: InterruptedCounts): InterruptedCounts {
-  const added = Object.entries(now).map(
-    ([outcome, count]) => [outcome, count - (before[outcome as Outcome] ?? 0)] as const,
+export function diffFailoverOutcomeCounts(
+  previous: FailoverOutcomeCounts,
+  current: FailoverOutcomeCounts,
+): FailoverOutcomeCounts {
+  const increases = Object.entries(current).map(
+    ([outcome, count]) => [outcome, count - (previous[outcome as Outcome] ?? 0)] as const,
   );
-  return Object.fromEntries(added.filter(([, count]) => count > 0));
+  return Object.fromEntries(increases.filter(([, count]) => count > 0));
 }
 
 /** Formats the counts as a sentence for the event log. */
-export function formatInterruptedCounts(counts: InterruptedCounts): string {
-  const parts = Object.entries(OUTCOMES).flatMap(([outcome, label]) => {
+export function formatFailoverOutcomeCounts(counts: FailoverOutcomeCounts): string {
+  const phrases = Object.entries(OUTCOME_LABELS).flatMap(([outcome, label]) => {
     const count = counts[outcome as Outcome];
     return count === undefined ? [] : [`${label}: ${count}`];
   });
-  return `What became of interrupted work since the last change of the primary: ${parts.join('; ')}.`;
+  return `What became of interrupted work since the last change of the primary: ${phrases.join('; ')}.`;
 }

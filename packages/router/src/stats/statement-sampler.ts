@@ -18,11 +18,14 @@ export interface CompletedStatement {
   readonly endedAtMs: number;
 }
 
-/** Collects a uniform random sample (reservoir sampling) of the statements since the last `takeSample`. Callers check `active` before they call `record`, so sampling costs almost nothing while it is off. */
+/**
+ * Collects a uniform random sample (reservoir sampling) of the statements since the last `takeSample`. Callers check
+ * `active` before they call `record`, so sampling costs almost nothing while it is off.
+ */
 export class StatementSampler {
   #active = false;
   #reservoir: CompletedStatement[] = [];
-  #seen = 0;
+  #seenCount = 0;
   readonly #random: () => number;
 
   constructor(random: () => number = Math.random) {
@@ -37,34 +40,34 @@ export class StatementSampler {
   setActive(active: boolean): void {
     this.#active = active;
     this.#reservoir = [];
-    this.#seen = 0;
+    this.#seenCount = 0;
   }
 
   record(statement: CompletedStatement): void {
-    this.#seen += 1;
+    this.#seenCount += 1;
     if (this.#reservoir.length < MAX_SAMPLED_STATEMENTS) this.#reservoir.push(statement);
     else {
-      const index = Math.floor(this.#random() * this.#seen);
+      const index = Math.floor(this.#random() * this.#seenCount);
       if (index < MAX_SAMPLED_STATEMENTS) this.#reservoir[index] = statement;
     }
   }
 
   /** Returns the sample since the last call, or null if no statement was routed. */
   takeSample(nowMs: number): StatementSample | null {
-    if (this.#seen === 0) return null;
+    if (this.#seenCount === 0) return null;
     const statements = this.#reservoir.map(({ fingerprint, ...rest }) => ({
-      text: formatFingerprint(fingerprint),
+      text: formatStatementFingerprint(fingerprint),
       ...rest,
     }));
-    const sample = { atMs: nowMs, statements, seen: this.#seen };
+    const sample = { atMs: nowMs, statements, seen: this.#seenCount };
     this.#reservoir = [];
-    this.#seen = 0;
+    this.#seenCount = 0;
     return sample;
   }
 }
 
 /** Decodes and truncates a fingerprint, which is a statement's text without literals and comments. */
-export function formatFingerprint(fingerprint: Uint8Array): string {
+export function formatStatementFingerprint(fingerprint: Uint8Array): string {
   const text = Buffer.from(
     fingerprint.buffer,
     fingerprint.byteOffset,

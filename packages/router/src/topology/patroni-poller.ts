@@ -6,10 +6,13 @@ const POLL_INTERVAL_MS = 2_000;
 const RESPONSE_TIMEOUT_MS = 2_000;
 const MAX_RESPONSE_BYTES = 4 * 1024 * 1024;
 
-/** Polls Patroni for the addresses of the cluster's members. Their roles are not taken from Patroni: polling the servers directly shows a promotion sooner. */
+/**
+ * Polls Patroni for the addresses of the cluster's members. Their roles are not taken from Patroni: polling the servers
+ * directly shows a promotion sooner.
+ */
 export class PatroniPoller {
   readonly #apis: readonly Address[];
-  #lastMembers = '';
+  #lastMembersKey = '';
   #timer: NodeJS.Timeout | null = null;
   #stopped = false;
 
@@ -21,9 +24,9 @@ export class PatroniPoller {
   async start(onMembers: (addresses: readonly Address[]) => void): Promise<void> {
     const addresses = await fetchPatroniMembers(this.#apis).catch(() => null);
     if (this.#stopped) return;
-    const names = addresses?.map(formatAddress).sort().join() ?? this.#lastMembers;
-    if (addresses !== null && names !== this.#lastMembers) {
-      this.#lastMembers = names;
+    const membersKey = addresses?.map(formatAddress).sort().join() ?? this.#lastMembersKey;
+    if (addresses !== null && membersKey !== this.#lastMembersKey) {
+      this.#lastMembersKey = membersKey;
       onMembers(addresses);
     }
     this.#timer = setTimeout(() => void this.start(onMembers), POLL_INTERVAL_MS).unref();

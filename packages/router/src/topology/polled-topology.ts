@@ -10,11 +10,11 @@ import {
 } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
 import { PatroniPoller } from './patroni-poller.ts';
-import { RolePoller, type RolePollerHost } from './role-poller.ts';
-import type { ManagedTopologySource } from './source.ts';
+import { type RolePollerOwner, ServerRolePoller } from './role-poller.ts';
+import type { ProxyTopologySource } from './source.ts';
 
 /** Specifies how to find the servers of an unmanaged cluster: from a list of addresses, or from Patroni's REST API. */
-export type ServerSource =
+export type ServerDiscoveryConfig =
   | { readonly kind: 'addresses'; readonly addresses: readonly Address[] }
   | { readonly kind: 'patroni'; readonly apis: readonly Address[] };
 
@@ -22,7 +22,7 @@ export type ServerSource =
 const STARTUP_TIMEOUT_MS = 2_000;
 
 /** Creates a topology source for an unmanaged cluster. Call `start` on it to begin polling. */
-export function createPolledTopology(options: RouterOptions, source: ServerSource): PolledTopology {
+export function createPolledTopology(options: RouterOptions, source: ServerDiscoveryConfig): PolledTopology {
   switch (source.kind) {
     case 'addresses':
       return new PolledTopology(options, source.addresses, null);
@@ -34,13 +34,13 @@ export function createPolledTopology(options: RouterOptions, source: ServerSourc
 }
 
 /** Runs one {@link RolePoller} per server and combines their reports into a topology. */
-export class PolledTopology implements ManagedTopologySource, RolePollerHost {
+export class PolledTopology implements ProxyTopologySource, RolePollerOwner {
   /** Always null: an unmanaged cluster does not announce switchovers. */
-  readonly drainingFor: null = null;
+  readonly drainingSwitchoverId: null = null;
   readonly #options: RouterOptions;
   readonly #patroni: PatroniPoller | null;
   readonly #discovery: TopologyDiscovery = new TopologyDiscovery([]);
-  readonly #pollers = new Map<string, RolePoller>();
+  readonly #pollers = new Map<string, ServerRolePoller>();
   readonly #listeners = new Set<(topology: Topology) => void>();
   readonly #addresses: readonly Address[];
   /** The first poll of each server, which `start` waits for. */
@@ -64,10 +64,10 @@ export class PolledTopology implements ManagedTopologySource, RolePollerHost {
 
   async start(): Promise<void> {
     const timeout = new Promise<void>(resolve => setTimeout(resolve, STARTUP_TIMEOUT_MS).unref());
-    await Promise.race([this.#begin(), timeout]);
+    await Promise.race([this.#startPollers(), timeout]);
   }
 
-  async #begin(): Promise<void> {
+  async #startPollers(): Promise<void> {
     if (this.#patroni === null) this.#setAddresses(this.#addresses);
     else await this.#patroni.start(addresses => this.#setAddresses(addresses));
     const initialPolls = this.#initialPolls ?? [];
@@ -76,7 +76,7 @@ export class PolledTopology implements ManagedTopologySource, RolePollerHost {
   }
 
   /** No-op: polling the servers keeps the view current. */
-  confirm(): void {}
+  confirmUpToDate(): void {}
 
   stop(): void {
     this.#patroni?.stop();
@@ -86,25 +86,25 @@ export class PolledTopology implements ManagedTopologySource, RolePollerHost {
 
   // ---- Callbacks of the pollers
 
-  get searching(): boolean {
+  get isPrimaryMissing(): boolean {
     return this.current().primary.kind === 'absent';
   }
 
   onReport(id: string, report: ServerRoleReport | null): void {
-    if (this.#discovery.report(id, report)) this.#notify();
+    if (this.#discovery.recordReport(id, report)) this.#notify();
   }
 
   #setAddresses(addresses: readonly Address[]): void {
-    const wanted = new Map(addresses.map(address => [formatAddress(address), address]));
+    const addressesById = new Map(addresses.map(address => [formatAddress(address), address]));
     for (const [id, poller] of this.#pollers) {
-      if (wanted.has(id)) continue;
+      if (addressesById.has(id)) continue;
       poller.end();
       this.#pollers.delete(id);
     }
     const changed = this.#discovery.setAddresses(addresses);
-    for (const [id, address] of wanted) {
+    for (const [id, address] of addressesById) {
       if (this.#pollers.has(id)) continue;
-      const poller = new RolePoller(address, this.#options, this);
+      const poller = new ServerRolePoller(address, this.#options, this);
       this.#pollers.set(id, poller);
       const poll = poller.poll();
       this.#initialPolls?.push(poll);

@@ -8,21 +8,21 @@ import {
   type ServerRoleReport,
   SYSTEM_IDENTIFIER_QUERY,
 } from '@understudy/core/routing';
-import { Backend } from '@understudy/wire';
+import { BackendMessageType } from '@understudy/wire';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
 import type { RouterOptions } from '../options.ts';
-import { connectAsRouter } from '../pool/internal-connection.ts';
+import { connectAsRouterRole } from '../pool/internal-connection.ts';
 
 /**
  * Polling intervals with and without a known primary. Without one, polling is faster so that a promotion is noticed
  * quickly.
  */
 const POLL_INTERVAL_MS = 250;
-const SEARCH_POLL_INTERVAL_MS = 50;
+const NO_PRIMARY_POLL_INTERVAL_MS = 50;
 
-export interface RolePollerHost {
+export interface RolePollerOwner {
   /** True while there is no primary. */
-  readonly searching: boolean;
+  readonly isPrimaryMissing: boolean;
   /** Called with the result of each poll, or with null if the server is unreachable. */
   onReport(id: string, report: ServerRoleReport | null): void;
 }
@@ -31,13 +31,13 @@ export interface RolePollerHost {
  * Polls one server on a persistent connection. It also polls immediately when the connection is lost, or when the
  * server reports a parameter change, which it does on promotion (in_hot_standby).
  */
-export class RolePoller implements BackendConnectionOwner {
+export class ServerRolePoller implements BackendConnectionOwner {
   readonly address: Address;
   readonly id: string;
   readonly #options: RouterOptions;
-  readonly #host: RolePollerHost;
+  readonly #owner: RolePollerOwner;
   #connection: BackendConnection | null = null;
-  #identity: string | null = null;
+  #systemIdentifier: string | null = null;
   #timeline = 0;
   #isPolling = false;
   /** True if an event that calls for a new poll occurred during the current one. */
@@ -45,11 +45,11 @@ export class RolePoller implements BackendConnectionOwner {
   #timer: NodeJS.Timeout | null = null;
   #ended = false;
 
-  constructor(address: Address, options: RouterOptions, host: RolePollerHost) {
+  constructor(address: Address, options: RouterOptions, owner: RolePollerOwner) {
     this.address = address;
     this.id = formatAddress(address);
     this.#options = options;
-    this.#host = host;
+    this.#owner = owner;
   }
 
   /** Polls now and schedules the next poll. Resolves when this poll has completed or failed. */
@@ -68,9 +68,13 @@ export class RolePoller implements BackendConnectionOwner {
     if (report === null && this.#needsAnotherPoll) report = await this.#fetchReport().catch(() => null);
     this.#isPolling = false;
     if (this.#ended) return;
-    this.#host.onReport(this.id, report);
+    this.#owner.onReport(this.id, report);
     const waitMs =
-      this.#needsAnotherPoll && report !== null ? 0 : this.#host.searching ? SEARCH_POLL_INTERVAL_MS : POLL_INTERVAL_MS;
+      this.#needsAnotherPoll && report !== null
+        ? 0
+        : this.#owner.isPrimaryMissing
+          ? NO_PRIMARY_POLL_INTERVAL_MS
+          : POLL_INTERVAL_MS;
     this.#timer = setTimeout(() => void this.poll(), waitMs).unref();
   }
 
@@ -85,26 +89,30 @@ export class RolePoller implements BackendConnectionOwner {
     const connection = (this.#connection ??= await this.#open());
     const timer = setTimeout(() => this.#onTimeout(connection), this.#options.connectTimeoutMs);
     try {
-      this.#identity ??= await fetchSystemIdentifier(connection);
+      this.#systemIdentifier ??= await fetchSystemIdentifier(connection);
       const [row] = await connection.query(SERVER_ROLE_QUERY);
       const parsed = row === undefined ? null : parseServerRole(row);
       if (parsed === null) return null;
-      // Keep the highest timeline seen on this connection. A running server only moves to newer timelines, but a replica that is not streaming may report an older one.
+      // Keep the highest timeline seen on this connection. A running server only moves to newer timelines, but a
+      // replica that is not streaming may report an older one.
       this.#timeline = Math.max(this.#timeline, parsed.timeline);
-      return { role: parsed.role, timeline: this.#timeline, systemIdentifier: this.#identity };
+      return { role: parsed.role, timeline: this.#timeline, systemIdentifier: this.#systemIdentifier };
     } finally {
       clearTimeout(timer);
     }
   }
 
-  /** Destroys the connection to a server that did not respond in time. `#connection` is cleared first, so that `onLost` does not immediately poll the hung server again. */
+  /**
+   * Destroys the connection to a server that did not respond in time. `#connection` is cleared first, so that `onLost`
+   * does not immediately poll the hung server again.
+   */
   #onTimeout(connection: BackendConnection): void {
     if (this.#connection === connection) this.#connection = null;
     connection.destroy(new Error('the server did not answer in time'));
   }
 
   async #open(): Promise<BackendConnection> {
-    const connection = await connectAsRouter(this.address, this.#options, { member: this.id });
+    const connection = await connectAsRouterRole(this.address, this.#options, { member: this.id });
     if (this.#ended) {
       connection.end();
       throw new Error('the watch has ended');
@@ -117,7 +125,7 @@ export class RolePoller implements BackendConnectionOwner {
   // ---- Connection events
 
   onAsyncMessage(_from: BackendConnection, type: number): void {
-    if (type === Backend.parameterStatus) void this.poll();
+    if (type === BackendMessageType.parameterStatus) void this.poll();
   }
 
   onLost(from: BackendConnection): void {
@@ -139,12 +147,15 @@ export class RolePoller implements BackendConnectionOwner {
   }
 }
 
-/** Returns the server's system identifier, or null if the role may not read it. Without the identifier, a server that belongs to another cluster cannot be detected. */
+/**
+ * Returns the server's system identifier, or null if the role may not read it. Without the identifier, a server that
+ * belongs to another cluster cannot be detected.
+ */
 async function fetchSystemIdentifier(connection: BackendConnection): Promise<string | null> {
   try {
     return (await connection.query(SYSTEM_IDENTIFIER_QUERY))[0]?.[0] ?? null;
   } catch (error) {
-    if (connection.lost) throw error;
+    if (connection.isLost) throw error;
     return null;
   }
 }

@@ -10,18 +10,24 @@ export interface TopologySource {
   current(): Topology;
   /** Calls the listener after each change, until the returned function is called. */
   subscribe(listener: (topology: Topology) => void): () => void;
-  /** Only for a standby cluster, which replicates from an upstream cluster. Calls the listener with each known WAL position of the upstream cluster, and the time at which it had that position (on this process's clock). */
-  onSourcePosition?(listener: (lsn: bigint, atMs: number) => void): void;
+  /**
+   * Only for a standby cluster, which replicates from an upstream cluster. Calls the listener with each known WAL
+   * position of the upstream cluster, and the time at which it had that position (on this process's clock).
+   */
+  onUpstreamPosition?(listener: (lsn: bigint, atMs: number) => void): void;
 }
 
 /** A topology source that the proxy process starts, stops and keeps up to date. */
-export interface ManagedTopologySource extends TopologySource {
-  /** ID of the switchover for which the router is draining the primary (open transactions may finish, and new work waits), or null. */
-  readonly drainingFor: string | null;
+export interface ProxyTopologySource extends TopologySource {
+  /**
+   * ID of the switchover for which the router is draining the primary (open transactions may finish, and new work
+   * waits), or null.
+   */
+  readonly drainingSwitchoverId: string | null;
   /** Resolves when an initial topology is available, or after a timeout. */
   start(): Promise<void>;
   /** Records that all updates up to `atMs` (on this process's clock) have been received. */
-  confirm(atMs: number): void;
+  confirmUpToDate(atMs: number): void;
   stop(): void;
 }
 

@@ -1,7 +1,8 @@
-// Keeps the router's current topology. While there is no usable primary, requests are held here: they wait for the next topology.
+// Keeps the router's current topology. While there is no usable primary, requests are held here: they wait for the next
+// topology.
 
 import { performance } from 'node:perf_hooks';
-import { type Topology, XidBoundaries } from '@understudy/core/routing';
+import { type Topology, XidBoundaryHistory } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
 import type { RouterEvent, TopologySource } from './source.ts';
 
@@ -12,15 +13,18 @@ import type { RouterEvent, TopologySource } from './source.ts';
 export class TopologyTracker {
   readonly #onEvent: (event: RouterEvent) => void;
   readonly #options: Pick<RouterOptions, 'maxHeld'>;
-  readonly #waiting = new Set<() => void>();
+  readonly #heldRequests = new Set<() => void>();
   readonly #unsubscribe: () => void;
   readonly #onChange: (topology: Topology) => void;
   /** The first unused transaction ID at each recent promotion or restart. Needed to resolve in-doubt commits. */
-  readonly xidBoundaries: XidBoundaries = new XidBoundaries();
+  readonly xidBoundaries: XidBoundaryHistory = new XidBoundaryHistory();
   #topology: Topology;
   #heldSinceMs: number | null = null;
-  /** The term (a number that increases with each change of primary) of the last primary that accepted writes, or 0 before the first. */
-  #openTerm = 0;
+  /**
+   * The term (a number that increases with each change of primary) of the last primary that accepted writes, or 0
+   * before the first.
+   */
+  #lastWritableTerm = 0;
 
   constructor(
     source: TopologySource,
@@ -41,12 +45,12 @@ export class TopologyTracker {
     return this.#topology;
   }
 
-  get held(): number {
-    return this.#waiting.size;
+  get heldCount(): number {
+    return this.#heldRequests.size;
   }
 
   /** Explains why requests cannot be sent to a primary. */
-  get reason(): string {
+  get noPrimaryReason(): string {
     const { primary } = this.#topology;
     switch (primary.kind) {
       case 'absent':
@@ -62,32 +66,34 @@ export class TopologyTracker {
 
   /** True if fewer than `maxHeld` statements are waiting. */
   get canHoldMore(): boolean {
-    return this.#waiting.size < this.#options.maxHeld;
+    return this.#heldRequests.size < this.#options.maxHeld;
   }
 
-  /** Holds a request. `finished` resolves at the next topology change, after the timeout, or when `cancel` is called. */
-  nextTopology(timeoutMs: number): { readonly over: Promise<void>; readonly cancel: () => void } {
+  /**
+   * Holds a request. `finished` resolves at the next topology change, after the timeout, or when `cancel` is called.
+   */
+  waitForNextTopology(timeoutMs: number): { readonly finished: Promise<void>; readonly cancel: () => void } {
     if (this.#heldSinceMs === null) {
       this.#heldSinceMs = performance.now();
-      this.#onEvent({ kind: 'held', reason: this.reason });
+      this.#onEvent({ kind: 'held', reason: this.noPrimaryReason });
     }
     let cancel = (): void => undefined;
-    const over = new Promise<void>(resolve => {
+    const finished = new Promise<void>(resolve => {
       const done = (): void => {
         clearTimeout(timer);
-        this.#waiting.delete(done);
+        this.#heldRequests.delete(done);
         resolve();
       };
       const timer = setTimeout(done, timeoutMs);
-      this.#waiting.add(done);
+      this.#heldRequests.add(done);
       cancel = done;
     });
-    return { over, cancel };
+    return { finished, cancel };
   }
 
   stop(): void {
     this.#unsubscribe();
-    for (const done of this.#waiting) done();
+    for (const done of this.#heldRequests) done();
   }
 
   #onTopology(topology: Topology): void {
@@ -99,13 +105,16 @@ export class TopologyTracker {
       this.#heldSinceMs = null;
     }
     this.#onChange(topology);
-    for (const done of this.#waiting) done();
+    for (const done of this.#heldRequests) done();
   }
 
-  /** Emits `switched` when the primary of a new term starts to accept writes, which can be later than its first appearance in the topology. No event is emitted for the first primary that the router sees. */
+  /**
+   * Emits `switched` when the primary of a new term starts to accept writes, which can be later than its first
+   * appearance in the topology. No event is emitted for the first primary that the router sees.
+   */
   #detectPrimaryChange({ primary, term }: Topology): void {
-    if (primary.kind !== 'open' || term <= this.#openTerm) return;
-    if (this.#openTerm > 0) this.#onEvent({ kind: 'switched', term, primary: primary.server.id });
-    this.#openTerm = term;
+    if (primary.kind !== 'open' || term <= this.#lastWritableTerm) return;
+    if (this.#lastWritableTerm > 0) this.#onEvent({ kind: 'switched', term, primary: primary.server.id });
+    this.#lastWritableTerm = term;
   }
 }

@@ -11,6 +11,6 @@ test('postmaster death is classified as the loss of the whole server', () => {
   expect(fatal('57P01', 'secure_read')).toBe('server');
   expect(fatal('57P01', 'secure_write')).toBe('server');
   expect(fatal('57P02', 'quickdie')).toBe('server');
-  expect(fatal('57P01', 'ProcessInterrupts')).toBe('either');
+  expect(fatal('57P01', 'ProcessInterrupts')).toBe('session-or-server');
   expect(fatal('57P05', 'ProcessInterrupts')).toBe('session');
 });

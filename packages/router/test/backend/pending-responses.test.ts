@@ -1,11 +1,11 @@
 import { ProtocolError } from '@understudy/wire';
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
-import { CLIENT_RESPONSES, PendingResponses, type ResponseKind } from '../../src/backend/pending-responses.ts';
+import { PENDING_RESPONSE_BY_KIND, PendingResponses, type ResponseKind } from '../../src/backend/pending-responses.ts';
 
 function expecting(...kinds: readonly ResponseKind[]): PendingResponses {
   const pending = new PendingResponses();
-  for (const kind of kinds) pending.expect(CLIENT_RESPONSES[kind]);
+  for (const kind of kinds) pending.expectResponse(PENDING_RESPONSE_BY_KIND[kind]);
   return pending;
 }
 
@@ -16,15 +16,15 @@ describe('PendingResponses', () => {
   it('tracks the responses to an extended query and a simple query', () => {
     const pending = expecting('parse', 'bind', 'describe', 'execute', 'sync', 'query');
     expect(take(pending, '12TDDCZ')).toEqual([
-      'completes',
-      'completes',
-      'completes',
-      'within',
-      'within',
-      'completes',
+      'completed',
+      'completed',
+      'completed',
+      'partial',
+      'partial',
+      'completed',
       'ready',
     ]);
-    expect(take(pending, 'TDCICZ')).toEqual(['within', 'within', 'within', 'within', 'within', 'ready']);
+    expect(take(pending, 'TDCICZ')).toEqual(['partial', 'partial', 'partial', 'partial', 'partial', 'ready']);
     expect(pending.size).toBe(0);
   });
 
@@ -32,37 +32,37 @@ describe('PendingResponses', () => {
     const settled: [string, boolean][] = [];
     const pending = new PendingResponses();
     for (const kind of ['parse', 'bind', 'execute'] as const)
-      pending.expect({ ...CLIENT_RESPONSES[kind], settle: ok => settled.push([kind, ok]) });
-    pending.expect(CLIENT_RESPONSES.sync);
-    pending.expect(CLIENT_RESPONSES.bind);
-    pending.expect(CLIENT_RESPONSES.sync);
-    expect(take(pending, '1EZ')).toEqual(['completes', 'fails', 'ready']);
+      pending.expectResponse({ ...PENDING_RESPONSE_BY_KIND[kind], onDone: ok => settled.push([kind, ok]) });
+    pending.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
+    pending.expectResponse(PENDING_RESPONSE_BY_KIND.bind);
+    pending.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
+    expect(take(pending, '1EZ')).toEqual(['completed', 'failed', 'ready']);
     expect(settled).toEqual([
       ['parse', true],
       ['bind', false],
       ['execute', false],
     ]);
-    expect(take(pending, '2Z')).toEqual(['completes', 'ready']);
+    expect(take(pending, '2Z')).toEqual(['completed', 'ready']);
   });
 
   it('skips a failed group up to its Sync, even if that Sync is sent later', () => {
     const settled: boolean[] = [];
     const pending = expecting('parse');
-    expect(take(pending, 'E')).toEqual(['fails']);
+    expect(take(pending, 'E')).toEqual(['failed']);
     for (const kind of ['bind', 'query', 'execute'] as const)
-      pending.expect({ ...CLIENT_RESPONSES[kind], settle: ok => settled.push(ok) });
+      pending.expectResponse({ ...PENDING_RESPONSE_BY_KIND[kind], onDone: ok => settled.push(ok) });
     expect([pending.size, settled]).toEqual([0, [false, false, false]]);
-    pending.expect(CLIENT_RESPONSES.sync);
-    pending.expect(CLIENT_RESPONSES.parse);
-    expect(take(pending, 'Z1')).toEqual(['ready', 'completes']);
+    pending.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
+    pending.expectResponse(PENDING_RESPONSE_BY_KIND.parse);
+    expect(take(pending, 'Z1')).toEqual(['ready', 'completed']);
   });
 
   it('a suspended portal ends its Execute', () => {
     expect(take(expecting('execute', 'execute', 'sync'), 'DsDCZ')).toEqual([
-      'within',
-      'completes',
-      'within',
-      'completes',
+      'partial',
+      'completed',
+      'partial',
+      'completed',
       'ready',
     ]);
   });
@@ -80,11 +80,11 @@ describe('PendingResponses', () => {
   it('a Sync sent during the COPY FROM of a simple query gets no response', () => {
     const pending = expecting('query');
     take(pending, 'G');
-    expect(pending.copyingIn).toBe(true);
-    pending.expect(CLIENT_RESPONSES.sync);
+    expect(pending.isCopyingIn).toBe(true);
+    pending.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
     expect(pending.size).toBe(1);
     take(pending, 'CZ');
-    expect([pending.size, pending.copyingIn]).toEqual([0, false]);
+    expect([pending.size, pending.isCopyingIn]).toEqual([0, false]);
   });
 
   it.each(['C', 'E'])(
@@ -92,8 +92,8 @@ describe('PendingResponses', () => {
     letter => {
       const pending = expecting('execute', 'sync');
       take(pending, 'G');
-      pending.copyEnded();
-      pending.expect(CLIENT_RESPONSES.sync);
+      pending.recordCopyEnd();
+      pending.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
       take(pending, `${letter}Z`);
       expect(pending.size).toBe(0);
     },
@@ -103,7 +103,7 @@ describe('PendingResponses', () => {
     const pending = expecting('execute', 'sync');
     take(pending, 'GE');
     expect(pending.size).toBe(0);
-    pending.expect(CLIENT_RESPONSES.sync);
+    pending.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
     expect(take(pending, 'Z')).toEqual(['ready']);
   });
 
@@ -137,12 +137,12 @@ describe('PendingResponses', () => {
   ] as const)('%s', (_name, first, begin, later, end, ignored) => {
     const pending = new PendingResponses();
     const send = (kind: ResponseKind): void =>
-      kind === 'copy-end' ? pending.copyEnded() : pending.expect(CLIENT_RESPONSES[kind]);
+      kind === 'copy-end' ? pending.recordCopyEnd() : pending.expectResponse(PENDING_RESPONSE_BY_KIND[kind]);
     first.forEach(send);
     take(pending, begin);
     later.forEach(send);
     take(pending, end);
-    expect([pending.size, pending.copyingIn, pending.takeIgnoredSyncs()]).toEqual([0, false, ignored]);
+    expect([pending.size, pending.isCopyingIn, pending.takeIgnoredSyncs()]).toEqual([0, false, ignored]);
   });
 
   it('throws only ProtocolError and never grows, for any sequence of messages', () => {

@@ -1,12 +1,12 @@
 import { SqlClassifier } from '@understudy/core/sql';
 import { frontend } from '@understudy/wire';
 import { describe, expect, it } from 'vitest';
-import { BackendStatementCache, type PreparedStatement } from '../../src/backend/prepared-statements.ts';
+import { BackendStatementCache, type ClientPreparedStatement } from '../../src/backend/prepared-statements.ts';
 import { isWorthPreparing, PARSE_RESULT_TTL_MS, QueryTextCache } from '../../src/backend/query-text-cache.ts';
 import { SettingsSet } from '../../src/backend/settings-set.ts';
 import type { StatementDescription } from '../../src/backend/statement-description.ts';
 import { loadSqlParser } from '../../src/catalog/sql-parser.ts';
-import { canMultiplex, recordExecution } from '../../src/lanes/lane-manager.ts';
+import { canMultiplex, recordStatementRunStats } from '../../src/lanes/lane-manager.ts';
 import type { ClientRequest } from '../../src/requests/client-request.ts';
 import { RequestReader, type RequestReceiver } from '../../src/requests/request-reader.ts';
 
@@ -26,7 +26,7 @@ function requestOf(...messages: readonly Buffer[]): ClientRequest {
     isDrainedBefore: () => true,
     isInReplicaTransaction: () => false,
     onTerminate: () => undefined,
-    canScan: () => true,
+    canScanSql: () => true,
     nowMs: () => 0,
   };
   const reader = new RequestReader(receiver, classifier, texts, 1 << 20);
@@ -45,10 +45,10 @@ const extended = (sql: string, maxRows = 0): Buffer[] => [
 const text = (sql: string) => {
   const parse = frontend.parse('', sql);
   const start = parse.indexOf(0, 5) + 1;
-  return texts.find(parse, start, parse.indexOf(0, start), parse.length);
+  return texts.getOrCreate(parse, start, parse.indexOf(0, start), parse.length);
 };
 const withRunHistory = (request: ClientRequest, ms = 1, bytes = 100): ClientRequest => {
-  for (let i = 0; i < 3; i++) for (const one of new Set(request.texts)) recordExecution(one, ms, bytes);
+  for (let i = 0; i < 3; i++) for (const one of new Set(request.texts)) recordStatementRunStats(one, ms, bytes);
   return request;
 };
 
@@ -78,7 +78,7 @@ describe('which reads can be multiplexed', () => {
     ['cut short', () => ({ ...withRunHistory(requestOf(...extended('select 1 from open'))), complete: false })],
     [
       'sent back by a lane',
-      () => ({ ...withRunHistory(requestOf(...extended('select 1 from back'))), needsOwnConnection: true }),
+      () => ({ ...withRunHistory(requestOf(...extended('select 1 from back'))), needsDedicatedConnection: true }),
     ],
   ])('rejects a request: %s', (_why, make) => {
     expect(canMultiplex(make(), SettingsSet.EMPTY)).toBe(false);
@@ -90,13 +90,13 @@ describe('which reads can be multiplexed', () => {
   });
 });
 
-const description = (result: string, ...types: readonly number[]): StatementDescription => {
-  const parameters = Buffer.alloc(2 + 4 * types.length);
-  parameters.writeInt16BE(types.length);
-  types.forEach((oid, i) => parameters.writeInt32BE(oid, 2 + 4 * i));
-  return { parameters, result };
+const description = (resultColumnsHash: string, ...types: readonly number[]): StatementDescription => {
+  const parameterTypes = Buffer.alloc(2 + 4 * types.length);
+  parameterTypes.writeInt16BE(types.length);
+  types.forEach((oid, i) => parameterTypes.writeInt32BE(oid, 2 + 4 * i));
+  return { parameterTypes, resultColumnsHash };
 };
-const sent = (atMs = 0, resolutionScope = '') => ({ resolutionScope, catalogVersion: texts.catalogVersion, atMs });
+const sent = (atMs = 0, nameResolutionKey = '') => ({ nameResolutionKey, catalogVersion: texts.catalogVersion, atMs });
 
 describe('QueryTextCache', () => {
   it('returns one entry for identical bytes', () => {
@@ -115,14 +115,14 @@ describe('QueryTextCache', () => {
       texts.recordParse(a, description('x', 25), 'other', sent()),
       texts.recordParse(a, description('x', 25), '', null),
     ])
-      expect(other.serverName).not.toBe(first.serverName);
+      expect(other.backendStatementName).not.toBe(first.backendStatementName);
     expect(texts.recordParse(a, description('x', 25), '', sent(2))).toBe(first);
   });
 
   it('prepares a statement again with its original parameter types', () => {
     const statement = texts.recordParse(text('select $1 as typed'), description('x', 23), '', sent());
-    expect(frontend.readParse(statement.parse)).toEqual({
-      name: statement.serverName,
+    expect(frontend.readParse(statement.parseMessage)).toEqual({
+      name: statement.backendStatementName,
       text: 'select $1 as typed',
       parameterTypes: [23],
     });
@@ -164,14 +164,14 @@ describe('QueryTextCache', () => {
 
   it('limits the number of texts', () => {
     for (let i = 0; i < 30_000; i++) text(`select ${i} as filler`);
-    expect(text('select 29999 as filler').uses).toBe(2);
-    expect(text('select 0 as filler').uses).toBe(1);
+    expect(text('select 29999 as filler').useCount).toBe(2);
+    expect(text('select 0 as filler').useCount).toBe(1);
   });
 
   it('limits the total size of long texts', () => {
     for (let i = 0; i < 2000; i++) text(`select ${String(i).padStart(15_000)} as long`);
-    expect(text(`select ${String(1999).padStart(15_000)} as long`).uses).toBe(2);
-    expect(text(`select ${String(0).padStart(15_000)} as long`).uses).toBe(1);
+    expect(text(`select ${String(1999).padStart(15_000)} as long`).useCount).toBe(2);
+    expect(text(`select ${String(0).padStart(15_000)} as long`).useCount).toBe(1);
   });
 });
 
@@ -182,39 +182,39 @@ describe('BackendStatementCache', () => {
     const cache = new BackendStatementCache();
     const settled = cache.add(statement('select 1'));
     expect(cache.has(statement('select 1'))).toBe(true);
-    cache.endGroup();
+    cache.endSyncGroup();
     expect(cache.has(statement('select 1'))).toBe(false);
-    settled('there');
+    settled('prepared');
     expect(cache.has(statement('select 1'))).toBe(true);
   });
 
   it('a failure of an older attempt does not undo a newer one', () => {
     const cache = new BackendStatementCache();
     const first = cache.add(statement('select 1'));
-    cache.endGroup();
+    cache.endSyncGroup();
     const second = cache.add(statement('select 1'));
     first('absent');
-    second('there');
+    second('prepared');
     expect(cache.has(statement('select 1'))).toBe(true);
   });
 
   it('closes a statement whose description turned out different', () => {
     const cache = new BackendStatementCache();
-    cache.add(statement('select 1'))('another');
+    cache.add(statement('select 1'))('mismatched');
     expect(cache.has(statement('select 1'))).toBe(false);
-    expect(cache.takeClosable(10)).toEqual([statement('select 1')]);
+    expect(cache.takeStatementsToClose(10)).toEqual([statement('select 1')]);
   });
 
   it('an unnamed statement that was skipped leaves another in its place', () => {
     const cache = new BackendStatementCache();
-    const mine = { clientName: '' } as PreparedStatement;
+    const mine = { clientName: '' } as ClientPreparedStatement;
     const settled = cache.setUnnamed(mine);
     expect(cache.hasUnnamed(mine)).toBe(true);
-    cache.endGroup();
+    cache.endSyncGroup();
     expect(cache.hasUnnamed(mine)).toBe(false);
     settled(false);
     cache.setUnnamed(mine)(true);
-    cache.endGroup();
+    cache.endSyncGroup();
     expect(cache.hasUnnamed(mine)).toBe(true);
     cache.dropUnnamed();
     expect(cache.hasUnnamed(mine)).toBe(false);
@@ -222,11 +222,13 @@ describe('BackendStatementCache', () => {
 
   it('evicts the least recently used statements over the limit', () => {
     const cache = new BackendStatementCache();
-    for (let i = 0; i < 12; i++) cache.add(statement(`select ${i}`))('there');
+    for (let i = 0; i < 12; i++) cache.add(statement(`select ${i}`))('prepared');
     cache.has(statement('select 0'));
-    const closed = cache.takeClosable(10).map(s => s.text.tail.toString('latin1', 0, s.text.textBytes - 1));
+    const closed = cache
+      .takeStatementsToClose(10)
+      .map(s => s.text.textAndParameterTypes.toString('latin1', 0, s.text.textBytes - 1));
     expect(closed).toEqual(['select 1', 'select 2', 'select 3']);
-    expect(cache.takeClosable(10)).toEqual([]);
+    expect(cache.takeStatementsToClose(10)).toEqual([]);
     expect(cache.has(statement('select 1'))).toBe(false);
   });
 });

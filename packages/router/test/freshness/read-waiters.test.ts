@@ -16,7 +16,7 @@ test('a new position wakes only the waiters that it satisfies, lowest first', as
   const { woken, watch } = watched();
   for (const lsn of [300n, 100n, 200n]) watch(String(lsn), waits.waitForReplay(lsn, LONG_MS));
   watch('question 2', waits.waitForProbe(2, LONG_MS));
-  expect([waits.wantedLsn, waits.size]).toEqual([100n, 4]);
+  expect([waits.lowestAwaitedLsn, waits.size]).toEqual([100n, 4]);
   waits.onReplay(200n);
   await settled();
   expect(woken).toEqual(['100', '200']);
@@ -26,7 +26,7 @@ test('a new position wakes only the waiters that it satisfies, lowest first', as
   waits.onProbeResult(2);
   await settled();
   expect(woken).toEqual(['100', '200', 'question 2']);
-  expect(waits.wantedLsn).toBe(300n);
+  expect(waits.lowestAwaitedLsn).toBe(300n);
   waits.wakeAll();
   await settled();
   expect([woken.at(-1), waits.size]).toEqual(['300', 0]);
@@ -35,7 +35,7 @@ test('a new position wakes only the waiters that it satisfies, lowest first', as
 test('waiters time out, even when the queue is full', async () => {
   const waits = new ReadWaiters(1);
   await Promise.all([waits.waitForReplay(100n, 5), waits.waitForReplay(200n, 1), waits.waitForProbe(7, 3)]);
-  expect([waits.size, waits.wantedLsn]).toEqual([0, null]);
+  expect([waits.size, waits.lowestAwaitedLsn]).toEqual([0, null]);
 });
 
 test('a completed wait does not keep the process alive', async () => {

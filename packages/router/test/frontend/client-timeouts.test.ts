@@ -1,9 +1,9 @@
 import { expect, test } from 'vitest';
 import type { RouterFailure } from '../../src/errors.ts';
-import { type ClientActivity, ClientTimeouts, type TimedClient } from '../../src/frontend/client-timeouts.ts';
+import { type ClientActivity, ClientTimeouts, type ClientWithTimeouts } from '../../src/frontend/client-timeouts.ts';
 import { DEFAULT_ROUTER_OPTIONS } from '../../src/options.ts';
 
-class Client implements TimedClient {
+class Client implements ClientWithTimeouts {
   activity: ClientActivity = 'idle';
   requestCount = 0;
   readonly events: string[] = [];

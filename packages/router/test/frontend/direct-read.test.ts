@@ -3,7 +3,7 @@ import { once } from 'node:events';
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { expect, onTestFinished, test } from 'vitest';
-import { enableDirectRead } from '../../src/frontend/direct-read.ts';
+import { enableDirectSocketRead } from '../../src/frontend/direct-read.ts';
 
 async function pair(): Promise<readonly [client: Socket, accepted: Socket]> {
   const server = createServer({ pauseOnConnect: true }).listen(0, '127.0.0.1');
@@ -19,7 +19,7 @@ async function pair(): Promise<readonly [client: Socket, accepted: Socket]> {
 async function received(socket: Socket): Promise<Buffer> {
   const chunks: Buffer[] = [];
   let whilePaused = 0;
-  const isEnabled = enableDirectRead(socket, chunk => {
+  const isEnabled = enableDirectSocketRead(socket, chunk => {
     if (socket.isPaused()) whilePaused += 1;
     chunks.push(chunk);
     socket.pause();
@@ -43,5 +43,5 @@ test('direct reads are refused while the stream has buffered data', async () => 
   client.write('early');
   accepted.read(0);
   while (accepted.readableLength === 0) await nextTurn();
-  expect(enableDirectRead(accepted, () => undefined)).toBe(false);
+  expect(enableDirectSocketRead(accepted, () => undefined)).toBe(false);
 });

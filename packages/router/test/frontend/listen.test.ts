@@ -1,7 +1,7 @@
 import { expect, it } from 'vitest';
-import { keepListening } from '../../src/frontend/listen.ts';
+import { reconnectIdleListener } from '../../src/frontend/listen.ts';
 import type { RequestWaiter } from '../../src/frontend/request-waiter.ts';
-import type { SessionParts } from '../../src/frontend/session-parts.ts';
+import type { SessionComponents } from '../../src/frontend/session-components.ts';
 
 it.each([
   { hasEnded: false, connections: 1 },
@@ -9,13 +9,13 @@ it.each([
 ])('a listening session requests $connections connections when hasEnded is $hasEnded', ({ hasEnded, connections }) => {
   let requested = 0;
   const parts = {
-    context: { watch: { topology: { primary: { kind: 'open' } } } },
+    context: { topologyTracker: { topology: { primary: { kind: 'open' } } } },
     state: { pins: { channels: new Set(['news']) } },
     backends: { primary: null, hasEnded, acquire: () => new Promise(() => void (requested += 1)) },
     queue: { size: 0 },
     inFlight: { size: 0 },
   };
   const wait = { isWaiting: false, blockOn: () => 'blocked' };
-  keepListening(parts as unknown as SessionParts, wait as unknown as RequestWaiter, () => undefined);
+  reconnectIdleListener(parts as unknown as SessionComponents, wait as unknown as RequestWaiter, () => undefined);
   expect(requested).toBe(connections);
 });

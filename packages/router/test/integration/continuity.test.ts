@@ -323,7 +323,7 @@ describe('an open transaction whose primary is lost', () => {
       'it is done again',
     );
     await n2.server.fence();
-    await n3.server.isolate(5_000);
+    await n3.server.stopReceivingWal(5_000);
     await n3.server.setSynchronousNames({ kind: 'none' }, 60_000);
     const { timeline, switchLsn } = await n3.server.promote(null, 60_000);
     fixture.topology.set(
@@ -375,7 +375,7 @@ describe('an open transaction whose primary is lost', () => {
 
   test('keeps its sequence values when concurrent transactions are replayed too, and the new primary has seen none of the values', async () => {
     const clients = await Promise.all(Array.from({ length: 8 }, () => connectClient(fixture)));
-    for (const replica of fixture.replicas) await replica.server.isolate(5_000);
+    for (const replica of fixture.replicas) await replica.server.stopReceivingWal(5_000);
     const ids: number[] = [];
     for (const c of clients.toReversed()) {
       await c.query('BEGIN');
@@ -403,7 +403,7 @@ describe('an open transaction whose primary is lost', () => {
     // will not receive.
     await c.query("INSERT INTO post (title) SELECT 'before' FROM generate_series(1, 33)");
     await waitForReplicaCatchUp(fixture);
-    for (const replica of fixture.replicas) await replica.server.isolate(5_000);
+    for (const replica of fixture.replicas) await replica.server.stopReceivingWal(5_000);
     await c.query('BEGIN');
     expect((await c.query("INSERT INTO post (title) VALUES ('told') RETURNING id")).rows).toEqual([{ id: 34 }]);
     await fixture.primary.server.fence();

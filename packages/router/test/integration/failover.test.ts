@@ -260,7 +260,7 @@ describe('a primary is lost', () => {
     const [c, d] = [await connectClient(fixture), await connectClient(fixture)];
     await c.query('BEGIN');
     await c.query('INSERT INTO t VALUES (1)');
-    expect(fixture.proxy.busyOnPrimary).toBe(1);
+    expect(fixture.proxy.countBusyOnPrimary).toBe(1);
     fixture.topology.set({
       ...fixture.topology.current(),
       primary: { kind: 'draining', server: toRoutableServer(fixture.primary), drainUntilMs: Number.POSITIVE_INFINITY },
@@ -269,7 +269,7 @@ describe('a primary is lost', () => {
     await eventually(async () => fixture.proxy.stats().held === 1, 'the new write is held');
     await c.query('INSERT INTO t VALUES (3)');
     await c.query('COMMIT');
-    await eventually(async () => fixture.proxy.busyOnPrimary === 0, 'what the transaction has left is known');
+    await eventually(async () => fixture.proxy.countBusyOnPrimary === 0, 'what the transaction has left is known');
     await caughtUp();
     await fixture.primary.server.stop(10_000);
     await failOver();

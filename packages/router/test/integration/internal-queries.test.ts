@@ -1,4 +1,4 @@
-import { connectAsRouter, StatementRefused } from '@understudy/router';
+import { connectAsRouterRole, StatementRefused } from '@understudy/router';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { CREDENTIALS, createSandbox, type Sandbox, startPrimary } from '../../../../test/support/postgres-fixture.ts';
 import { testProxyOptions } from '../../../../test/support/proxy-fixture.ts';
@@ -16,7 +16,7 @@ afterAll(() => sandbox?.close());
 
 test('when an internal query is rejected, the connection already shows its transaction as aborted', async () => {
   const router = { user: 'postgres', password: CREDENTIALS.superuser, database: 'postgres' };
-  const connection = await connectAsRouter({ host: '127.0.0.1', port }, { ...testProxyOptions({}), router });
+  const connection = await connectAsRouterRole({ host: '127.0.0.1', port }, { ...testProxyOptions({}), router });
   // The server sends ErrorResponse and ReadyForQuery separately. Repeat, because they may or may not arrive together.
   for (let time = 0; time < 50; time += 1) {
     await connection.query('BEGIN');

@@ -38,7 +38,7 @@ describe('a commit in flight', () => {
     wal: 'replicated' | 'lost',
     commit: () => Promise<T>,
   ): Promise<{ readonly outcome: Promise<T> }> {
-    if (wal === 'lost') for (const replica of [n2, n3]) await replica.server.isolate(5_000);
+    if (wal === 'lost') for (const replica of [n2, n3]) await replica.server.stopReceivingWal(5_000);
     await fixture.primary.server.setSynchronousNames({ kind: 'blocked' }, 60_000);
     const outcome = commit();
     await eventually(

@@ -9,7 +9,7 @@ const identity = (user: string, key: number): ClientIdentity => ({
 const profile = (change: Partial<LoginProfile> = {}): LoginProfile => ({
   ...UNKNOWN_LOGIN_PROFILE,
   signature: '1',
-  role: '10',
+  roleOid: '10',
   ...change,
 });
 
@@ -49,7 +49,7 @@ describe('pool users', () => {
   it('the password of a recreated role is not used for clients of the old role', () => {
     const { users } = open();
     const before = users.resolve(identity('ann', 1), 'db', new Map(), profile());
-    users.resolve(identity('ann', 2), 'db', new Map(), profile({ signature: '2', role: '11' }));
+    users.resolve(identity('ann', 2), 'db', new Map(), profile({ signature: '2', roleOid: '11' }));
     expect(before.identity.keys.clientKey[0]).toBe(1);
   });
 
@@ -58,7 +58,7 @@ describe('pool users', () => {
     const both = [1, 2].map(() =>
       users.resolve(identity('ann', 1), 'db', new Map(), profile({ hasLoginTrigger: true })),
     );
-    expect(both.map(user => user.logins)).toEqual(['own', 'own']);
+    expect(both.map(user => user.connectionSharing)).toEqual(['dedicated', 'dedicated']);
     expect(both[0]?.signature).not.toBe(both[1]?.signature);
   });
 });

@@ -11,13 +11,13 @@ const lost = (text: string, change: Partial<LostRequest> = {}): LostRequest => (
 });
 const classify = (requests: readonly LostRequest[], status: TransactionStatus = 'I', wrote = false): string[] =>
   classifyLostRequests(requests, status, wrote).map(v =>
-    v.kind === 'again' ? 'again' : `${v.failure.fields.code} ${v.status}`,
+    v.kind === 'retry' ? 'retry' : `${v.failure.fields.code} ${v.status}`,
   );
 
 describe('requests in flight on a lost server', () => {
   it('reads are retried unless the client has received some of their rows', () => {
-    expect(classify([lost('select 1'), lost('select 2')])).toEqual(['again', 'again']);
-    expect(classify([lost('select 1', { responseStarted: true }), lost('select 2')])).toEqual(['57P01 I', 'again']);
+    expect(classify([lost('select 1'), lost('select 2')])).toEqual(['retry', 'retry']);
+    expect(classify([lost('select 1', { responseStarted: true }), lost('select 2')])).toEqual(['57P01 I', 'retry']);
   });
 
   it('requests that only prepare statements or change settings are retried', () => {
@@ -25,7 +25,7 @@ describe('requests in flight on a lost server', () => {
     prepared.statements.length = 0;
     expect(
       classify([{ request: prepared, responseStarted: false, abortedByFatal: false }, lost('set work_mem = 1000')]),
-    ).toEqual(['again', 'again']);
+    ).toEqual(['retry', 'retry']);
   });
 
   it('an autocommit write has an unknown outcome, a statement in a transaction is rolled back', () => {
@@ -46,7 +46,7 @@ describe('requests in flight on a lost server', () => {
 
   it('a request with effects that survive ROLLBACK is not retried', () => {
     expect(classify([lost("begin; select pg_logical_emit_message(false, 'a', 'b'); rollback")])).toEqual(['57P01 I']);
-    expect(classify([lost("begin; select pg_notify('a', 'b'); rollback")])).toEqual(['again']);
+    expect(classify([lost("begin; select pg_notify('a', 'b'); rollback")])).toEqual(['retry']);
   });
 
   it('a lost ROLLBACK is reported as rolled back', () => {

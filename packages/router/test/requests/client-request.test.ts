@@ -1,19 +1,19 @@
-import { NO_DATABASE_FACTS, NO_EFFECTS, SqlClassifier, type TransitiveEffects } from '@understudy/core/sql';
+import { EMPTY_CATALOG_FACTS, NO_EFFECTS, SqlClassifier, type TransitiveEffects } from '@understudy/core/sql';
 import { describe, expect, it } from 'vitest';
 import { loadSqlParser } from '../../src/catalog/sql-parser.ts';
 import {
   addStatementText,
   createRequest,
-  hiddenSideEffects,
-  looksLikeRead,
+  getIndirectSessionEffects,
+  getUnresolvedCatalogNames,
+  isSyntacticallyRead,
   mayCommit,
-  mayHaveHiddenWrite,
   mayWrite,
+  mayWriteUndetected,
   predictTransactionStatus,
-  reclassify,
+  reclassifyRequest,
   recordConnectionLoss,
   transactionEndKind,
-  unresolvedNames,
 } from '../../src/requests/client-request.ts';
 import { requestFromSql } from '../requests.ts';
 
@@ -29,7 +29,7 @@ describe('the kind of server that a request needs', () => {
     [['select nextval(1)'], 'primary'],
     [['select pg_sleep(1)', 'begin'], 'primary'],
   ] as const)('%j: %s', (texts, demand) => {
-    expect(requestFromSql(...texts).demand).toBe(demand);
+    expect(requestFromSql(...texts).destination).toBe(demand);
   });
 });
 
@@ -38,7 +38,7 @@ describe('a request whose catalog has changed since it arrived', () => {
     let f: TransitiveEffects = NO_EFFECTS;
     const classifier = new SqlClassifier({
       parser: await loadSqlParser(),
-      facts: { ...NO_DATABASE_FACTS, function: () => f },
+      facts: { ...EMPTY_CATALOG_FACTS, getFunctionEffects: () => f },
     });
     const request = createRequest('extended', 0);
     const [text, change] = [classifier.classifyText('select f()'), classifier.classifyText('insert into t values (1)')];
@@ -49,23 +49,27 @@ describe('a request whose catalog has changed since it arrived', () => {
       [text, true],
     ] as const)
       addStatementText(request, sql, runs);
-    expect([request.demand, hiddenSideEffects(request), request.statements.length]).toEqual(['primary', 'nothing', 2]);
+    expect([request.destination, getIndirectSessionEffects(request), request.statements.length]).toEqual([
+      'primary',
+      'nothing',
+      2,
+    ]);
     const read = createRequest('query', 0);
     addStatementText(read, text, true);
-    expect([read.demand, mayWrite(read)]).toEqual(['replica', false]);
+    expect([read.destination, mayWrite(read)]).toEqual(['replica', false]);
     f = { primaryReason: 'f() → INSERT', sideEffects: 'state' };
     classifier.invalidate();
-    reclassify(read, classifier);
-    reclassify(request, classifier);
-    expect([read.demand, mayWrite(read), hiddenSideEffects(read)]).toEqual(['primary', true, 'state']);
+    reclassifyRequest(read, classifier);
+    reclassifyRequest(request, classifier);
+    expect([read.destination, mayWrite(read), getIndirectSessionEffects(read)]).toEqual(['primary', true, 'state']);
     expect(request.statements.map(({ reason }) => reason.code)).toEqual(['function-leads', 'function-leads']);
   });
 
   it('may have written or changed the session if the catalog was stale', () => {
     const request = requestFromSql('select 1');
-    expect([mayHaveHiddenWrite(request), hiddenSideEffects(request)]).toEqual([false, 'nothing']);
+    expect([mayWriteUndetected(request), getIndirectSessionEffects(request)]).toEqual([false, 'nothing']);
     request.usedStaleCatalog = true;
-    expect([mayHaveHiddenWrite(request), hiddenSideEffects(request)]).toEqual([true, 'state']);
+    expect([mayWriteUndetected(request), getIndirectSessionEffects(request)]).toEqual([true, 'state']);
   });
 });
 
@@ -78,7 +82,10 @@ describe('unresolved names', () => {
     ['select 1; begin', [], false],
     ['', [], false],
   ])('%s', (text, names, isRead) => {
-    expect([unresolvedNames(requestFromSql(text)), looksLikeRead(requestFromSql(text))]).toEqual([names, isRead]);
+    expect([getUnresolvedCatalogNames(requestFromSql(text)), isSyntacticallyRead(requestFromSql(text))]).toEqual([
+      names,
+      isRead,
+    ]);
   });
 });
 

@@ -12,7 +12,7 @@ function run(state: SessionState, text: string): void {
   for (const statement of statements) {
     if (statement.kind !== 'router' || statement.command.kind !== 'set' || statement.command.setting.name === 'token')
       continue;
-    state.scopes.set(statement.command.setting, statement.command.scope, 'outside');
+    state.routerSettingScopes.set(statement.command.setting, statement.command.scope, 'outside');
   }
   for (const effect of effects) state.pins.applyEffect(effect);
 }
@@ -26,8 +26,8 @@ test.each(ROUTES)('$what goes to the $to', ({ before, statement, to }) => {
   const route = decideRoute(requestFromSql(statement), state, {
     hasInFlight: false,
     status: 'I',
-    transactionOn: null,
-    cluster: 'takes-writes',
+    transactionServerRole: null,
+    clusterMode: 'read-write',
   });
   expect(route.kind).toBe(to === 'replica' ? 'read' : 'primary');
 });

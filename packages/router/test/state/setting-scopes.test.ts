@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import type { RouterSettings } from '../../src/state/router-settings.ts';
-import { SettingScopes } from '../../src/state/setting-scopes.ts';
+import { RouterSettingScopes } from '../../src/state/setting-scopes.ts';
 import { classifier } from '../requests.ts';
 
 const DEFAULTS: RouterSettings = { route: 'auto', consistency: 'strong', continuity: 'on', maxLagMs: 1000 };
@@ -10,7 +10,7 @@ const DEFAULTS: RouterSettings = { route: 'auto', consistency: 'strong', continu
  * fail.
  */
 function levels(...texts: readonly string[]): readonly string[] {
-  const scopes = new SettingScopes(DEFAULTS);
+  const scopes = new RouterSettingScopes(DEFAULTS);
   let open = false;
   return texts.map(text => {
     const failed = text.startsWith('!');

@@ -1,58 +1,71 @@
-// The agent's main loop. One agent runs beside each PostgreSQL server. In every iteration it observes the server, publishes a member report to the store, calls the pure `decide` function, and hands the resulting actions to the `ActionExecutor`.
+// The agent's main loop. One agent runs beside each PostgreSQL server. In every iteration it observes the server,
+// publishes a member report to the store, calls the pure `decideNextActions` function, and hands the resulting actions
+// to the `ActionExecutor`.
 //
-// The loop wakes on a timer and on every relevant change (a new cluster state, a report, the postmaster's exit). Slow work runs in the background, so a hung server never blocks the loop.
+// The loop wakes on a timer and on every relevant change (a new cluster state, a report, the postmaster's exit). Slow
+// work runs in the background, so a hung server never blocks the loop.
 //
-// In the cluster state, `rule` names the primary and the synchronous standbys of the current term (election number). An `intent` is an operation that an operator has requested, such as a switchover.
+// In the cluster state, `rule` names the primary and the synchronous standbys of the current term (election number). An
+// `intent` is an operation that an operator has requested, such as a switchover.
 
-import type { EventDraft, EventKind, MemberReport, PostgresSettings, Store } from '@understudy/core/cluster';
+import type { EventKind, MemberReport, PostgresSettings, Store, UnsavedEvent } from '@understudy/core/cluster';
 import {
+  type AgentDecision,
   type AgentView,
   computePeerProbeTimings,
-  type Decision,
-  decide,
-  findIdleLsn,
-  primaryReportOverdueAtMs,
+  decideNextActions,
+  getLsnIfClusterIdle,
+  getPrimaryReportDeadlineMs,
   selectPeersToProbe,
 } from '@understudy/core/failover';
 import { PostgresError, type PostgresServer } from '../postgres/index.ts';
 import { WakeSignal } from '../waiting.ts';
 import { ActionExecutor } from './actions/executor.ts';
 import { requireSystemId } from './actions/repair.ts';
-import { Housekeeping } from './maintenance/housekeeping.ts';
-import { isOnlyMemberOnHost, Maintenance } from './maintenance/maintenance.ts';
+import { LogAndSlotHousekeeping } from './maintenance/housekeeping.ts';
+import { isOnlyMemberOnHost, ServerMaintenance } from './maintenance/maintenance.ts';
 import type { AgentOptions } from './messages.ts';
-import { IdleMode } from './monitoring/idle-mode.ts';
-import { PeerProbe } from './monitoring/peer-probe.ts';
+import { IdleModeDetector } from './monitoring/idle-mode.ts';
+import { PeerReachabilityProbe } from './monitoring/peer-probe.ts';
 import { PendingRestartMonitor } from './monitoring/pending-restart.ts';
 import { ServerMonitor } from './monitoring/server-monitor.ts';
-import { SourceMonitor } from './monitoring/source-monitor.ts';
+import { SourceClusterMonitor } from './monitoring/source-monitor.ts';
 import type { InstalledBinaries } from './state/installed-binaries.ts';
-import { LocalFactsTracker } from './state/local-facts.ts';
-import type { PromiseFile } from './state/promise-file.ts';
+import { LocalAgentStateTracker } from './state/local-facts.ts';
+import type { TermPromiseFile } from './state/promise-file.ts';
 import type { PromotionMarker } from './state/promotion-marker.ts';
-import { StoreClient } from './store-client.ts';
-import { TransitionEvents } from './transition-events.ts';
+import { AgentStoreClient } from './store-client.ts';
+import { TransitionEventEmitter } from './transition-events.ts';
 
-/** Observation interval while the agent waits for its server to change, as in an election or a promotion, or until the standbys have flushed a certain LSN. */
+/**
+ * Observation interval while the agent waits for its server to change, as in an election or a promotion, or until the
+ * standbys have flushed a certain LSN.
+ */
 const URGENT_INTERVAL_MS = 20;
-/** Observation interval right after a promotion. The replicas connect within a few milliseconds, and all writes wait until the agent has observed that. */
-const OPENING_INTERVAL_MS = 4;
-const OPENING_MS = 100;
-/** Observation interval while the postmaster is stopped by a signal (SIGSTOP). It is short so that the agent quickly declares the server hung. */
+/**
+ * Observation interval right after a promotion. The replicas connect within a few milliseconds, and all writes wait
+ * until the agent has observed that.
+ */
+const POST_PROMOTION_INTERVAL_MS = 4;
+const POST_PROMOTION_WINDOW_MS = 100;
+/**
+ * Observation interval while the postmaster is stopped by a signal (SIGSTOP). It is short so that the agent quickly
+ * declares the server hung.
+ */
 const STOPPED_INTERVAL_MS = 50;
 /** The primary's agent keeps the short observation interval for this long after an action or a state change. */
-const ACTIVE_MS = 1000;
+const RECENT_CHANGE_WINDOW_MS = 1000;
 
-const CORRUPT_REMEDY =
+const CORRUPT_DATA_HINT =
   ' Its data is left as it is. If another member is the primary, rename its data directory to have it copied again.';
 
 export interface AgentDependencies {
   readonly store: Store;
   readonly server: PostgresServer;
   readonly binaries: InstalledBinaries;
-  readonly promises: PromiseFile;
+  readonly termPromiseFile: TermPromiseFile;
   readonly promotionMarker: PromotionMarker;
-  readonly onEvent: (event: EventDraft) => void;
+  readonly onEvent: (event: UnsavedEvent) => void;
   readonly onLeft: () => void;
   readonly onReleased: () => void;
 }
@@ -65,27 +78,27 @@ function log(line: string): void {
 }
 
 /**
- * Runs one member's loop: observe, report, decide, act. All decisions come from `decide`, and all changes to the server
- * go through `ActionExecutor`.
+ * Runs one member's loop: observe, report, decide, act. All decisions come from `decideNextActions`, and all changes to
+ * the server go through `ActionExecutor`.
  */
 export class Agent {
   readonly #options: AgentOptions;
   readonly #deps: AgentDependencies;
-  readonly #facts: LocalFactsTracker;
+  readonly #localState: LocalAgentStateTracker;
   readonly #monitor: ServerMonitor;
   readonly #executor: ActionExecutor;
-  readonly #housekeeping: Housekeeping;
-  readonly #maintenance: Maintenance;
+  readonly #housekeeping: LogAndSlotHousekeeping;
+  readonly #maintenance: ServerMaintenance;
   readonly #pendingRestart: PendingRestartMonitor;
-  readonly #peerProbe: PeerProbe;
-  readonly #sourceMonitor: SourceMonitor;
-  readonly #storeClient: StoreClient;
-  readonly #transitions: TransitionEvents;
+  readonly #peerProbe: PeerReachabilityProbe;
+  readonly #sourceMonitor: SourceClusterMonitor;
+  readonly #storeClient: AgentStoreClient;
+  readonly #transitionEvents: TransitionEventEmitter;
   /** Signalled when something has changed, so that the loop decides now instead of at the next tick. */
   readonly #wakeup = new WakeSignal();
-  readonly #idle: IdleMode;
-  #promisedAtMs = Number.NEGATIVE_INFINITY;
-  #activeAtMs = Number.NEGATIVE_INFINITY;
+  readonly #idleMode: IdleModeDetector;
+  #termPromisedAtMs = Number.NEGATIVE_INFINITY;
+  #lastActionStartedAtMs = Number.NEGATIVE_INFINITY;
   #lastObserveError: Error | null = null;
   #stopping = false;
 
@@ -93,30 +106,36 @@ export class Agent {
     this.#options = options;
     this.#deps = deps;
     const emit = this.#emit.bind(this);
-    this.#idle = new IdleMode(deps.server.spec.paths, monotonicMs, () => this.#wakeup.notify());
-    const maintenanceClock = (): number => this.#idle.maintenanceClockMs();
-    this.#facts = new LocalFactsTracker(options.member, monotonicMs());
-    this.#storeClient = new StoreClient(options, {
+    this.#idleMode = new IdleModeDetector(deps.server.spec.paths, monotonicMs, () => this.#wakeup.notify());
+    const maintenanceClock = (): number => this.#idleMode.maintenanceClockMs();
+    this.#localState = new LocalAgentStateTracker(options.member, monotonicMs());
+    this.#storeClient = new AgentStoreClient(options, {
       store: deps.store,
-      facts: this.#facts,
+      localState: this.#localState,
       emit,
       onEvent: deps.onEvent,
       onChange: () => this.wake(),
     });
-    this.#transitions = new TransitionEvents(options.member, emit);
-    this.#monitor = new ServerMonitor(deps.server, options.failover, monotonicMs, () => this.#idle.isIdle);
-    this.#housekeeping = new Housekeeping(deps.server, maintenanceClock);
-    this.#maintenance = new Maintenance({ server: deps.server, now: monotonicMs, maintenanceClock, emit, log });
+    this.#transitionEvents = new TransitionEventEmitter(options.member, emit);
+    this.#monitor = new ServerMonitor(deps.server, options.failover, monotonicMs, () => this.#idleMode.isIdle);
+    this.#housekeeping = new LogAndSlotHousekeeping(deps.server, maintenanceClock);
+    this.#maintenance = new ServerMaintenance({ server: deps.server, now: monotonicMs, maintenanceClock, emit, log });
     this.#pendingRestart = new PendingRestartMonitor(deps.server, deps.binaries, monotonicMs, maintenanceClock);
-    this.#peerProbe = new PeerProbe(options.failover, () => this.#wakeup.notify());
-    this.#sourceMonitor = new SourceMonitor(options.member, deps.server, monotonicMs, () => this.#wakeup.notify(), log);
+    this.#peerProbe = new PeerReachabilityProbe(options.failover, () => this.#wakeup.notify());
+    this.#sourceMonitor = new SourceClusterMonitor(
+      options.member,
+      deps.server,
+      monotonicMs,
+      () => this.#wakeup.notify(),
+      log,
+    );
     this.#executor = new ActionExecutor({
       member: options.member,
       server: deps.server,
       binaries: deps.binaries,
       repository: options.repository,
-      promises: deps.promises,
-      facts: this.#facts,
+      termPromiseFile: deps.termPromiseFile,
+      localState: this.#localState,
       monitor: this.#monitor,
       promotionMarker: deps.promotionMarker,
       now: monotonicMs,
@@ -125,7 +144,7 @@ export class Agent {
       emit,
       log,
       onProgress: () => this.#wakeup.notify(),
-      onLeft: deps.onLeft,
+      onLeftCluster: deps.onLeft,
       onReleased: () => {
         this.#stopping = true;
         deps.onReleased();
@@ -144,47 +163,50 @@ export class Agent {
         'A promotion started but did not finish. The server was killed, so that the promotion cannot take effect later.',
       );
     }
-    if (await server.adopt()) {
+    if (await server.attachIfRunning()) {
       this.#monitor.reset();
       this.#emit('server-adopted', `PostgreSQL (process ${server.pid}) was still running. The agent took it over.`);
-      await this.applySettings(server.spec.settings.operator);
+      await this.applySettings(server.spec.settings.operatorSettings);
     }
     const unwatch = this.#storeClient.subscribe();
     while (!this.#stopping) {
       await this.#observeIfDue();
       if (this.#stopping) break;
-      const steppedAtMs = monotonicMs();
-      this.#step();
-      await this.#waitForNextIteration(steppedAtMs);
+      const iterationAtMs = monotonicMs();
+      this.#reportAndDecide();
+      await this.#waitForNextIteration(iterationAtMs);
     }
-    this.#idle.exit();
+    this.#idleMode.exit();
     this.#peerProbe.setTargets([]);
     unwatch();
   }
 
-  /** Waits until something changes, an observation is due, or the primary's report becomes overdue. The deadline is recomputed after each timeout, because a report from the primary may have moved it. */
-  async #waitForNextIteration(steppedAtMs: number): Promise<void> {
+  /**
+   * Waits until something changes, an observation is due, or the primary's report becomes overdue. The deadline is
+   * recomputed after each timeout, because a report from the primary may have moved it.
+   */
+  async #waitForNextIteration(iterationAtMs: number): Promise<void> {
     const remainingMs = (): number => {
       const view = this.#buildView();
-      const overdue =
-        view !== null && primaryReportOverdueAtMs(view) > steppedAtMs
-          ? primaryReportOverdueAtMs(view)
+      const overdueAtMs =
+        view !== null && getPrimaryReportDeadlineMs(view) > iterationAtMs
+          ? getPrimaryReportDeadlineMs(view)
           : Number.POSITIVE_INFINITY;
-      return Math.min(this.#monitor.observedAtMs + this.#observeIntervalMs(), overdue) - monotonicMs();
+      return Math.min(this.#monitor.observedAtMs + this.#observeIntervalMs(), overdueAtMs) - monotonicMs();
     };
     while ((await this.#wakeup.wait(Math.max(1, Math.ceil(remainingMs())))) === 'timeout' && remainingMs() > 0);
   }
 
   /** Leaves idle mode and wakes the loop, because something happened that may require a decision. */
   wake(): void {
-    this.#idle.exit();
+    this.#idleMode.exit();
     this.#wakeup.notify();
   }
 
   /** Applies the operator's PostgreSQL settings. A failure is emitted as an event instead of being thrown. */
   async applySettings(postgres: PostgresSettings): Promise<void> {
     await this.#deps.server
-      .useOperatorSettings(postgres)
+      .applyOperatorSettings(postgres)
       .catch((error: Error) => this.#emit('decision', `PostgreSQL's settings could not be applied: ${error.message}`));
     this.#pendingRestart.reset();
     this.wake();
@@ -192,8 +214,8 @@ export class Agent {
 
   /** Switches to new passwords. A primary sets them on the managed roles, and a replica uses them for streaming. */
   applyCredentials(credentials: AgentOptions['credentials']): void {
-    this.#deps.server.useCredentials(credentials);
-    this.#maintenance.expedite();
+    this.#deps.server.setCredentials(credentials);
+    this.#maintenance.scheduleReconcileNow();
     this.wake();
   }
 
@@ -218,7 +240,7 @@ export class Agent {
     if (this.#monitor.report()?.kind === 'starting' && this.#executor.operation?.kind !== 'stopping')
       void this.#recordFailedStart();
     this.#monitor.reset();
-    this.#facts.resetServerFacts();
+    this.#localState.resetPostmasterState();
     this.#pendingRestart.reset();
     this.wake();
   }
@@ -228,26 +250,29 @@ export class Agent {
    * failures raise an alarm.
    */
   async #recordFailedStart(): Promise<void> {
-    const failure = await this.#deps.server.startFailure();
-    this.#facts.recordRepair('failed', monotonicMs(), failure.code === 'start-failed' ? 'unknown' : 'environment');
+    const failure = await this.#deps.server.describeStartFailure();
+    this.#localState.recordRepair('failed', monotonicMs(), failure.code === 'start-failed' ? 'unknown' : 'environment');
     this.#emit('decision', `${this.#options.member} did not start: ${failure.message}.`, { failed: failure.code });
   }
 
   onRoutersDrained(intentId: string): void {
-    this.#facts.recordDrained(intentId);
+    this.#localState.recordDrained(intentId);
     this.#wakeup.notify();
   }
 
   /**
    * Starts an observation if the interval has passed or the postmaster has started or exited.
    *
-   * A change in the store does not trigger an observation. The loop handles such a change at once using the last observation, even while a new one is running. While an action runs, no observation is needed here, because the executor observes the server when the action ends. The method waits for a limited time, so the observation of a hung server continues in the background.
+   * A change in the store does not trigger an observation. The loop handles such a change at once using the last
+   * observation, even while a new one is running. While an action runs, no observation is needed here, because the
+   * executor observes the server when the action ends. The method waits for a limited time, so the observation of a
+   * hung server continues in the background.
    */
   async #observeIfDue(): Promise<void> {
     const intervalMs = this.#observeIntervalMs();
-    const isUnknown = this.#monitor.report() === null;
+    const isStateUnknown = this.#monitor.report() === null;
     const isRecent = this.#isObservationCurrent() && monotonicMs() - this.#monitor.observedAtMs < intervalMs;
-    if (!isUnknown && (this.#executor.busy || isRecent)) return;
+    if (!isStateUnknown && (this.#executor.busy || isRecent)) return;
     this.#monitor
       .observe()
       .then(
@@ -256,33 +281,43 @@ export class Agent {
       )
       .finally(() => this.#wakeup.notify());
     if ((await this.#wakeup.wait(Math.min(intervalMs, this.#options.failover.heartbeatMs))) === 'timeout')
-      this.#idle.exit();
+      this.#idleMode.exit();
   }
 
-  /** Emits an event for a failed observation, unless the previous one failed with the same message. A persistent failure would otherwise produce four events per second and push all others out of the event log. */
+  /**
+   * Emits an event for a failed observation, unless the previous one failed with the same message. A persistent failure
+   * would otherwise produce four events per second and push all others out of the event log.
+   */
   #recordObserveResult(failure: Error | null): void {
     if (failure !== null && failure.message !== this.#lastObserveError?.message) {
       const isCorrupt = failure instanceof PostgresError && failure.code === 'data-directory-corrupt';
-      this.#emit('decision', `The server could not be checked: ${failure.message}.${isCorrupt ? CORRUPT_REMEDY : ''}`);
+      this.#emit(
+        'decision',
+        `The server could not be checked: ${failure.message}.${isCorrupt ? CORRUPT_DATA_HINT : ''}`,
+      );
     }
     this.#lastObserveError = failure;
   }
 
-  /** True if the last observation began after the last action ended and after the member last promised a term (that is, agreed to accept no WAL from a primary of a lower term). Only then may the report count as a vote in an election. */
+  /**
+   * True if the last observation began after the last action ended and after the member last promised a term (that is,
+   * agreed to accept no WAL from a primary of a lower term). Only then may the report count as a vote in an election.
+   */
   #isObservationCurrent(): boolean {
-    return this.#monitor.validAsOfMs >= Math.max(this.#executor.endedAtMs, this.#promisedAtMs);
+    return this.#monitor.validAsOfMs >= Math.max(this.#executor.lastActionEndedAtMs, this.#termPromisedAtMs);
   }
 
-  #step(): void {
+  #reportAndDecide(): void {
     this.#monitor.updateHangTimers();
     const report = this.#buildReport();
     const now = monotonicMs();
     const observation = this.#monitor.observation;
-    if (observation) this.#facts.recordObservation(observation, this.#monitor.respondedAtMs);
+    if (observation) this.#localState.recordObservation(observation, this.#monitor.respondedAtMs);
     if (!report) return;
     this.#storeClient.recordOwnReport(report, now);
-    if (this.#transitions.updateDiskSpace(report.diskFullForMs === undefined)) this.#facts.resetRepairBackoff();
-    this.#transitions.updateServerState(report.server, observation !== null);
+    if (this.#transitionEvents.updateDiskSpace(report.diskFullForMs === undefined))
+      this.#localState.resetRepairBackoff();
+    this.#transitionEvents.updateServerState(report.server, observation !== null);
     // PostgreSQL writes a file at every login, so on a full disk a refused login is only a symptom and is not reported
     // separately.
     this.#maintenance.recordLoginRefusal(
@@ -290,74 +325,81 @@ export class Agent {
       this.#monitor.hasNeverResponded,
     );
     this.#updateIdleMode(now);
-    this.#storeClient.publishReport(report, now, this.#idleDelayMs());
+    this.#storeClient.publishReport(report, now, this.#extraIdleWaitMs());
     if (report.server.kind === 'primary' || report.server.kind === 'replica')
       this.#pendingRestart.checkIfDue().catch((error: Error) => log(`what a restart would change: ${error.message}`));
     if (this.#storeClient.state) this.#sourceMonitor.runIfDue(this.#storeClient.state, report.server);
-    this.#facts.recordSource(this.#sourceMonitor.facts);
+    this.#localState.recordSource(this.#sourceMonitor.observation);
     const view = this.#buildView();
     if (!view) return;
     this.#peerProbe.setTargets(
       selectPeersToProbe(view, this.#primarySilenceAtLastObservationMs(), now).map(id => view.state.members[id]!),
     );
-    const decisions = decide(view, now);
-    if (decisions.some(({ action }) => action.kind !== 'alarm')) this.#idle.exit();
+    const decisions = decideNextActions(view, now);
+    if (decisions.some(({ action }) => action.kind !== 'alarm')) this.#idleMode.exit();
     this.#maintenance.runIfDue(
       view,
       report,
-      view.state.rule?.primary === view.self && this.#facts.openTerm === view.state.rule.term,
+      view.state.rule?.primary === view.self && this.#localState.confirmedTerm === view.state.rule.term,
     );
-    this.#facts.recordCorruption(this.#maintenance.isDamaged);
-    if (decisions.length === 0 && !view.local.busy) this.#runHousekeeping(view.local.slots ?? []);
+    this.#localState.recordCorruption(this.#maintenance.needsClone);
+    if (decisions.length === 0 && !view.local.busy) this.#runHousekeeping(view.local.managedSlots ?? []);
     // Alarms are not evaluated while the agent is busy, so the previous ones stay in effect.
-    if (!view.local.busy) this.#transitions.updateAlarms(decisions);
-    for (const decision of decisions) this.#perform(decision);
+    if (!view.local.busy) this.#transitionEvents.updateAlarms(decisions);
+    for (const decision of decisions) this.#executeDecision(decision);
   }
 
-  /** Must run before the report is published, because in idle mode the report announces that the next one will come later than usual. */
+  /**
+   * Must run before the report is published, because in idle mode the report announces that the next one will come
+   * later than usual.
+   */
   #updateIdleMode(now: number): void {
     const view = this.#buildView();
-    this.#idle.update(view !== null && this.#monitor.isHealthy ? findIdleLsn(view, now) : null);
+    this.#idleMode.update(view !== null && this.#monitor.isHealthy ? getLsnIfClusterIdle(view, now) : null);
   }
 
   #buildView(): AgentView | null {
     const { member: self, failover: config } = this.#options;
-    const { state, members, confirmedAtMs: storeHeardAtMs, isChanging } = this.#storeClient;
+    const { state, members, confirmedAtMs: storeConfirmedAtMs, isChanging } = this.#storeClient;
     if (state === null) return null;
     return {
       self,
       config,
       state,
       members: Object.fromEntries(members),
-      local: this.#facts.snapshot(
-        this.#deps.promises.term,
-        this.#executor.busy || isChanging || this.#isObservationStale,
+      local: this.#localState.snapshot(
+        this.#deps.termPromiseFile.term,
+        this.#executor.busy || isChanging || this.#isObservationOutdatedByLoginError,
       ),
-      storeSyncedAtMs: storeHeardAtMs,
+      storeSyncedAtMs: storeConfirmedAtMs,
       wallMs: Date.now(),
     };
   }
 
-  /** True if the server responded earlier but now refuses the agent's login, so that the last observation is out of date. The agent may still step down in favour of another primary, but must not base other changes on that observation. Always false on a member that must be cloned again. */
-  get #isObservationStale(): boolean {
-    return this.#monitor.loginError !== null && !this.#monitor.hasNeverResponded && !this.#maintenance.isDamaged;
+  /**
+   * True if the server responded earlier but now refuses the agent's login, so that the last observation is out of
+   * date. The agent may still step down in favour of another primary, but must not base other changes on that
+   * observation. Always false on a member that must be cloned again.
+   */
+  get #isObservationOutdatedByLoginError(): boolean {
+    return this.#monitor.loginError !== null && !this.#monitor.hasNeverResponded && !this.#maintenance.needsClone;
   }
 
-  #perform({ action, reason, inputs }: Decision): void {
+  #executeDecision({ action, reason, inputs }: AgentDecision): void {
     switch (action.kind) {
       case 'alarm':
         return;
       case 'change-store':
-        void this.#storeClient.change(action.next, reason, inputs);
+        void this.#storeClient.submitChange(action.nextState, reason, inputs);
         return;
       default:
         if (this.#executor.isBackingOff(action.kind)) return;
-        if (action.kind === 'promise') this.#promisedAtMs = monotonicMs();
+        if (action.kind === 'promise') this.#termPromisedAtMs = monotonicMs();
         if (action.kind === 'set-synchronous-names' && this.#storeClient.hasChangeInDoubt) {
-          void this.#storeClient.fencePendingChanges();
+          void this.#storeClient.invalidateInDoubtChanges();
           return;
         }
-        this.#activeAtMs = monotonicMs();
+        this.#lastActionStartedAtMs = monotonicMs();
         void this.#executor
           .execute(action, reason, inputs)
           .catch((error: Error) => this.#emit('decision', `${action.kind} failed: ${error.message}`))
@@ -379,29 +421,29 @@ export class Agent {
     return {
       id: this.#options.member,
       sequence: this.#storeClient.nextSequence,
-      promisedTerm: this.#deps.promises.term,
+      promisedTerm: this.#deps.termPromiseFile.term,
       systemId: this.#monitor.systemId,
       server,
       operation: this.#executor.operation ?? (this.#isObservationCurrent() ? null : { kind: 'reconfiguring' }),
       postmasterPid: this.#deps.server.pid,
       serverVersion: this.#monitor.observation?.serverVersion ?? null,
       startedAtMs: this.#monitor.observation?.startedAtMs ?? null,
-      ...this.#pendingRestart.report,
-      openTerm: server.kind === 'primary' ? this.#facts.openTerm : null,
-      openLsn: server.kind === 'primary' ? this.#facts.openLsn : null,
-      xidBoundary: server.kind === 'primary' ? this.#facts.xidBoundary : null,
-      restart: server.kind === 'primary' ? this.#facts.restart : null,
+      ...this.#pendingRestart.reportFields,
+      openTerm: server.kind === 'primary' ? this.#localState.confirmedTerm : null,
+      openLsn: server.kind === 'primary' ? this.#localState.confirmedBarrierLsn : null,
+      xidBoundary: server.kind === 'primary' ? this.#localState.xidBoundary : null,
+      restart: server.kind === 'primary' ? this.#localState.restart : null,
       ...(sourceReport === null ? {} : { source: sourceReport }),
-      alarms: this.#transitions.alarms,
+      alarms: this.#transitionEvents.alarms,
       ...(diskFullForMs === null ? {} : { diskFullForMs }),
       ...(this.#storeClient.state?.paused ? { isPaused: true } : {}),
-      ...this.#maintenance.report,
-      sight: this.#peerProbe.reachability(this.#facts.primarySilentMs(monotonicMs())),
-      unansweredMs: Math.round(this.#storeClient.unansweredMs(monotonicMs())),
+      ...this.#maintenance.reportFields,
+      sight: this.#peerProbe.reachability(this.#localState.primarySilentMs(monotonicMs())),
+      unansweredMs: Math.round(this.#storeClient.msSinceLastConfirmation(monotonicMs())),
     };
   }
 
-  #emit(kind: EventKind, message: string, inputs: EventDraft['inputs'] = {}): void {
+  #emit(kind: EventKind, message: string, inputs: UnsavedEvent['inputs'] = {}): void {
     const term = typeof inputs['term'] === 'number' ? inputs['term'] : (this.#storeClient.state?.rule?.term ?? null);
     this.#deps.onEvent({ atMs: Date.now(), kind, member: this.#options.member, term, message, inputs });
   }
@@ -409,51 +451,63 @@ export class Agent {
   /**
    * Returns the time between observations.
    *
-   * Observations add load to a busy machine, so a member uses a short interval only while it waits for its own server to change. This applies to a starting server, a new primary that routers may not use yet, a primary whose synchronous standbys are being changed, and a replica that does not yet know where its WAL ends. The short interval is at least as long as the last observation took, so that the agent itself does not overload the machine.
+   * Observations add load to a busy machine, so a member uses a short interval only while it waits for its own server
+   * to change. This applies to a starting server, a new primary that routers may not use yet, a primary whose
+   * synchronous standbys are being changed, and a replica that does not yet know where its WAL ends. The short interval
+   * is at least as long as the last observation took, so that the agent itself does not overload the machine.
    */
   #observeIntervalMs(): number {
     const { failover } = this.#options;
     const { heartbeatMs } = failover;
     if (this.#monitor.isStopped) return STOPPED_INTERVAL_MS;
-    if (this.#idle.isIdle) return heartbeatMs + this.#idleDelayMs();
+    if (this.#idleMode.isIdle) return heartbeatMs + this.#extraIdleWaitMs();
     if (!this.#isWaitingForServer()) {
-      // Observe again at the moment when the primary's next replication message would be overdue. Only a new observation can show whether that message has arrived.
-      const overdueInMs = computePeerProbeTimings(failover).silentMs - this.#primarySilenceAtLastObservationMs();
+      // Observe again at the moment when the primary's next replication message would be overdue. Only a new
+      // observation can show whether that message has arrived.
+      const overdueInMs =
+        computePeerProbeTimings(failover).silenceThresholdMs - this.#primarySilenceAtLastObservationMs();
       return overdueInMs > 0 ? Math.min(heartbeatMs, overdueInMs) : heartbeatMs;
     }
-    const isOpening =
-      this.#storeClient.state?.rule?.established === false && monotonicMs() - this.#executor.endedAtMs < OPENING_MS;
+    const wasJustPromoted =
+      this.#storeClient.state?.rule?.established === false &&
+      monotonicMs() - this.#executor.lastActionEndedAtMs < POST_PROMOTION_WINDOW_MS;
     return Math.min(
-      Math.max(isOpening ? OPENING_INTERVAL_MS : URGENT_INTERVAL_MS, this.#monitor.observeDurationMs),
+      Math.max(wasJustPromoted ? POST_PROMOTION_INTERVAL_MS : URGENT_INTERVAL_MS, this.#monitor.observeDurationMs),
       heartbeatMs,
     );
   }
 
   /** Extra delay before the next iteration in idle mode, otherwise 0. */
-  #idleDelayMs(): number {
-    const { member, idleDelayMs } = this.#options;
-    if (!this.#idle.isIdle) return 0;
-    return this.#storeClient.state?.rule?.primary === member ? idleDelayMs.primary : idleDelayMs.replica;
+  #extraIdleWaitMs(): number {
+    const { member, extraIdleIntervalMs } = this.#options;
+    if (!this.#idleMode.isIdle) return 0;
+    return this.#storeClient.state?.rule?.primary === member
+      ? extraIdleIntervalMs.primary
+      : extraIdleIntervalMs.replica;
   }
 
   /** How long the walreceiver had received nothing from the primary when the last observation began. */
   #primarySilenceAtLastObservationMs(): number {
-    return this.#facts.primarySilentMs(this.#monitor.validAsOfMs);
+    return this.#localState.primarySilentMs(this.#monitor.validAsOfMs);
   }
 
   #isWaitingForServer(): boolean {
     const { member } = this.#options;
     const { state, changedAtMs } = this.#storeClient;
     const server = this.#monitor.report();
-    const isLeader = state?.rule?.primary === member;
-    const opening =
-      isLeader && !state?.standby && (!state?.rule?.established || this.#facts.openTerm !== state.rule.term);
-    const changing = isLeader && monotonicMs() - Math.max(this.#activeAtMs, changedAtMs) < ACTIVE_MS;
-    // A delayed replica may need its whole apply delay to find out where its WAL ends. No election waits for such a replica, so it needs no short interval.
+    const isElectedPrimary = state?.rule?.primary === member;
+    const isAwaitingConfirmation =
+      isElectedPrimary &&
+      !state?.standby &&
+      (!state?.rule?.established || this.#localState.confirmedTerm !== state.rule.term);
+    const hasRecentChange =
+      isElectedPrimary && monotonicMs() - Math.max(this.#lastActionStartedAtMs, changedAtMs) < RECENT_CHANGE_WINDOW_MS;
+    // A delayed replica may need its whole apply delay to find out where its WAL ends. No election waits for such a
+    // replica, so it needs no short interval.
     const isDelayed = this.#options.applyDelayMs > 0;
-    const uncertain =
+    const isWalEndUnknown =
       (server?.kind === 'starting' && !server.closed) ||
       (server?.kind === 'replica' && server.walEnd === null && !isDelayed);
-    return opening || changing || uncertain;
+    return isAwaitingConfirmation || hasRecentChange || isWalEndUnknown;
   }
 }

@@ -6,7 +6,7 @@ import {
   chooseAccount,
   embeddedPackageJsonPath,
   embeddedProvider,
-  installTls,
+  installTlsFiles,
   type PostgresProvider,
   PostgresServer,
   readAdoptionRecord,
@@ -20,7 +20,7 @@ import { Agent } from './agent.ts';
 import type { AgentOptions, MessageFromAgent, MessageToAgent } from './messages.ts';
 import { prepareServerSpec } from './server-spec.ts';
 import { InstalledBinaries } from './state/installed-binaries.ts';
-import { PromiseFile } from './state/promise-file.ts';
+import { TermPromiseFile } from './state/promise-file.ts';
 import { PromotionMarker } from './state/promotion-marker.ts';
 
 /** How often the certificate files are checked for changes. */
@@ -39,19 +39,19 @@ function main(): void {
     switch (command.kind) {
       case 'begin':
         agent = startAgent(command.options, store, send);
-        agent.catch((error: Error) => fail(error, send));
+        agent.catch((error: Error) => exitWithError(error, send));
         return;
       case 'drained':
-        void agent?.then(a => a.onRoutersDrained(command.intentId));
+        void agent?.then(startedAgent => startedAgent.onRoutersDrained(command.intentId));
         return;
       case 'settings':
-        void agent?.then(a => a.applySettings(command.postgres));
+        void agent?.then(startedAgent => startedAgent.applySettings(command.postgres));
         return;
       case 'credentials':
-        void agent?.then(a => a.applyCredentials(command.credentials));
+        void agent?.then(startedAgent => startedAgent.applyCredentials(command.credentials));
         return;
       case 'retire':
-        void agent?.then(a => a.stopDeciding());
+        void agent?.then(startedAgent => startedAgent.stopDeciding());
         return;
       case 'stop':
         void stopAgent(agent, command.timeoutMs, send);
@@ -60,12 +60,13 @@ function main(): void {
         command satisfies never;
     }
   });
-  // Node.js has no event for a child process that is stopped by a signal, but SIGCHLD is sent in that case too. Wake the agent so that it checks the postmaster.
+  // Node.js has no event for a child process that is stopped by a signal, but SIGCHLD is sent in that case too. Wake
+  // the agent so that it checks the postmaster.
   process.on(
     'SIGCHLD',
     () =>
       void agent?.then(
-        a => a.wake(),
+        startedAgent => startedAgent.wake(),
         () => undefined,
       ),
   );
@@ -78,14 +79,14 @@ async function startAgent(
   send: (message: MessageFromAgent) => void,
 ): Promise<Agent> {
   const account = await chooseAccount();
-  const { provider: requested, directory } = options;
+  const { provider: providerOption, directory } = options;
   const findProvider = (): Promise<PostgresProvider> =>
-    requested.kind === 'embedded'
-      ? embeddedProvider({ account, copyDirectory: options.binaryCopies })
-      : systemProvider(requested.binDirectory, account);
+    providerOption.kind === 'embedded'
+      ? embeddedProvider({ account, copyDirectory: options.binaryCopyDirectory })
+      : systemProvider(providerOption.binDirectory, account);
   const provider = await findProvider();
   const binaries = new InstalledBinaries(provider, findProvider, ({ postgres }) =>
-    requested.kind === 'embedded' ? embeddedPackageJsonPath() : postgres,
+    providerOption.kind === 'embedded' ? embeddedPackageJsonPath() : postgres,
   );
   await binaries.refresh();
   const spec = await prepareServerSpec(options, provider, account, await readAdoptionRecord(directory));
@@ -96,7 +97,7 @@ async function startAgent(
     store,
     server,
     binaries,
-    promises: new PromiseFile(directory),
+    termPromiseFile: new TermPromiseFile(directory),
     promotionMarker: new PromotionMarker(directory),
     onEvent: event => send({ kind: 'event', event }),
     onLeft: () => send({ kind: 'left' }),
@@ -104,7 +105,7 @@ async function startAgent(
   });
   const { tlsDirectory } = spec.settings;
   if (options.tls && tlsDirectory) watchCertificate(account, options.tls, tlsDirectory, server);
-  agent.run().catch((error: Error) => fail(error, send));
+  agent.run().catch((error: Error) => exitWithError(error, send));
   return agent;
 }
 
@@ -114,12 +115,12 @@ async function startAgent(
  */
 function watchCertificate(
   account: Account | null,
-  sources: TlsFilePaths,
+  tlsFiles: TlsFilePaths,
   directory: string,
   server: PostgresServer,
 ): void {
   const reloadIfChanged = async (): Promise<void> => {
-    if ((await installTls(account, sources, directory)) && server.pid !== null) server.reload();
+    if ((await installTlsFiles(account, tlsFiles, directory)) && server.pid !== null) server.reload();
   };
   setInterval(
     () => void reloadIfChanged().catch((error: Error) => process.stderr.write(`certificate: ${error.message}\n`)),
@@ -141,7 +142,7 @@ async function stopAgent(
 }
 
 /** Reports a fatal error and exits. The supervisor then starts a new agent. */
-function fail(error: Error, send: (message: MessageFromAgent) => void): void {
+function exitWithError(error: Error, send: (message: MessageFromAgent) => void): void {
   process.stderr.write(`${error.stack ?? error.message}\n`);
   send({ kind: 'failed', message: error.message });
   setTimeout(() => process.exit(1), 50);

@@ -1,6 +1,6 @@
 // The IPC messages between the supervisor and an agent process.
 
-import type { EventDraft, FailoverConfig, MemberId, PostgresSettings, Settings } from '@understudy/core/cluster';
+import type { FailoverConfig, MemberId, PostgresSettings, Settings, UnsavedEvent } from '@understudy/core/cluster';
 import type { Credentials, TlsFilePaths } from '../postgres/index.ts';
 
 /** Everything that an agent needs to start. This is plain data because it crosses a process boundary. */
@@ -12,11 +12,15 @@ export interface AgentOptions {
   readonly directory: string;
   readonly provider: { readonly kind: 'embedded' } | { readonly kind: 'system'; readonly binDirectory: string };
   /** Directory for copies of the embedded binaries that PostgreSQL's system account can access. */
-  readonly binaryCopies: string;
+  readonly binaryCopyDirectory: string;
   readonly credentials: Credentials;
   readonly failover: FailoverConfig;
-  /** Milliseconds added to the interval between the agent's iterations while the cluster is idle, by role. This also delays the member's reports. It is therefore 0 in setups where missing reports are the only way for the other members to detect that this machine has failed. */
-  readonly idleDelayMs: { readonly primary: number; readonly replica: number };
+  /**
+   * Milliseconds added to the interval between the agent's iterations while the cluster is idle, by role. This also
+   * delays the member's reports. It is therefore 0 in setups where missing reports are the only way for the other
+   * members to detect that this machine has failed.
+   */
+  readonly extraIdleIntervalMs: { readonly primary: number; readonly replica: number };
   /** The PostgreSQL settings that the operator has configured. */
   readonly postgres: PostgresSettings;
   readonly repository: Settings['repository'];
@@ -40,7 +44,7 @@ export type MessageToAgent =
   | { readonly kind: 'stop'; readonly timeoutMs: number };
 
 export type MessageFromAgent =
-  | { readonly kind: 'event'; readonly event: EventDraft }
+  | { readonly kind: 'event'; readonly event: UnsavedEvent }
   /** The member was asked to leave and has stopped PostgreSQL. Its directory can be removed. */
   | { readonly kind: 'left' }
   /** Understudy no longer manages the cluster. PostgreSQL keeps running, and the agent has finished. */

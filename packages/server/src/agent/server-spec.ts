@@ -11,7 +11,7 @@ import {
   getAdoptedSettings,
   getDiskSizeBytes,
   getServerLocation,
-  installTls,
+  installTlsFiles,
   memberPaths,
   type PostgresProvider,
   restrictMode,
@@ -19,7 +19,11 @@ import {
 } from '../postgres/index.ts';
 import type { AgentOptions } from './messages.ts';
 
-/** Creates the member's directory, installs its certificate, and returns the fixed configuration of its server. `adoption` describes an existing server that Understudy has taken over, and is null for a server that Understudy created. */
+/**
+ * Creates the member's directory, installs its certificate, and returns the fixed configuration of its server.
+ * `adoption` describes an existing server that Understudy has taken over, and is null for a server that Understudy
+ * created.
+ */
 export async function prepareServerSpec(
   options: AgentOptions,
   provider: PostgresProvider,
@@ -30,7 +34,7 @@ export async function prepareServerSpec(
   await mkdir(directory, { recursive: true, mode: 0o700 });
   await chownToAccount(account, directory);
   const tlsDirectory = options.tls ? join(directory, 'tls') : null;
-  if (options.tls && tlsDirectory) await installTls(account, options.tls, tlsDirectory);
+  if (options.tls && tlsDirectory) await installTlsFiles(account, options.tls, tlsDirectory);
   const paths = memberPaths(directory, adoption && getServerLocation(adoption));
   await restrictMode(paths.dataDirectory, 0o750);
   const settings = {
@@ -40,7 +44,7 @@ export async function prepareServerSpec(
     listenAddress: host,
     applyDelayMs,
     tlsDirectory,
-    operator: postgres,
+    operatorSettings: postgres,
     adopted: adoption && getAdoptedSettings(adoption),
   };
   return { provider, account, paths, settings, credentials };

@@ -4,41 +4,44 @@
 import {
   type ClusterState,
   deriveStateChangeEvents,
-  type EventDraft,
   type EventKind,
   type MemberId,
   type MemberReport,
   type Store,
+  type UnsavedEvent,
   type VersionedState,
 } from '@understudy/core/cluster';
-import { type Decision, type ObservedMember, recordMemberReport } from '@understudy/core/failover';
+import { type AgentDecision, type ObservedMember, updateObservedMember } from '@understudy/core/failover';
 import type { AgentOptions } from './messages.ts';
-import type { LocalFactsTracker } from './state/local-facts.ts';
+import type { LocalAgentStateTracker } from './state/local-facts.ts';
 
-/** Delay before the next state change after a store request has failed. A compare-and-swap conflict is not a failure: the agent decides again at once. */
+/**
+ * Delay before the next state change after a store request has failed. A compare-and-swap conflict is not a failure:
+ * the agent decides again at once.
+ */
 const STORE_RETRY_MS = 200;
 
 const monotonicMs = (): number => performance.now();
 
 interface StoreClientDependencies {
   readonly store: Store;
-  readonly facts: LocalFactsTracker;
+  readonly localState: LocalAgentStateTracker;
   readonly emit: (kind: EventKind, message: string) => void;
-  readonly onEvent: (event: EventDraft) => void;
+  readonly onEvent: (event: UnsavedEvent) => void;
   /** Called when something has changed that may lead to a different decision. */
   readonly onChange: () => void;
 }
 
 /** Publishes this member's reports, caches the cluster state and all members' reports, and submits state changes. */
-export class StoreClient {
+export class AgentStoreClient {
   readonly #options: AgentOptions;
   readonly #deps: StoreClientDependencies;
   readonly #members = new Map<MemberId, ObservedMember>();
-  #current: VersionedState | null = null;
+  #versionedState: VersionedState | null = null;
   #confirmedAtMs = monotonicMs();
   #reconnectedAtMs = monotonicMs();
   #sequence = 0;
-  #lastPublished = { signature: '', atMs: Number.NEGATIVE_INFINITY, restMs: 0 };
+  #lastPublished = { signature: '', atMs: Number.NEGATIVE_INFINITY, idleExtensionMs: 0 };
   #isChanging = false;
   /**
    * True while the outcome of a submitted change is unknown. It starts as true because a previous agent process may
@@ -55,7 +58,7 @@ export class StoreClient {
 
   /** The latest cluster state, or null before the first one has arrived. */
   get state(): ClusterState | null {
-    return this.#current?.state ?? null;
+    return this.#versionedState?.state ?? null;
   }
 
   /** The latest report of each member, including this one. */
@@ -68,9 +71,12 @@ export class StoreClient {
     return this.#confirmedAtMs;
   }
 
-  /** Returns how long the store has confirmed no report, in milliseconds. The extra wait of idle mode is not counted, because no report was sent during it. */
-  unansweredMs(now: number): number {
-    return Math.max(0, now - this.#confirmedAtMs - this.#lastPublished.restMs);
+  /**
+   * Returns how long the store has confirmed no report, in milliseconds. The extra wait of idle mode is not counted,
+   * because no report was sent during it.
+   */
+  msSinceLastConfirmation(now: number): number {
+    return Math.max(0, now - this.#confirmedAtMs - this.#lastPublished.idleExtensionMs);
   }
 
   get nextSequence(): number {
@@ -92,14 +98,17 @@ export class StoreClient {
 
   /** Starts watching the store. Returns a function that stops it. */
   subscribe(): () => void {
-    return this.#deps.store.watch({ state: now => this.#onState(now), report: report => this.#onReport(report) });
+    return this.#deps.store.watch({
+      onState: versioned => this.#onState(versioned),
+      onReport: report => this.#onReport(report),
+    });
   }
 
   #onState(versioned: VersionedState): void {
     const nowMs = monotonicMs();
-    if (this.#current && versioned.revision <= this.#current.revision) return;
-    this.#current = versioned;
-    this.#deps.facts.recordState(versioned.state, nowMs);
+    if (this.#versionedState && versioned.revision <= this.#versionedState.revision) return;
+    this.#versionedState = versioned;
+    this.#deps.localState.recordState(versioned.state, nowMs);
     this.#deps.onChange();
   }
 
@@ -110,38 +119,44 @@ export class StoreClient {
     const { leaseMs } = this.#options.failover;
     this.#members.set(
       report.id,
-      recordMemberReport(previous, report, nowMs, { leaseMs, storeReconnectedAtMs: this.#reconnectedAtMs }),
+      updateObservedMember(previous, report, nowMs, { leaseMs, storeReconnectedAtMs: this.#reconnectedAtMs }),
     );
-    this.#deps.facts.recordReport(report, nowMs);
+    this.#deps.localState.recordReport(report, nowMs);
     if (!previous || reportSignature(previous.report) !== reportSignature(report)) this.#deps.onChange();
   }
 
   /** Makes this member's report available to its own decisions at once, whether or not it is published. */
   recordOwnReport(report: MemberReport, now: number): void {
     this.#members.set(report.id, { report, lastSeenAtMs: now });
-    this.#deps.facts.recordReport(report, now);
+    this.#deps.localState.recordReport(report, now);
   }
 
-  /** Publishes the report at every heartbeat, and immediately if a field that affects other members' decisions has changed. `idleExtensionMs` is the time by which idle mode will delay the next report, and is published as `restMs`. */
-  publishReport(report: MemberReport, now: number, restMs: number): void {
+  /**
+   * Publishes the report at every heartbeat, and immediately if a field that affects other members' decisions has
+   * changed. `idleExtensionMs` is the time by which idle mode will delay the next report, and is published as `restMs`.
+   */
+  publishReport(report: MemberReport, now: number, idleExtensionMs: number): void {
     const signature = reportSignature(report);
-    const last = this.#lastPublished;
+    const lastPublished = this.#lastPublished;
     if (
-      signature === last.signature &&
-      restMs === last.restMs &&
-      now - last.atMs < this.#options.failover.heartbeatMs - 10
+      signature === lastPublished.signature &&
+      idleExtensionMs === lastPublished.idleExtensionMs &&
+      now - lastPublished.atMs < this.#options.failover.heartbeatMs - 10
     )
       return;
-    this.#lastPublished = { signature, atMs: now, restMs };
+    this.#lastPublished = { signature, atMs: now, idleExtensionMs };
     this.#sequence = report.sequence;
-    this.#deps.store.report(restMs === 0 ? report : { ...report, restMs }).then(
+    this.#deps.store.publishReport(idleExtensionMs === 0 ? report : { ...report, restMs: idleExtensionMs }).then(
       () => {
-        this.#deps.facts.recordLeaseRenewal(now);
-        if (now - this.#confirmedAtMs - last.restMs > this.#options.failover.leaseMs)
+        this.#deps.localState.recordLeaseRenewal(now);
+        if (now - this.#confirmedAtMs - lastPublished.idleExtensionMs > this.#options.failover.leaseMs)
           this.#reconnectedAtMs = monotonicMs();
-        // Use the send time. Other members' reports are known to be missing only up to that time, and a delayed response must not make those members appear unresponsive for longer than they were.
+        // Use the send time. Other members' reports are known to be missing only up to that time, and a delayed
+        // response must not make those members appear unresponsive for longer than they were.
         this.#confirmedAtMs = Math.max(this.#confirmedAtMs, now);
-        // `sight` (the results of probing the other members) is set only while contact with the primary is lost. Each confirmation then extends the time for which the primary is known to have been missing, which may change the decision.
+        // `sight` (the results of probing the other members) is set only while contact with the primary is lost. Each
+        // confirmation then extends the time for which the primary is known to have been missing, which may change the
+        // decision.
         if (report.sight) this.#deps.onChange();
       },
       () => undefined,
@@ -152,15 +167,15 @@ export class StoreClient {
    * Submits a state change by compare-and-swap. Does nothing while another change is in flight or just after the store
    * has failed; `decide` will return the change again.
    */
-  async change(next: ClusterState, reason: string, inputs: Decision['inputs']): Promise<void> {
-    await this.#runChange(async before => {
+  async submitChange(nextState: ClusterState, reason: string, inputs: AgentDecision['inputs']): Promise<void> {
+    await this.#runChange(async current => {
       this.#changedAtMs = monotonicMs();
       try {
-        const result = await this.#deps.store.change(before.revision, next);
+        const result = await this.#deps.store.compareAndSwap(current.revision, nextState);
         this.#hasChangeInDoubt = false;
-        this.#onState(result.now);
+        this.#onState(result.current);
         if (result.kind === 'conflict') return;
-        for (const event of deriveStateChangeEvents(before.state, next, {
+        for (const event of deriveStateChangeEvents(current.state, nextState, {
           by: this.#options.member,
           atMs: Date.now(),
           reason,
@@ -176,22 +191,24 @@ export class StoreClient {
   }
 
   /**
-   * Rewrites the unchanged state by compare-and-swap. That advances the revision, so no change that was sent earlier can still succeed.
+   * Rewrites the unchanged state by compare-and-swap. That advances the revision, so no change that was sent earlier
+   * can still succeed.
    *
-   * A change whose response was lost, possibly one from a previous agent process, could otherwise be applied later. This must be ruled out before `synchronous_standby_names` is set from the cached cluster state.
+   * A change whose response was lost, possibly one from a previous agent process, could otherwise be applied later.
+   * This must be ruled out before `synchronous_standby_names` is set from the cached cluster state.
    */
-  async fencePendingChanges(): Promise<void> {
+  async invalidateInDoubtChanges(): Promise<void> {
     await this.#runChange(async ({ revision, state }) => {
-      this.#onState((await this.#deps.store.change(revision, state)).now);
+      this.#onState((await this.#deps.store.compareAndSwap(revision, state)).current);
       this.#hasChangeInDoubt = false;
     });
   }
 
   /** Runs one change at a time, and pauses briefly after a failure. */
-  async #runChange(attempt: (before: VersionedState) => Promise<void>): Promise<void> {
-    if (!this.#current || this.#isChanging || monotonicMs() < this.#retryAtMs) return;
+  async #runChange(attempt: (current: VersionedState) => Promise<void>): Promise<void> {
+    if (!this.#versionedState || this.#isChanging || monotonicMs() < this.#retryAtMs) return;
     this.#isChanging = true;
-    await attempt(this.#current)
+    await attempt(this.#versionedState)
       .catch(() => {
         this.#retryAtMs = monotonicMs() + STORE_RETRY_MS;
       })
@@ -209,7 +226,7 @@ export class StoreClient {
 function reportSignature(report: MemberReport): string {
   const { server, promisedTerm, openTerm, operation, alarms, startedAtMs, pendingRestart, installedVersion, sight } =
     report;
-  const parts: unknown[] = [
+  const fields: unknown[] = [
     server.kind,
     promisedTerm,
     openTerm,
@@ -231,7 +248,7 @@ function reportSignature(report: MemberReport): string {
   ];
   if (server.kind === 'replica') {
     const { walEnd, receiver, followsAs, replayPaused, timeline } = server;
-    parts.push(
+    fields.push(
       followsAs,
       receiver?.streaming,
       replayPaused,
@@ -239,6 +256,6 @@ function reportSignature(report: MemberReport): string {
       followsAs === null ? walEnd?.lsn : walEnd !== null,
     );
   }
-  if (server.kind === 'primary') parts.push(server.timeline, server.synchronousNames, server.synchronousNamesInForce);
-  return parts.map(String).join('|');
+  if (server.kind === 'primary') fields.push(server.timeline, server.synchronousNames, server.synchronousNamesInForce);
+  return fields.map(String).join('|');
 }

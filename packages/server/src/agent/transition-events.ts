@@ -1,12 +1,12 @@
 // Turns changes between two iterations of the agent's loop into cluster events.
 
-import type { EventDraft, EventKind, MemberId, ServerReport } from '@understudy/core/cluster';
-import type { Decision } from '@understudy/core/failover';
+import type { EventKind, MemberId, ServerReport, UnsavedEvent } from '@understudy/core/cluster';
+import type { AgentDecision } from '@understudy/core/failover';
 
-type EmitEvent = (kind: EventKind, message: string, inputs?: EventDraft['inputs']) => void;
+type EmitEvent = (kind: EventKind, message: string, inputs?: UnsavedEvent['inputs']) => void;
 
 /** Emits an event when the server's state, the disk state or the set of alarms differs from the previous iteration. */
-export class TransitionEvents {
+export class TransitionEventEmitter {
   readonly #member: MemberId;
   readonly #emit: EmitEvent;
   #serverKind: ServerReport['kind'] | null = null;
@@ -42,8 +42,8 @@ export class TransitionEvents {
         forMs: server.forMs,
         was: server.was,
       });
-    const isOpen = (server.kind === 'primary' || server.kind === 'replica') && isObserved;
-    if (previousKind === 'starting' && isOpen)
+    const acceptsConnections = (server.kind === 'primary' || server.kind === 'replica') && isObserved;
+    if (previousKind === 'starting' && acceptsConnections)
       this.#emit('server-started', `PostgreSQL on ${member} accepts connections, as a ${server.kind}.`);
   }
 
@@ -56,7 +56,7 @@ export class TransitionEvents {
     return hasChanged && hasDiskSpace;
   }
 
-  updateAlarms(decisions: readonly Decision[]): void {
+  updateAlarms(decisions: readonly AgentDecision[]): void {
     const alarms = decisions.flatMap(({ action }) => (action.kind === 'alarm' ? [action.code] : []));
     for (const { action, reason, inputs } of decisions) {
       if (action.kind === 'alarm' && !this.#alarms.includes(action.code))

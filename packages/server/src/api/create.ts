@@ -7,25 +7,28 @@ import { secureHeaders } from 'hono/secure-headers';
 import { asUnderstudyError, httpStatusForError, toErrorResponse } from './errors.ts';
 import { createEventStream, EVENTS_LIMIT_DEFAULT, EVENTS_LIMIT_MAX } from './events.ts';
 import type { ClusterFacade, OperationRequest } from './facade.ts';
-import { checkHealth, HEALTH_CHECKS, type HealthPath } from './health.ts';
-import { FailoverMeter } from './metrics/failover-meter.ts';
+import { checkHealth, HEALTH_CHECKS, type HealthCheckPath } from './health.ts';
+import { FailoverMetrics } from './metrics/failover-meter.ts';
 import { buildOpenApiDocument } from './openapi.ts';
 import { addOperationRoutes, buildRestartRequest, resolveMemberId, validateRequest } from './operations.ts';
 import { addDashboardRoutes } from './page.ts';
 import { changesPrimary, planOperation } from './plan.ts';
 import { removeUrlPassword } from './redact.ts';
-import { eventsQuerySchema, type PlanQuery, planQuerySchema } from './schemas.ts';
-import { refuseCrossSite, refuseForeignHosts, requireToken } from './security.ts';
+import { eventsQuerySchema, type PlanQueryParameters, planQuerySchema } from './schemas.ts';
+import { rejectCrossSiteRequests, requireLocalHostHeader, requireToken } from './security.ts';
 import { createStatementStream } from './statements.ts';
 import { addTopologyRoute } from './topology.ts';
 import { addTourRoutes } from './tour.ts';
 import type { StatusDocument } from './types.ts';
-import { buildLoadResponse } from './warnings.ts';
+import { buildResourceUsageResponse } from './warnings.ts';
 
 export interface ApiOptions {
   /** The listen address. On a loopback address, the Host header is checked to prevent DNS rebinding. */
   readonly host: string;
-  /** Directory with the built dashboard's index.html. If this is null or the directory does not exist, a plain status page is served. */
+  /**
+   * Directory with the built dashboard's index.html. If this is null or the directory does not exist, a plain status
+   * page is served.
+   */
   readonly dashboardDirectory: string | null;
   readonly version: string;
   /**
@@ -41,7 +44,7 @@ export interface ApiOptions {
 export function createApi(facade: ClusterFacade, options: ApiOptions): Hono {
   const app = new Hono({ strict: false });
   app.use(secureHeaders({ strictTransportSecurity: false, contentSecurityPolicy: CONTENT_SECURITY_POLICY }));
-  app.use(refuseForeignHosts(options.host));
+  app.use(requireLocalHostHeader(options.host));
   app.use(disableCaching);
   app.onError((error, c) => {
     const understudyError = asUnderstudyError(error);
@@ -77,18 +80,21 @@ const CONTENT_SECURITY_POLICY = {
   formAction: ["'self'"],
 };
 
-/** HAProxy checks with OPTIONS, HEAD or GET, and all three get the same status code. HEAD is not listed, because Hono serves it with the GET handler. */
+/**
+ * HAProxy checks with OPTIONS, HEAD or GET, and all three get the same status code. HEAD is not listed, because Hono
+ * serves it with the GET handler.
+ */
 const HEALTH_METHODS = ['GET', 'OPTIONS'];
 
 function addHealthRoutes(app: Hono, facade: ClusterFacade, localMember: MemberId | undefined): void {
-  const answer = (c: Context, path: HealthPath, id: string | undefined): Response => {
+  const respond = (c: Context, path: HealthCheckPath, id: string | undefined): Response => {
     const member = id === undefined && localMember !== undefined ? localMember : resolveMemberId(facade, id);
-    const { ok, answer } = checkHealth(facade.status(), { path, member, maxLagBytes: parseLagParameter(c) });
-    return c.req.method === 'OPTIONS' ? c.body(null, ok ? 200 : 503) : c.json(answer, ok ? 200 : 503);
+    const { ok, body: respond } = checkHealth(facade.status(), { path, member, maxLagBytes: parseLagParameter(c) });
+    return c.req.method === 'OPTIONS' ? c.body(null, ok ? 200 : 503) : c.json(respond, ok ? 200 : 503);
   };
-  for (const path of Object.keys(HEALTH_CHECKS) as HealthPath[]) {
-    app.on(HEALTH_METHODS, `/${path}`, c => answer(c, path, c.req.query('member')));
-    app.on(HEALTH_METHODS, `/members/:id/${path}`, c => answer(c, path, c.req.param('id')));
+  for (const path of Object.keys(HEALTH_CHECKS) as HealthCheckPath[]) {
+    app.on(HEALTH_METHODS, `/${path}`, c => respond(c, path, c.req.query('member')));
+    app.on(HEALTH_METHODS, `/members/:id/${path}`, c => respond(c, path, c.req.param('id')));
   }
 }
 
@@ -106,30 +112,37 @@ const KEEP_ALIVE_MS = 15_000;
 function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): void {
   app.get('/status', c => c.json(publicStatus(facade.status())));
   // Requires the token, because statements reveal what an application does even without their literals.
-  app.get('/statements', refuseCrossSite(), requireToken(facade), c =>
+  app.get('/statements', rejectCrossSiteRequests(), requireToken(facade), c =>
     c.body(createStatementStream(facade, options.keepAliveMs ?? KEEP_ALIVE_MS), 200, STREAM_HEADERS),
   );
-  app.get('/samples', c => c.json({ samples: facade.samples() }));
-  app.get('/load', async c => c.json(buildLoadResponse(await facade.load(), facade.status(), Date.now())));
+  app.get('/samples', c => c.json({ samples: facade.statusSamples() }));
+  app.get('/load', async c =>
+    c.json(buildResourceUsageResponse(await facade.resourceUsage(), facade.status(), Date.now())),
+  );
   app.get('/history', c => c.json({ terms: facade.state().history }));
-  app.get('/events', c => events(c, facade, options.keepAliveMs ?? KEEP_ALIVE_MS));
+  app.get('/events', c => respondWithEvents(c, facade, options.keepAliveMs ?? KEEP_ALIVE_MS));
   app.get('/plan', async c => {
     const query = validateRequest(planQuerySchema, c.req.query());
-    // For a move, the member's name is not checked against the cluster, because a repeated request may name a member that has already been moved and removed.
+    // For a move, the member's name is not checked against the cluster, because a repeated request may name a member
+    // that has already been moved and removed.
     const member = query.kind === 'move' ? (query.member ?? null) : resolveMemberId(facade, query.member);
     const request = toOperationRequest(member, query);
     const plan = planOperation(facade, request);
     if (!plan.allowed || !changesPrimary(facade, request)) return c.json(plan);
-    const losses = await facade.losses();
-    return c.json({ ...plan, steps: [...plan.steps, ...losses], ...(losses.length > 0 ? { losses } : {}) });
+    const unreplicatedDataWarnings = await facade.describeUnreplicatedData();
+    return c.json({
+      ...plan,
+      steps: [...plan.steps, ...unreplicatedDataWarnings],
+      ...(unreplicatedDataWarnings.length > 0 ? { losses: unreplicatedDataWarnings } : {}),
+    });
   });
-  const meter = new FailoverMeter(facade);
+  const failoverMetrics = new FailoverMetrics(facade);
   app.get('/metrics', async c => {
     const inputs = {
       status: facade.status(),
       history: facade.state().history,
-      load: await facade.load(),
-      meter,
+      resourceUsage: await facade.resourceUsage(),
+      failoverMetrics,
       version: options.version,
     };
     // Loaded on demand: prom-client takes longer to load than the rest of the API, and most development clusters are
@@ -138,12 +151,12 @@ function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): v
     const body = await renderMetrics(inputs);
     return c.body(body, 200, { 'Content-Type': METRICS_CONTENT_TYPE });
   });
-  app.get('/url', refuseCrossSite(), requireToken(facade), async c => {
+  app.get('/url', rejectCrossSiteRequests(), requireToken(facade), async c => {
     const role = c.req.query('role') ?? 'router';
     if (role !== 'router' && role !== 'primary' && role !== 'replica' && role !== 'agent') {
       throw new UnderstudyError('bad-request', { why: `role ${role} is none of router, primary, replica` });
     }
-    return c.json({ url: await facade.currentUrl(role) });
+    return c.json({ url: await facade.verifiedUrl(role) });
   });
   app.get('/openapi.json', c => c.json(buildOpenApiDocument(options.version)));
 }
@@ -154,7 +167,7 @@ function publicStatus(status: StatusDocument): StatusDocument {
 
 function toOperationRequest(
   member: string | null,
-  { kind, acceptDataLoss, all, to, applyDelayMs, follows, split, standbyOf }: PlanQuery,
+  { kind, acceptDataLoss, all, to, applyDelayMs, follows, split, standbyOf }: PlanQueryParameters,
 ): OperationRequest {
   switch (kind) {
     case 'switchover':
@@ -188,15 +201,15 @@ function toOperationRequest(
   }
 }
 
-function events(c: Context, facade: ClusterFacade, keepAliveMs: number): Response {
+function respondWithEvents(c: Context, facade: ClusterFacade, keepAliveMs: number): Response {
   const { after, limit = EVENTS_LIMIT_DEFAULT } = validateRequest(eventsQuerySchema, c.req.query());
   const lastEventId = Number(c.req.header('last-event-id') ?? Number.NaN);
   const afterId = Number.isSafeInteger(lastEventId) ? lastEventId : (after ?? null);
-  const bounded = Math.min(limit, EVENTS_LIMIT_MAX);
+  const cappedLimit = Math.min(limit, EVENTS_LIMIT_MAX);
   if (!(c.req.header('accept') ?? '').includes('text/event-stream')) {
-    return c.json({ events: facade.eventsAfter(afterId ?? 0, bounded) });
+    return c.json({ events: facade.eventsAfter(afterId ?? 0, cappedLimit) });
   }
-  return c.body(createEventStream(facade, { afterId, limit: bounded, keepAliveMs }), 200, STREAM_HEADERS);
+  return c.body(createEventStream(facade, { afterId, limit: cappedLimit, keepAliveMs }), 200, STREAM_HEADERS);
 }
 
 const STREAM_HEADERS = {

@@ -2,11 +2,11 @@
 // dashboard's development server can supply a fake.
 
 import type { ClusterEvent, ClusterState, MemberId, UnderstudyError } from '@understudy/core/cluster';
-import type { PromotionCheck, PromotionOptions, RestartStep } from '@understudy/core/failover';
+import type { ClusterPromotionCheck, ClusterPromotionOptions, RestartStep } from '@understudy/core/failover';
 import type { StatementSample, Topology } from '@understudy/core/routing';
-import type { ServerLoad } from '../postgres/instance/server-load.ts';
+import type { ServerStatistics } from '../postgres/instance/statistics.ts';
 import type { EtcdNodeStatus } from '../store/etcd/nodes.ts';
-import type { StatusDocument, StatusSample, TourChapter, TourDocument } from './types.ts';
+import type { StatusDocument, StatusSample, TourChapter, TourStatus } from './types.ts';
 
 /** An operation that an operator requests. */
 export type OperationRequest =
@@ -22,7 +22,7 @@ export type OperationRequest =
   /** Stops managing the cluster, and leaves all PostgreSQL servers running without Understudy. */
   | { readonly kind: 'release' }
   /** Promotes a standby cluster so that it accepts writes. */
-  | ({ readonly kind: 'promote' } & PromotionOptions)
+  | ({ readonly kind: 'promote' } & ClusterPromotionOptions)
   /** Turns the cluster into a standby of the cluster at the connection string `standbyOf`. */
   | { readonly kind: 'demote'; readonly standbyOf: string }
   | { readonly kind: 'shutdown' };
@@ -31,7 +31,10 @@ export type OperationRequest =
 export type RestartRequest =
   | {
       readonly kind: 'restart';
-      /** Selects the servers to restart: those with a changed setting that needs a restart (`pending`), all servers, or one member. */
+      /**
+       * Selects the servers to restart: those with a changed setting that needs a restart (`pending`), all servers, or
+       * one member.
+       */
       readonly which:
         | { readonly kind: 'pending' }
         | { readonly kind: 'all' }
@@ -49,9 +52,9 @@ export interface OperationResult {
 }
 
 /** Resource usage of the cluster's servers and of this machine. */
-export interface ClusterLoad {
+export interface ClusterResourceUsage {
   /** Resource usage by member. Members that did not respond are omitted. */
-  readonly members: ReadonlyMap<MemberId, ServerLoad>;
+  readonly members: ReadonlyMap<MemberId, ServerStatistics>;
   /** Space on the data directory's file system. Null if the operating system does not report it. */
   readonly disk: { readonly freeBytes: number; readonly sizeBytes: number } | null;
   /** The expiry times of this machine's TLS certificates. */
@@ -69,7 +72,7 @@ export interface CertificateExpiry {
 export interface ClusterFacade {
   status(): StatusDocument;
   /** Returns the status samples of the last few minutes, oldest first. */
-  samples(): readonly StatusSample[];
+  statusSamples(): readonly StatusSample[];
   state(): ClusterState;
   /** Returns the topology that routers use. */
   topology(): Topology;
@@ -81,39 +84,54 @@ export interface ClusterFacade {
   /** Performs the operation and waits up to `timeoutMs` for its result. Throws `UnderstudyError`. */
   perform(request: OperationRequest, timeoutMs: number): Promise<OperationResult>;
   /** Returns the steps that a restart or an upgrade would take now. Throws `UnderstudyError`. */
-  restartSteps(request: RestartRequest): readonly RestartStep[];
+  planRestart(request: RestartRequest): readonly RestartStep[];
   /** Returns the reason why the `release` operation would be refused now, or null if it is allowed. */
-  releaseRefusal(): UnderstudyError | null;
-  /** Returns what promoting this standby cluster would do now. Throws `UnderstudyError` if the promotion would be refused. */
-  promotion(options: PromotionOptions): Extract<PromotionCheck, { kind: 'ready' }>;
-  /** Throws `UnderstudyError` if this cluster cannot become a standby of the cluster at `standbyOf`. Does not contact that cluster. */
+  findReleaseRefusal(): UnderstudyError | null;
+  /**
+   * Returns what promoting this standby cluster would do now. Throws `UnderstudyError` if the promotion would be
+   * refused.
+   */
+  checkPromotion(options: ClusterPromotionOptions): Extract<ClusterPromotionCheck, { kind: 'ready' }>;
+  /**
+   * Throws `UnderstudyError` if this cluster cannot become a standby of the cluster at `standbyOf`. Does not contact
+   * that cluster.
+   */
   checkDemotion(standbyOf: string): void;
   /** Whether `add-replica` creates a member on this machine, or an operator starts it on another. */
-  readonly newMembers: 'here' | 'elsewhere';
-  /** The user's pre-existing PostgreSQL server, if this single-machine cluster was created around it by `understudy adopt`. */
-  readonly adopted?: { readonly member: MemberId; readonly dataDirectory: string } | null;
+  readonly newMemberLocation: 'here' | 'elsewhere';
+  /**
+   * The user's pre-existing PostgreSQL server, if this single-machine cluster was created around it by `understudy
+   * adopt`.
+   */
+  readonly adoptedServer?: { readonly member: MemberId; readonly dataDirectory: string } | null;
   readonly tour: TourController;
   /** The bearer token that operations require. */
   readonly token: string;
   /** Returns a connection URL. The role `router` connects through the proxy, and the others directly to a server. */
   url(role: 'router' | 'primary' | 'replica'): string;
-  /** Like `url`, but omits the stored password if the superuser's password has been changed on the server. The role `agent` connects to the primary with Understudy's own login. */
-  currentUrl(role: UrlRole): Promise<string>;
+  /**
+   * Like `url`, but omits the stored password if the superuser's password has been changed on the server. The role
+   * `agent` connects to the primary with Understudy's own login.
+   */
+  verifiedUrl(role: ConnectionUrlRole): Promise<string>;
   /** Returns the current resource usage, possibly from a short-lived cache. */
-  load(): Promise<ClusterLoad>;
-  /** Describes the data that exists only on the current primary and would be lost by a change of primary, one sentence per item. */
-  losses(): Promise<readonly string[]>;
+  resourceUsage(): Promise<ClusterResourceUsage>;
+  /**
+   * Describes the data that exists only on the current primary and would be lost by a change of primary, one sentence
+   * per item.
+   */
+  describeUnreplicatedData(): Promise<readonly string[]>;
 }
 
-export type UrlRole = 'router' | 'primary' | 'replica' | 'agent';
+export type ConnectionUrlRole = 'router' | 'primary' | 'replica' | 'agent';
 
 /** Controls the guided tour on the running cluster. Refusals and failures are thrown as `UnderstudyError`. */
 export interface TourController {
-  document(): TourDocument;
+  document(): TourStatus;
   /** Creates the sample blog and starts its readers and its writer. */
-  start(): Promise<TourDocument>;
+  start(): Promise<TourStatus>;
   /** Plays one chapter to its end. */
   play(chapter: string): Promise<TourChapter>;
   /** Stops the workload and removes everything that the tour created. */
-  stop(): Promise<TourDocument>;
+  stop(): Promise<TourStatus>;
 }

@@ -23,11 +23,11 @@ export const HEALTH_CHECKS = {
   liveness: 'liveness',
 } as const;
 
-export type HealthPath = keyof typeof HEALTH_CHECKS;
-type HealthKind = (typeof HEALTH_CHECKS)[HealthPath];
+export type HealthCheckPath = keyof typeof HEALTH_CHECKS;
+type HealthCheckKind = (typeof HEALTH_CHECKS)[HealthCheckPath];
 
 export interface HealthCheckRequest {
-  readonly path: HealthPath;
+  readonly path: HealthCheckPath;
   /** The member to check. If null, any member can satisfy the check. */
   readonly member: MemberId | null;
   /** A replica with more lag than this fails the check. */
@@ -38,44 +38,45 @@ export interface HealthCheckRequest {
 export function checkHealth(
   status: StatusDocument,
   request: HealthCheckRequest,
-): { readonly ok: boolean; readonly answer: HealthResponse } {
+): { readonly ok: boolean; readonly body: HealthResponse } {
   const kind = HEALTH_CHECKS[request.path];
-  if (kind === 'liveness') return { ok: true, answer: toHealthResponse(null, 'the supervisor answers') };
+  if (kind === 'liveness') return { ok: true, body: toHealthResponse(null, 'the supervisor answers') };
   const candidates =
     request.member === null ? status.members : status.members.filter(member => member.id === request.member);
-  const found = candidates.find(member => satisfies(status, member, kind, request.maxLagBytes)) ?? null;
-  if (found) return { ok: true, answer: toHealthResponse(found, `${found.id} is ${found.role}, ${found.state}`) };
+  const found = candidates.find(member => passesCheck(status, member, kind, request.maxLagBytes)) ?? null;
+  if (found) return { ok: true, body: toHealthResponse(found, `${found.id} is ${found.role}, ${found.state}`) };
   const namedMember = request.member === null ? null : (candidates[0] ?? null);
   return {
     ok: false,
-    answer: toHealthResponse(namedMember, namedMember ? describeFailure(status, namedMember) : status.summary),
+    body: toHealthResponse(namedMember, namedMember ? describeFailure(status, namedMember) : status.summary),
   };
 }
 
-function satisfies(
+function passesCheck(
   status: StatusDocument,
   member: MemberStatus,
-  kind: Exclude<HealthKind, 'liveness'>,
+  kind: Exclude<HealthCheckKind, 'liveness'>,
   maxLagBytes: number | null,
 ): boolean {
   if (member.state !== 'running') return false;
-  const open = isOpenPrimary(status, member);
+  const isWritable = isWritablePrimary(status, member);
   // A delayed replica is behind on purpose, so it does not qualify as a replica to read from.
-  const replica = member.role === 'replica' && member.applyDelayMs === undefined && withinLag(member, maxLagBytes);
+  const isReadableReplica =
+    member.role === 'replica' && member.applyDelayMs === undefined && withinLag(member, maxLagBytes);
   switch (kind) {
     case 'primary':
-      return open;
+      return isWritable;
     case 'replica':
-      return replica;
+      return isReadableReplica;
     case 'standby-leader':
       return member.standbyLeader === true;
     case 'read-only':
     case 'readiness':
-      return open || replica;
+      return isWritable || isReadableReplica;
     case 'synchronous':
-      return replica && member.inCohort;
+      return isReadableReplica && member.inCohort;
     case 'asynchronous':
-      return replica && !member.inCohort;
+      return isReadableReplica && !member.inCohort;
     case 'health':
       return true;
     default:
@@ -83,8 +84,11 @@ function satisfies(
   }
 }
 
-/** True if the member is the primary and accepts writes. A newly promoted primary does not accept them until enough standbys have caught up. Until then, the cluster's overall health (`verdict`) is `no-primary`. */
-function isOpenPrimary(status: StatusDocument, member: MemberStatus): boolean {
+/**
+ * True if the member is the primary and accepts writes. A newly promoted primary does not accept them until enough
+ * standbys have caught up. Until then, the cluster's overall health (`verdict`) is `no-primary`.
+ */
+function isWritablePrimary(status: StatusDocument, member: MemberStatus): boolean {
   return status.verdict !== 'no-primary' && member.role === 'primary' && member.id === status.primary;
 }
 

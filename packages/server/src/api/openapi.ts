@@ -9,19 +9,19 @@ type Json = Readonly<Record<string, unknown>>;
 
 /** The response schemas, keyed by their names in the OpenAPI document. */
 export const RESPONSE_SCHEMAS: Readonly<Record<string, z.ZodType>> = {
-  Status: schemas.statusSchema,
-  Events: schemas.eventsSchema,
-  History: schemas.historySchema,
-  Load: schemas.loadSchema,
-  Samples: schemas.samplesSchema,
-  Topology: schemas.topologySchema,
-  Plan: schemas.planSchema,
-  Health: schemas.healthSchema,
-  Url: schemas.urlSchema,
-  Tour: schemas.tourSchema,
-  TourChapter: schemas.chapterSchema,
+  Status: schemas.statusResponseSchema,
+  Events: schemas.eventsResponseSchema,
+  History: schemas.termHistoryResponseSchema,
+  Load: schemas.resourceUsageResponseSchema,
+  Samples: schemas.samplesResponseSchema,
+  Topology: schemas.topologyResponseSchema,
+  Plan: schemas.planResponseSchema,
+  Health: schemas.healthResponseSchema,
+  Url: schemas.urlResponseSchema,
+  Tour: schemas.tourResponseSchema,
+  TourChapter: schemas.tourChapterSchema,
   OperationResult: schemas.operationResultSchema,
-  Error: schemas.errorSchema,
+  Error: schemas.errorResponseSchema,
 };
 
 /** Builds the OpenAPI 3.1 document from the same schemas that validate requests. */
@@ -53,26 +53,30 @@ function jsonSchema(schema: z.ZodType): Json {
   return rest;
 }
 
-function json(name: string, description: string): Json {
+function jsonResponse(name: string, description: string): Json {
   return { description, content: { 'application/json': { schema: { $ref: `#/components/schemas/${name}` } } } };
 }
 
-function text(type: string, description: string): Json {
+function textResponse(type: string, description: string): Json {
   return { description, content: { [type]: { schema: { type: 'string' } } } };
 }
 
-function query(name: string, description: string, schema: Json = { type: 'string' }): Json {
+function queryParameter(name: string, description: string, schema: Json = { type: 'string' }): Json {
   return { name, in: 'query', required: false, description, schema };
 }
 
-const ERROR = json('Error', 'Refused or failed; the body says why and what to do.');
+const ERROR_RESPONSE = jsonResponse('Error', 'Refused or failed; the body says why and what to do.');
 
 function healthPaths(): Json {
   const parameters = [
-    query('lag', 'Replicas further behind than this do not count: bytes, or a size such as 10MB.'),
-    query('member', 'Ask about this member instead of the cluster.'),
+    queryParameter('lag', 'Replicas further behind than this do not count: bytes, or a size such as 10MB.'),
+    queryParameter('member', 'Ask about this member instead of the cluster.'),
   ];
-  const responses = { 200: json('Health', 'Yes.'), 503: json('Health', 'No.'), default: ERROR };
+  const responses = {
+    200: jsonResponse('Health', 'Yes.'),
+    503: jsonResponse('Health', 'No.'),
+    default: ERROR_RESPONSE,
+  };
   const get = (path: string, extra: readonly Json[]): [string, Json] => [
     path,
     {
@@ -105,8 +109,8 @@ const HEALTH_SUMMARIES: Readonly<Record<(typeof HEALTH_CHECKS)[keyof typeof HEAL
 
 function readOnlyPaths(): Json {
   const token = [{ token: [] }];
-  const get = (summary: string, ok: Json, parameters: readonly Json[] = [], extra: Json = {}): Json => ({
-    get: { summary, parameters, responses: { 200: ok, default: ERROR }, ...extra },
+  const get = (summary: string, successResponse: Json, parameters: readonly Json[] = [], extra: Json = {}): Json => ({
+    get: { summary, parameters, responses: { 200: successResponse, default: ERROR_RESPONSE }, ...extra },
   });
   const integer = { type: 'integer', minimum: 0 };
   const events = {
@@ -117,70 +121,73 @@ function readOnlyPaths(): Json {
     },
   };
   return {
-    '/status': get('The whole state of the cluster.', json('Status', 'The status document.')),
+    '/status': get('The whole state of the cluster.', jsonResponse('Status', 'The status document.')),
     '/events': get('What has happened, newest last.', events, [
-      query('after', 'Only events with a greater number; Last-Event-ID does the same.', integer),
-      query('limit', 'At most so many, the newest.', integer),
+      queryParameter('after', 'Only events with a greater number; Last-Event-ID does the same.', integer),
+      queryParameter('limit', 'At most so many, the newest.', integer),
     ]),
     '/topology': get(
       'Who may be sent what, for routers in applications. With `after` (a version) and `wait` (milliseconds) it answers at the next change.',
-      json('Topology', 'The topology and its version.'),
+      jsonResponse('Topology', 'The topology and its version.'),
     ),
     '/samples': get(
       'Lag and traffic over the last five minutes, one sample a second.',
-      json('Samples', 'Oldest first.'),
+      jsonResponse('Samples', 'Oldest first.'),
     ),
     '/load': get(
       'How full, how busy and how old everything is, with what somebody should look after. Asks the servers.',
-      json('Load', 'The load.'),
+      jsonResponse('Load', 'The load.'),
     ),
-    '/history': get('How each term came to be.', json('History', 'The last terms.')),
-    '/plan': get('What an operation would do now. Touches nothing.', json('Plan', 'The plan.'), [
+    '/history': get('How each term came to be.', jsonResponse('History', 'The last terms.')),
+    '/plan': get('What an operation would do now. Touches nothing.', jsonResponse('Plan', 'The plan.'), [
       {
-        ...query('kind', 'The operation.', { enum: schemas.PLANNABLE_OPERATIONS }),
+        ...queryParameter('kind', 'The operation.', { enum: schemas.PLANNABLE_OPERATIONS }),
         required: true,
       },
-      query('member', 'The member that is meant.'),
-      query('acceptDataLoss', 'For failover.', { enum: ['true', 'false'] }),
-      query('to', 'For move: the member that takes the place.'),
-      query('all', 'For restart: every server.', { enum: ['true', 'false'] }),
-      query('applyDelayMs', 'For add-replica: a delayed one.', integer),
-      query('follows', 'For add-replica: the member that it streams from.'),
+      queryParameter('member', 'The member that is meant.'),
+      queryParameter('acceptDataLoss', 'For failover.', { enum: ['true', 'false'] }),
+      queryParameter('to', 'For move: the member that takes the place.'),
+      queryParameter('all', 'For restart: every server.', { enum: ['true', 'false'] }),
+      queryParameter('applyDelayMs', 'For add-replica: a delayed one.', integer),
+      queryParameter('follows', 'For add-replica: the member that it streams from.'),
     ]),
     '/statements': get(
       'What the router routes now: samples as server-sent events, without literals.',
-      text(
+      textResponse(
         'text/event-stream',
         'One message a sample: {atMs, seen, statements: [{text, kind, member, reason, waitMs, runMs, endedAtMs}]}.',
       ),
       [],
       { security: token },
     ),
-    '/metrics': get('Metrics for Prometheus.', text('text/plain', "Prometheus' text format.")),
+    '/metrics': get('Metrics for Prometheus.', textResponse('text/plain', "Prometheus' text format.")),
     '/url': get(
       'Where to connect, with the password.',
-      json('Url', 'A connection URL.'),
-      [query('role', 'Who to connect to.', { enum: ['router', 'primary', 'replica'], default: 'router' })],
+      jsonResponse('Url', 'A connection URL.'),
+      [queryParameter('role', 'Who to connect to.', { enum: ['router', 'primary', 'replica'], default: 'router' })],
       { security: token },
     ),
-    '/openapi.json': get('This document.', json('OpenApi', 'OpenAPI 3.1.')),
+    '/openapi.json': get('This document.', jsonResponse('OpenApi', 'OpenAPI 3.1.')),
   };
 }
 
 function operationPaths(): Json {
   const security = [{ token: [] }];
   const id = { name: 'id', in: 'path', required: true, schema: { type: 'string' } };
-  const tour = (summary: string, done: string, extra: Json = { security }): Json => ({
+  const tourOperation = (summary: string, successDescription: string, extra: Json = { security }): Json => ({
     summary,
     ...extra,
-    responses: { 200: json('Tour', done), default: ERROR },
+    responses: { 200: jsonResponse('Tour', successDescription), default: ERROR_RESPONSE },
   });
-  const paths = API_OPERATIONS.map(({ method, path, summary, body }) => {
+  const paths = API_OPERATIONS.map(({ method, path, summary, bodySchema }) => {
     const operation = {
       summary,
       security,
-      requestBody: { required: false, content: { 'application/json': { schema: jsonSchema(body) } } },
-      responses: { [path === '/replicas' ? 201 : 200]: json('OperationResult', 'Done.'), default: ERROR },
+      requestBody: { required: false, content: { 'application/json': { schema: jsonSchema(bodySchema) } } },
+      responses: {
+        [path === '/replicas' ? 201 : 200]: jsonResponse('OperationResult', 'Done.'),
+        default: ERROR_RESPONSE,
+      },
       ...(path.endsWith('/:id') ? { parameters: [id] } : {}),
     };
     return [path.replace(':id', '{id}'), { [method]: operation }];
@@ -188,16 +195,16 @@ function operationPaths(): Json {
   return {
     ...Object.fromEntries(paths),
     '/tour': {
-      get: tour('The guided tour as far as it has come.', 'The tour.', {}),
-      post: tour('Begin the tour: a small blog works.', 'It is on.'),
-      delete: tour('End the tour and remove what it made.', 'It is off.'),
+      get: tourOperation('The guided tour as far as it has come.', 'The tour.', {}),
+      post: tourOperation('Begin the tour: a small blog works.', 'It is on.'),
+      delete: tourOperation('End the tour and remove what it made.', 'It is off.'),
     },
     '/tour/chapters/{id}': {
       post: {
         summary: 'Play a chapter to its end.',
         security,
         parameters: [id],
-        responses: { 200: json('TourChapter', 'The chapter with what was found.'), default: ERROR },
+        responses: { 200: jsonResponse('TourChapter', 'The chapter with what was found.'), default: ERROR_RESPONSE },
       },
     },
   };

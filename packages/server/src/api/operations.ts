@@ -5,14 +5,17 @@ import type { Context, Hono } from 'hono';
 import { bodyLimit } from 'hono/body-limit';
 import * as z from 'zod';
 import type { ClusterFacade, OperationRequest, RestartRequest } from './facade.ts';
-import { applyDelayMs, memberIdSchema } from './schemas.ts';
-import { refuseCrossSite, requireToken } from './security.ts';
+import { applyDelayMsSchema, memberIdSchema } from './schemas.ts';
+import { rejectCrossSiteRequests, requireToken } from './security.ts';
 
 /** Request bodies hold only a name and a few numbers. */
 const BODY_LIMIT_BYTES = 16 * 1024;
 
-/** How long to wait for an operation if the request sets no timeout. The long timeout is for operations that copy all data or go through every server. */
-const DEFAULT_TIMEOUT_MS = { operation: 30_000, long: 600_000 } as const;
+/**
+ * How long to wait for an operation if the request sets no timeout. The long timeout is for operations that copy all
+ * data or go through every server.
+ */
+const DEFAULT_TIMEOUT_MS = { normal: 30_000, long: 600_000 } as const;
 
 const LONG_OPERATIONS: ReadonlySet<OperationRequest['kind']> = new Set([
   'add-replica',
@@ -30,7 +33,7 @@ export interface ApiOperation {
   readonly method: 'post' | 'delete';
   readonly path: string;
   readonly summary: string;
-  readonly body: z.ZodType;
+  readonly bodySchema: z.ZodType;
   /** Validates the body and builds the request. Throws `bad-request` or `unknown-member`. */
   readonly parse: (
     body: unknown,
@@ -45,20 +48,23 @@ export interface ApiOperation {
  */
 const TIMEOUT_MS_MAX = 3_600_000;
 const timeoutMs = z.number().int().min(1).max(TIMEOUT_MS_MAX).optional();
-const plainBody = z.strictObject({ timeoutMs });
-const flag = z.boolean().optional();
+const timeoutOnlyBody = z.strictObject({ timeoutMs });
+const optionalBoolean = z.boolean().optional();
 
-/** Converts a validated body into a request. `resolveMember` checks that a name is an existing member, and returns null if no name was given. `id` is the route's `:id` parameter. */
+/**
+ * Converts a validated body into a request. `resolveMember` checks that a name is an existing member, and returns null
+ * if no name was given. `id` is the route's `:id` parameter.
+ */
 type RequestBuilder<T> = (
   body: T,
-  member: (id: string | null | undefined) => MemberId | null,
+  resolveMember: (id: string | null | undefined) => MemberId | null,
   id: string,
 ) => OperationRequest;
 
-function operation<T extends { readonly timeoutMs?: number | undefined }>(
+function defineOperation<T extends { readonly timeoutMs?: number | undefined }>(
   route: string,
   summary: string,
-  body: z.ZodType<T>,
+  bodySchema: z.ZodType<T>,
   buildRequest: RequestBuilder<T>,
 ): ApiOperation {
   const [method, path] = route.split(' ') as [ApiOperation['method'], string];
@@ -66,89 +72,96 @@ function operation<T extends { readonly timeoutMs?: number | undefined }>(
     method,
     path,
     summary,
-    body,
+    bodySchema,
     parse: (value, facade, id) => {
-      const parsed = validateRequest(body, value);
+      const parsed = validateRequest(bodySchema, value);
       const request = buildRequest(parsed, name => resolveMemberId(facade, name), id);
       return {
         request,
         timeoutMs:
-          parsed.timeoutMs ??
-          (LONG_OPERATIONS.has(request.kind) ? DEFAULT_TIMEOUT_MS.long : DEFAULT_TIMEOUT_MS.operation),
+          parsed.timeoutMs ?? (LONG_OPERATIONS.has(request.kind) ? DEFAULT_TIMEOUT_MS.long : DEFAULT_TIMEOUT_MS.normal),
       };
     },
   };
 }
 
 /** Defines an operation that has no parameters besides the timeout. */
-function simpleOperation(kind: 'upgrade' | 'pause' | 'resume' | 'release' | 'shutdown', summary: string): ApiOperation {
-  return operation(`post /${kind}`, summary, plainBody, () => ({ kind }));
+function defineSimpleOperation(
+  kind: 'upgrade' | 'pause' | 'resume' | 'release' | 'shutdown',
+  summary: string,
+): ApiOperation {
+  return defineOperation(`post /${kind}`, summary, timeoutOnlyBody, () => ({ kind }));
 }
 
 export const API_OPERATIONS: readonly ApiOperation[] = [
-  operation(
+  defineOperation(
     'post /switchover',
     'Make another member the primary, as planned.',
     z.strictObject({ to: memberIdSchema.nullish(), timeoutMs }),
-    ({ to }, member) => ({ kind: 'switchover', to: member(to) }),
+    ({ to }, resolveMember) => ({ kind: 'switchover', to: resolveMember(to) }),
   ),
-  operation(
+  defineOperation(
     'post /promote',
     'Make a standby cluster take writes.',
-    z.strictObject({ acceptDataLoss: flag, split: flag, timeoutMs }),
+    z.strictObject({ acceptDataLoss: optionalBoolean, split: optionalBoolean, timeoutMs }),
     ({ acceptDataLoss = false, split = false }) => ({ kind: 'promote', acceptDataLoss, split }),
   ),
-  operation(
+  defineOperation(
     'post /demote',
     'Make the cluster the standby of another one.',
     z.strictObject({ standbyOf: z.string().min(1).max(4096), timeoutMs }),
     ({ standbyOf }) => ({ kind: 'demote', standbyOf }),
   ),
-  operation(
+  defineOperation(
     'post /failover',
     'Promote a replica now.',
-    z.strictObject({ to: memberIdSchema.nullish(), acceptDataLoss: flag, timeoutMs }),
-    ({ to, acceptDataLoss = false }, member) => ({ kind: 'failover', to: member(to), acceptDataLoss }),
+    z.strictObject({ to: memberIdSchema.nullish(), acceptDataLoss: optionalBoolean, timeoutMs }),
+    ({ to, acceptDataLoss = false }, resolveMember) => ({ kind: 'failover', to: resolveMember(to), acceptDataLoss }),
   ),
-  operation(
+  defineOperation(
     'post /replicas',
     'Add a replica.',
-    z.strictObject({ applyDelayMs: applyDelayMs.optional(), follows: memberIdSchema.nullish(), timeoutMs }),
-    ({ applyDelayMs: delayMs, follows }, member) => ({
+    z.strictObject({ applyDelayMs: applyDelayMsSchema.optional(), follows: memberIdSchema.nullish(), timeoutMs }),
+    ({ applyDelayMs: delayMs, follows }, resolveMember) => ({
       kind: 'add-replica',
       applyDelayMs: delayMs,
-      follows: member(follows),
+      follows: resolveMember(follows),
     }),
   ),
-  operation('delete /replicas/:id', 'Remove a replica and its data.', plainBody, (_, member, id) => ({
-    kind: 'remove-replica',
-    id: member(id)!,
-  })),
-  operation(
+  defineOperation(
+    'delete /replicas/:id',
+    'Remove a replica and its data.',
+    timeoutOnlyBody,
+    (_, resolveMember, id) => ({
+      kind: 'remove-replica',
+      id: resolveMember(id)!,
+    }),
+  ),
+  defineOperation(
     'post /restart',
     'Restart the servers with settings that wait for it, all, or one; one after the other.',
-    z.strictObject({ member: memberIdSchema.nullish(), all: flag, timeoutMs }),
-    ({ member: id, all = false }, member) => buildRestartRequest(member(id), all),
+    z.strictObject({ member: memberIdSchema.nullish(), all: optionalBoolean, timeoutMs }),
+    ({ member: id, all = false }, resolveMember) => buildRestartRequest(resolveMember(id), all),
   ),
-  operation(
+  defineOperation(
     'post /move',
     'Have a member on another machine take the place of one.',
     z.strictObject({ from: memberIdSchema, to: memberIdSchema, timeoutMs }),
     ({ from, to }) => ({ kind: 'move', from, to }),
   ),
-  simpleOperation('upgrade', 'Restart the servers that run another minor version than is installed.'),
-  simpleOperation('pause', 'Take no automatic action.'),
-  simpleOperation('resume', 'Take automatic actions again.'),
-  simpleOperation('release', 'Let all servers go on without Understudy, and end the services of the members.'),
-  simpleOperation('shutdown', 'Stop the cluster cleanly.'),
+  defineSimpleOperation('upgrade', 'Restart the servers that run another minor version than is installed.'),
+  defineSimpleOperation('pause', 'Take no automatic action.'),
+  defineSimpleOperation('resume', 'Take automatic actions again.'),
+  defineSimpleOperation('release', 'Let all servers go on without Understudy, and end the services of the members.'),
+  defineSimpleOperation('shutdown', 'Stop the cluster cleanly.'),
 ];
 
 /** Registers the routes that change the cluster. All of them require the token and reject cross-site requests. */
 export function addOperationRoutes(app: Hono, facade: ClusterFacade): void {
   const guards = [
-    refuseCrossSite(),
+    rejectCrossSiteRequests(),
     requireToken(facade),
-    bodyLimit({ maxSize: BODY_LIMIT_BYTES, onError: tooLarge }),
+    bodyLimit({ maxSize: BODY_LIMIT_BYTES, onError: throwBodyTooLarge }),
   ] as const;
   for (const { method, path, parse } of API_OPERATIONS) {
     app[method](path, ...guards, async c => {
@@ -158,13 +171,16 @@ export function addOperationRoutes(app: Hono, facade: ClusterFacade): void {
   }
 }
 
-/** Builds a restart request for one member, for all members, or (by default) for those with settings that are pending a restart. Throws `bad-request` if both `id` and `all` are given. */
+/**
+ * Builds a restart request for one member, for all members, or (by default) for those with settings that are pending a
+ * restart. Throws `bad-request` if both `id` and `all` are given.
+ */
 export function buildRestartRequest(id: MemberId | null, all: boolean): RestartRequest {
   if (id !== null && all) throw new UnderstudyError('bad-request', { why: 'name a member, or say all' });
   return { kind: 'restart', which: id !== null ? { kind: 'member', id } : { kind: all ? 'all' : 'pending' } };
 }
 
-function tooLarge(): never {
+function throwBodyTooLarge(): never {
   throw new UnderstudyError('bad-request', { why: `the body is larger than ${BODY_LIMIT_BYTES} bytes` });
 }
 

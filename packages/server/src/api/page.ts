@@ -33,5 +33,5 @@ function plainPage(status: StatusDocument): string {
 }
 
 function escapeHtml(text: string): string {
-  return text.replaceAll(/[&<>"]/g, letter => `&#${letter.charCodeAt(0)};`);
+  return text.replaceAll(/[&<>"]/g, character => `&#${character.charCodeAt(0)};`);
 }

@@ -4,14 +4,14 @@
 import {
   type ClusterState,
   formatDuration,
+  MAX_REPLICAS,
   type MemberId,
-  REPLICAS_MAX,
   UnderstudyError,
 } from '@understudy/core/cluster';
-import type { PromotionOptions, RestartStep } from '@understudy/core/failover';
+import type { ClusterPromotionOptions, RestartStep } from '@understudy/core/failover';
 import { toErrorResponse } from './errors.ts';
 import type { ClusterFacade, OperationRequest } from './facade.ts';
-import { formatPromotionWarnings, formatSourceGap } from './promotion-messages.ts';
+import { formatLagBehindSource, formatPromotionWarnings } from './promotion-messages.ts';
 import type { MemberStatus, PlanResponse, StatusDocument } from './types.ts';
 
 /** Operations that a standby cluster refuses, because it has no primary. */
@@ -26,7 +26,7 @@ export const OPERATIONS_REQUIRING_PRIMARY: ReadonlySet<OperationRequest['kind']>
 /**
  * Returns what the operation would do to the cluster in its current state, or why it would be refused. Changes nothing.
  */
-export function planOperation(facade: PlanSources, request: OperationRequest): PlanResponse {
+export function planOperation(facade: PlanFacade, request: OperationRequest): PlanResponse {
   try {
     const { member, steps } = buildPlan(facade, request);
     return { allowed: true, member, steps, refusal: null };
@@ -36,20 +36,30 @@ export function planOperation(facade: PlanSources, request: OperationRequest): P
   }
 }
 
-/** True if the operation makes another member the primary. Unreplicated data on the current primary is then lost, so the caller adds warnings to the plan. */
+/**
+ * True if the operation makes another member the primary. Unreplicated data on the current primary is then lost, so the
+ * caller adds warnings to the plan.
+ */
 export function changesPrimary(
-  facade: Pick<ClusterFacade, 'restartSteps' | 'status'>,
+  facade: Pick<ClusterFacade, 'planRestart' | 'status'>,
   request: OperationRequest,
 ): boolean {
   if (request.kind === 'restart' || request.kind === 'upgrade')
-    return facade.restartSteps(request).some(({ kind }) => kind === 'switchover');
+    return facade.planRestart(request).some(({ kind }) => kind === 'switchover');
   if (request.kind === 'move') return request.from === facade.status().primary;
   return request.kind === 'switchover' || request.kind === 'failover';
 }
 
-type PlanSources = Pick<
+type PlanFacade = Pick<
   ClusterFacade,
-  'state' | 'status' | 'newMembers' | 'adopted' | 'restartSteps' | 'releaseRefusal' | 'promotion' | 'checkDemotion'
+  | 'state'
+  | 'status'
+  | 'newMemberLocation'
+  | 'adoptedServer'
+  | 'planRestart'
+  | 'findReleaseRefusal'
+  | 'checkPromotion'
+  | 'checkDemotion'
 >;
 
 interface Plan {
@@ -57,7 +67,7 @@ interface Plan {
   readonly steps: readonly string[];
 }
 
-function buildPlan(facade: PlanSources, request: OperationRequest): Plan {
+function buildPlan(facade: PlanFacade, request: OperationRequest): Plan {
   const status = facade.status();
   if (status.standby && OPERATIONS_REQUIRING_PRIMARY.has(request.kind))
     throw new UnderstudyError('standby-cluster', { source: status.standby.source, what: request.kind });
@@ -67,22 +77,22 @@ function buildPlan(facade: PlanSources, request: OperationRequest): Plan {
     case 'failover':
       return planFailover(status, request.to, request.acceptDataLoss);
     case 'remove-replica':
-      if (request.id === facade.adopted?.member)
+      if (request.id === facade.adoptedServer?.member)
         throw new UnderstudyError('adopted-server', {
           command: 'replica remove',
           id: request.id,
-          path: facade.adopted.dataDirectory,
+          path: facade.adoptedServer.dataDirectory,
         });
-      return planRemoval(status, request.id);
+      return planRemoveReplica(status, request.id);
     case 'add-replica':
-      return planAddition(status, facade.newMembers, request);
+      return planAddReplica(status, facade.newMemberLocation, request);
     case 'pause':
       return { member: null, steps: planPause(status) };
     case 'resume':
       return { member: null, steps: planResume(status) };
     case 'restart':
     case 'upgrade':
-      return { member: null, steps: facade.restartSteps(request).map(describeRestartStep) };
+      return { member: null, steps: facade.planRestart(request).map(describeRestartStep) };
     case 'move':
       return planMove(facade, request.from, request.to);
     case 'release':
@@ -98,11 +108,11 @@ function buildPlan(facade: PlanSources, request: OperationRequest): Plan {
   }
 }
 
-function planSwitchover(status: StatusDocument, specs: ClusterState['members'], to: MemberId | null): Plan {
+function planSwitchover(status: StatusDocument, memberSpecs: ClusterState['members'], to: MemberId | null): Plan {
   if (status.paused) throw new UnderstudyError('cluster-paused');
   if (status.primary === null || status.verdict === 'no-primary')
     throw new UnderstudyError('no-primary', { why: status.summary });
-  const target = to === null ? chooseSwitchoverTarget(status, specs) : requireMember(status, to);
+  const target = to === null ? chooseSwitchoverTarget(status, memberSpecs) : requireMember(status, to);
   if (target === null)
     throw new UnderstudyError('intent-refused', { why: 'No replica is running, so there is nobody to switch to.' });
   if (target.id === status.primary)
@@ -137,8 +147,8 @@ function planFailover(status: StatusDocument, to: MemberId | null, acceptDataLos
     throw new UnderstudyError('intent-refused', { why: `${target.id} is the primary already.` });
   const { cohort, acks } = status.durability;
   const reachable = candidates.filter(member => cohort.includes(member.id));
-  const safe = acks > 0 && reachable.length >= cohort.length - acks + 1;
-  if (!safe && !acceptDataLoss) {
+  const isLossless = acks > 0 && reachable.length >= cohort.length - acks + 1;
+  if (!isLossless && !acceptDataLoss) {
     const missing =
       cohort.filter(id => !reachable.some(member => member.id === id)).join(', ') ||
       (status.primary ?? 'the old primary');
@@ -153,24 +163,24 @@ function planFailover(status: StatusDocument, to: MemberId | null, acceptDataLos
       ...(status.primary === null
         ? []
         : [`${status.primary} is fenced: its PostgreSQL is killed, and its open transactions are rolled back.`]),
-      safe
+      isLossless
         ? `Of ${reachable.map(member => member.id).join(', ')}, the one with the newest data is promoted in term ${status.term + 1}. No acknowledged write is lost.`
         : `${target.id} is promoted in term ${status.term + 1}. Writes that only the old primary has are LOST.`,
     ],
   };
 }
 
-function planRemoval(status: StatusDocument, id: MemberId): Plan {
+function planRemoveReplica(status: StatusDocument, id: MemberId): Plan {
   const member = requireMember(status, id);
   if (member.id === status.primary) throw new UnderstudyError('remove-primary', { id });
   if (status.paused) throw new UnderstudyError('cluster-paused');
   const remaining = eligibleReplicas(status).filter(replica => replica.id !== id);
-  const protectedAfter = remaining.length >= Math.max(1, status.durability.acks);
+  const enoughReplicasRemain = remaining.length >= Math.max(1, status.durability.acks);
   return {
     member: id,
     steps: [
       `${id} gets no more reads, and its acknowledgement no longer counts. Then it is stopped, and its data is deleted.`,
-      ...(protectedAfter || status.durability.mode === 'async'
+      ...(enoughReplicasRemain || status.durability.mode === 'async'
         ? []
         : ['WRITES WILL NOT BE PROTECTED: too few replicas are left to acknowledge them.']),
     ],
@@ -179,15 +189,15 @@ function planRemoval(status: StatusDocument, id: MemberId): Plan {
 
 type AddReplicaRequest = Extract<OperationRequest, { kind: 'add-replica' }>;
 
-function planAddition(
+function planAddReplica(
   status: StatusDocument,
-  newMembers: 'here' | 'elsewhere',
+  newMemberLocation: 'here' | 'elsewhere',
   { applyDelayMs = 0, follows = null }: AddReplicaRequest,
 ): Plan {
   if (follows !== null) requireMember(status, follows);
-  if (newMembers === 'elsewhere') throw new UnderstudyError('member-elsewhere');
+  if (newMemberLocation === 'elsewhere') throw new UnderstudyError('member-elsewhere');
   if (status.paused) throw new UnderstudyError('cluster-paused');
-  if (status.members.length > REPLICAS_MAX) throw new UnderstudyError('too-many-members', { limit: REPLICAS_MAX + 1 });
+  if (status.members.length > MAX_REPLICAS) throw new UnderstudyError('too-many-members', { limit: MAX_REPLICAS + 1 });
   const upstream = follows ?? status.primary ?? 'the primary, once there is one,';
   const delay = applyDelayMs > 0 ? `, and applies each change ${formatDuration(applyDelayMs)} later` : '';
   return {
@@ -223,32 +233,32 @@ function planResume(status: StatusDocument): readonly string[] {
   ];
 }
 
-function planMove(facade: PlanSources, from: MemberId, to: MemberId): Plan {
+function planMove(facade: PlanFacade, from: MemberId, to: MemberId): Plan {
   const { members, primary } = facade.status();
-  if (facade.newMembers === 'here') throw new UnderstudyError('no-other-machine', { id: from });
-  const followers = members.flatMap(({ id, cascade }) => (cascade?.upstream === from && id !== to ? [id] : []));
+  if (facade.newMemberLocation === 'here') throw new UnderstudyError('no-other-machine', { id: from });
+  const downstreamIds = members.flatMap(({ id, cascade }) => (cascade?.upstream === from && id !== to ? [id] : []));
   const steps = members.some(({ id }) => id === from)
     ? [
         `The command waits until ${to} has joined, has a copy of all data, and its acknowledgement counts.`,
         ...(primary === from ? [`${to} becomes the primary; ${from} follows it.`] : []),
         `${from} is stopped, its data is deleted, and its service ends.`,
-        ...(followers.length > 0 ? [`${followers.join(', ')} streams from ${to} instead of ${from}.`] : []),
+        ...(downstreamIds.length > 0 ? [`${downstreamIds.join(', ')} streams from ${to} instead of ${from}.`] : []),
       ]
     : [`Nothing: ${from} is no longer a member.`];
   return { member: to, steps };
 }
 
-function planRelease(facade: PlanSources): Plan {
-  const refusal = facade.releaseRefusal();
+function planRelease(facade: PlanFacade): Plan {
+  const refusal = facade.findReleaseRefusal();
   if (refusal) throw refusal;
   const { primary, members } = facade.status();
   const others = members.filter(({ id }) => id !== primary).map(({ id }) => id);
-  if (facade.adopted)
+  if (facade.adoptedServer)
     return {
       member: null,
       steps: [
         ...others.map(id => `The replica ${id} is stopped, and its copy of the data is deleted.`),
-        `Your server in ${facade.adopted.dataDirectory} keeps running with all the data, without Understudy.`,
+        `Your server in ${facade.adoptedServer.dataDirectory} keeps running with all the data, without Understudy.`,
         'The router and the dashboard stop. Connect your application to the server again.',
       ],
     };
@@ -266,22 +276,22 @@ function planRelease(facade: PlanSources): Plan {
 }
 
 /** Throws `promotion-refused`. */
-function planPromotion(facade: PlanSources, options: PromotionOptions): Plan {
-  const { gap, loss } = facade.promotion(options);
+function planPromotion(facade: PlanFacade, options: ClusterPromotionOptions): Plan {
+  const { lag, loss } = facade.checkPromotion(options);
   const { standby, term } = facade.status();
   return {
-    member: gap.leader,
+    member: lag.leader,
     steps: [
-      formatSourceGap(gap),
+      formatLagBehindSource(lag),
       ...formatPromotionWarnings(loss, standby?.source ?? 'the source'),
-      `The members stop streaming from the source. ${gap.leader} is promoted in term ${term + 2}, on a new timeline. The other members follow it.`,
+      `The members stop streaming from the source. ${lag.leader} is promoted in term ${term + 2}, on a new timeline. The other members follow it.`,
       'The router sends writes to it as soon as its replicas have the start of that timeline.',
     ],
   };
 }
 
 /** Throws `demotion-refused`. */
-function planDemotion(facade: PlanSources, standbyOf: string): Plan {
+function planDemotion(facade: PlanFacade, standbyOf: string): Plan {
   facade.checkDemotion(standbyOf);
   const { primary } = facade.status();
   return {
@@ -302,9 +312,9 @@ function describeRestartStep(step: RestartStep): string {
     case 'switchover':
       return `${step.to} becomes the primary. ${step.from} restarts as a replica, and the command waits for it.`;
     case 'wait':
-      return `The command waits, because ${step.why}. Then it decides what to do next.`;
+      return `The command waits, because ${step.reason}. Then it decides what to do next.`;
     case 'refused':
-      throw new UnderstudyError('restart-refused', { why: step.why });
+      throw new UnderstudyError('restart-refused', { why: step.reason });
     case 'done':
       return 'No server needs a restart.';
     default:
@@ -333,16 +343,23 @@ function eligibleReplicas(status: StatusDocument): readonly MemberStatus[] {
   );
 }
 
-/** Predicts the target of a switchover if the operator named none. The old primary shuts down cleanly and sends all its WAL first, so lag does not matter: the highest priority wins, then the lowest name. If commits wait for standbys, only members of the cohort (the synchronous standbys) qualify. Mirrors `chooseSwitchoverTarget` in core. */
-function chooseSwitchoverTarget(status: StatusDocument, specs: ClusterState['members']): MemberStatus | null {
+/**
+ * Predicts the target of a switchover if the operator named none. The old primary shuts down cleanly and sends all its
+ * WAL first, so lag does not matter: the highest priority wins, then the lowest name. If commits wait for standbys,
+ * only members of the cohort (the synchronous standbys) qualify. Mirrors `chooseSwitchoverTarget` in core.
+ */
+function chooseSwitchoverTarget(status: StatusDocument, memberSpecs: ClusterState['members']): MemberStatus | null {
   const eligible = eligibleReplicas(status).filter(
-    ({ id, inCohort }) => specs[id]?.nofailover !== true && (inCohort || status.durability.acks === 0),
+    ({ id, inCohort }) => memberSpecs[id]?.nofailover !== true && (inCohort || status.durability.acks === 0),
   );
-  const priority = ({ id }: MemberStatus): number => specs[id]?.priority ?? 0;
+  const priority = ({ id }: MemberStatus): number => memberSpecs[id]?.priority ?? 0;
   return eligible.toSorted((a, b) => priority(b) - priority(a) || (a.id < b.id ? -1 : 1))[0] ?? null;
 }
 
-/** Predicts the winner of an election from the status document: synchronous standbys first, then the smallest lag, then the lowest name. The actual election may choose differently. */
+/**
+ * Predicts the winner of an election from the status document: synchronous standbys first, then the smallest lag, then
+ * the lowest name. The actual election may choose differently.
+ */
 function chooseFailoverTarget(candidates: readonly MemberStatus[]): MemberStatus | null {
   const rank = (member: MemberStatus): number => (member.inCohort ? 0 : 1);
   const lag = (member: MemberStatus): number => member.lagBytes ?? Number.MAX_SAFE_INTEGER;

@@ -1,22 +1,28 @@
-// The messages that explain the consequences of promoting a standby cluster. The source is the cluster that it replicates from.
+// The messages that explain the consequences of promoting a standby cluster. The source is the cluster that it
+// replicates from.
 
 import { formatDuration } from '@understudy/core/cluster';
-import type { PromotionCheck, SourceLag } from '@understudy/core/failover';
+import type { ClusterPromotionCheck, LagBehindSource } from '@understudy/core/failover';
 
 /** Describes how far the standby cluster is behind its source, as far as that is known. */
-export function formatSourceGap({ leader, behindBytes, knownMs, lastCommitAtMs }: SourceLag): string {
+export function formatLagBehindSource({
+  leader,
+  behindBytes,
+  sourcePositionAgeMs,
+  lastCommitAtMs,
+}: LagBehindSource): string {
   const commit =
     lastCommitAtMs === null
       ? 'no commit has been replayed since it started'
       : `the last commit replayed was made at ${new Date(lastCommitAtMs).toISOString()}`;
-  if (behindBytes === null || knownMs === null)
+  if (behindBytes === null || sourcePositionAgeMs === null)
     return `Nobody knows how far ${leader} is behind the source, because no member has seen the source; ${commit}.`;
-  return `${leader} is ${behindBytes} bytes behind the source, as it was last seen ${formatDuration(Math.round(knownMs / 1000) * 1000)} ago; ${commit}.`;
+  return `${leader} is ${behindBytes} bytes behind the source, as it was last seen ${formatDuration(Math.round(sourcePositionAgeMs / 1000) * 1000)} ago; ${commit}.`;
 }
 
 /** Describes what the promotion loses, and what the operator must ensure. */
 export function formatPromotionWarnings(
-  loss: Extract<PromotionCheck, { kind: 'ready' }>['loss'],
+  loss: Extract<ClusterPromotionCheck, { kind: 'ready' }>['loss'],
   source: string,
 ): readonly string[] {
   switch (loss) {

@@ -1,12 +1,13 @@
-// Zod schemas for the requests and responses of the HTTP API. The OpenAPI document is generated from them. The fields are documented on the TypeScript types that the schemas are declared with.
+// Zod schemas for the requests and responses of the HTTP API. The OpenAPI document is generated from them. The fields
+// are documented on the TypeScript types that the schemas are declared with.
 
 import {
-  APPLY_DELAY_MS_MAX,
   ELECTION_TRIGGERS,
   ERROR_CATALOG,
   type ErrorCode,
   EVENT_KINDS,
   type EventKind,
+  MAX_APPLY_DELAY_MS,
 } from '@understudy/core/cluster';
 import * as z from 'zod';
 import type { OperationRequest } from './facade.ts';
@@ -19,7 +20,7 @@ const lsn = z.string().regex(/^[0-9A-F]{1,8}\/[0-9A-F]{1,8}$/);
 const count = z.number().int().min(0);
 const port = z.number().int().min(1).max(65_535);
 const milliseconds = z.number().min(0);
-export const applyDelayMs: z.ZodNumber = z.number().int().min(0).max(APPLY_DELAY_MS_MAX);
+export const applyDelayMsSchema: z.ZodNumber = z.number().int().min(0).max(MAX_APPLY_DELAY_MS);
 const details = z.record(z.string(), z.union([z.string(), z.number()]));
 
 const stageLag = z.strictObject({ bytes: count, ms: milliseconds }).nullable();
@@ -67,7 +68,7 @@ const member = z.strictObject({
   version: z.string().optional(),
   installedVersion: z.string().optional(),
   pendingRestart: z.array(z.string()).optional(),
-  applyDelayMs: applyDelayMs.optional(),
+  applyDelayMs: applyDelayMsSchema.optional(),
   cascade: z.strictObject({ upstream: memberIdSchema, from: memberIdSchema.nullable() }).optional(),
   standbyLeader: z.literal(true).optional(),
   inCohort: z.boolean(),
@@ -77,7 +78,7 @@ const member = z.strictObject({
   agentPid: count.nullable(),
 });
 
-export const statusSchema: z.ZodType<types.StatusDocument> = z.strictObject({
+export const statusResponseSchema: z.ZodType<types.StatusDocument> = z.strictObject({
   schema: z.literal(1),
   cluster: z.string(),
   verdict: z.enum(['healthy', 'degraded', 'no-primary']),
@@ -142,9 +143,9 @@ const event = z.strictObject({
   inputs: z.record(z.string(), z.union([z.string(), z.number(), z.boolean(), z.null()])),
 });
 
-export const eventsSchema: z.ZodType<types.EventsResponse> = z.strictObject({ events: z.array(event) });
+export const eventsResponseSchema: z.ZodType<types.EventsResponse> = z.strictObject({ events: z.array(event) });
 
-export const historySchema: z.ZodType<types.HistoryResponse> = z.strictObject({
+export const termHistoryResponseSchema: z.ZodType<types.TermHistoryResponse> = z.strictObject({
   terms: z.array(
     z.strictObject({
       term: count,
@@ -162,9 +163,9 @@ export const historySchema: z.ZodType<types.HistoryResponse> = z.strictObject({
   ),
 });
 
-const lagNow = z.strictObject({ bytes: count.nullable(), ms: milliseconds.nullable() });
+const sampledLag = z.strictObject({ bytes: count.nullable(), ms: milliseconds.nullable() });
 
-export const samplesSchema: z.ZodType<types.SamplesResponse> = z.strictObject({
+export const samplesResponseSchema: z.ZodType<types.StatusSamplesResponse> = z.strictObject({
   samples: z.array(
     z.strictObject({
       atMs: z.number(),
@@ -172,7 +173,7 @@ export const samplesSchema: z.ZodType<types.SamplesResponse> = z.strictObject({
       routerPid: count.nullable(),
       writes: count,
       reads: z.record(memberIdSchema, count),
-      lag: z.record(memberIdSchema, lagNow),
+      lag: z.record(memberIdSchema, sampledLag),
     }),
   ),
 });
@@ -184,9 +185,9 @@ const routableServer = z.strictObject({
   timeline: count,
   weight: z.number(),
   zone: z.string().nullable(),
-  applyDelayMs: applyDelayMs.optional(),
+  applyDelayMs: applyDelayMsSchema.optional(),
 });
-export const topologySchema: z.ZodType<types.TopologyResponse> = z.strictObject({
+export const topologyResponseSchema: z.ZodType<types.TopologyResponse> = z.strictObject({
   version: z.string(),
   topology: z.strictObject({
     term: count,
@@ -210,7 +211,7 @@ export const topologySchema: z.ZodType<types.TopologyResponse> = z.strictObject(
     history: z.array(z.strictObject({ timeline: count, endLsn: z.string() })),
   }),
 });
-export const urlSchema: z.ZodType<types.UrlResponse> = z.strictObject({ url: z.string() });
+export const urlResponseSchema: z.ZodType<types.ConnectionUrlResponse> = z.strictObject({ url: z.string() });
 
 const errorBody = z.strictObject({
   code: z.enum(Object.keys(ERROR_CATALOG) as ErrorCode[]),
@@ -219,9 +220,9 @@ const errorBody = z.strictObject({
   details,
 });
 
-export const errorSchema: z.ZodType<types.ErrorResponse> = z.strictObject({ error: errorBody });
+export const errorResponseSchema: z.ZodType<types.ErrorResponse> = z.strictObject({ error: errorBody });
 
-export const planSchema: z.ZodType<types.PlanResponse> = z.strictObject({
+export const planResponseSchema: z.ZodType<types.PlanResponse> = z.strictObject({
   allowed: z.boolean(),
   member: memberIdSchema.nullable(),
   steps: z.array(z.string()),
@@ -229,7 +230,7 @@ export const planSchema: z.ZodType<types.PlanResponse> = z.strictObject({
   losses: z.array(z.string()).optional(),
 });
 
-export const healthSchema: z.ZodType<types.HealthResponse> = z.strictObject({
+export const healthResponseSchema: z.ZodType<types.HealthResponse> = z.strictObject({
   member: memberIdSchema.nullable(),
   role: member.shape.role.nullable(),
   state: member.shape.state.nullable(),
@@ -245,7 +246,7 @@ export const operationResultSchema: z.ZodType<{ message: string; member: string 
     term: count.nullable(),
   });
 
-export const loadSchema: z.ZodType<types.LoadResponse> = z.strictObject({
+export const resourceUsageResponseSchema: z.ZodType<types.ResourceUsageResponse> = z.strictObject({
   warnings: z.array(
     z.strictObject({
       code: z.enum([
@@ -297,9 +298,9 @@ const chapter = z.strictObject({
   answer: z.string(),
 });
 
-export const chapterSchema: z.ZodType<types.TourChapter> = chapter;
+export const tourChapterSchema: z.ZodType<types.TourChapter> = chapter;
 
-export const tourSchema: z.ZodType<types.TourDocument> = z.strictObject({
+export const tourResponseSchema: z.ZodType<types.TourStatus> = z.strictObject({
   state: z.enum(['off', 'starting', 'on', 'stopping']),
   workload: z
     .strictObject({
@@ -331,7 +332,7 @@ export const PLANNABLE_OPERATIONS: readonly [OperationRequest['kind'], ...Operat
 ];
 
 /** The query parameters of GET /plan, the dry run of an operation. */
-export interface PlanQuery {
+export interface PlanQueryParameters {
   readonly kind: OperationRequest['kind'];
   readonly member?: string | undefined;
   readonly acceptDataLoss?: 'true' | 'false' | undefined;
@@ -345,13 +346,13 @@ export interface PlanQuery {
   readonly standbyOf?: string | undefined;
 }
 
-export const planQuerySchema: z.ZodType<PlanQuery> = z.strictObject({
+export const planQuerySchema: z.ZodType<PlanQueryParameters> = z.strictObject({
   kind: z.enum(PLANNABLE_OPERATIONS),
   member: memberIdSchema.optional(),
   acceptDataLoss: z.enum(['true', 'false']).optional(),
   all: z.enum(['true', 'false']).optional(),
   to: memberIdSchema.optional(),
-  applyDelayMs: z.coerce.number().pipe(applyDelayMs).optional(),
+  applyDelayMs: z.coerce.number().pipe(applyDelayMsSchema).optional(),
   follows: memberIdSchema.optional(),
   split: z.enum(['true', 'false']).optional(),
   standbyOf: z.string().max(4096).optional(),

@@ -14,9 +14,11 @@ export function isLoopback(host: string): boolean {
 /**
  * While the API listens on loopback, rejects requests whose Host header is not a loopback name.
  *
- * Another site could resolve its own name to 127.0.0.1 and read the responses as same-origin (DNS rebinding), but the Host header would still carry that site's name. A request without the header is allowed, because HTTP/1.0 health checks omit it and browsers always send it.
+ * Another site could resolve its own name to 127.0.0.1 and read the responses as same-origin (DNS rebinding), but the
+ * Host header would still carry that site's name. A request without the header is allowed, because HTTP/1.0 health
+ * checks omit it and browsers always send it.
  */
-export function refuseForeignHosts(listenHost: string): MiddlewareHandler {
+export function requireLocalHostHeader(listenHost: string): MiddlewareHandler {
   return async (c, next) => {
     const host = c.req.header('host');
     if (isLoopback(listenHost) && host !== undefined) {
@@ -32,7 +34,7 @@ export function refuseForeignHosts(listenHost: string): MiddlewareHandler {
  * Rejects requests from another site's page, based on the Sec-Fetch-Site and Origin headers. Non-browser clients send
  * neither.
  */
-export function refuseCrossSite(): MiddlewareHandler {
+export function rejectCrossSiteRequests(): MiddlewareHandler {
   return async (c, next) => {
     const site = c.req.header('sec-fetch-site');
     if (site !== undefined && site !== 'same-origin' && site !== 'none')
@@ -54,10 +56,10 @@ function parseOriginHost(origin: string): string | null {
 }
 
 /** Requires the bearer token. The expected token is read again for each request, because it may have been rotated. */
-export function requireToken(holder: { readonly token: string }): MiddlewareHandler {
+export function requireToken(tokenSource: { readonly token: string }): MiddlewareHandler {
   return async (c, next) => {
     const presented = /^Bearer (.+)$/i.exec(c.req.header('authorization') ?? '')?.[1];
-    if (presented === undefined || !equalInConstantTime(presented, holder.token))
+    if (presented === undefined || !equalInConstantTime(presented, tokenSource.token))
       throw new UnderstudyError('bad-token');
     await next();
   };

@@ -8,7 +8,7 @@ import { UnderstudyError } from '@understudy/core/cluster';
 import type { Hono } from 'hono';
 
 /** A certificate and its private key, in PEM format. */
-export interface ApiTls {
+export interface ApiTlsCredentials {
   readonly cert: string;
   readonly key: string;
 }
@@ -18,24 +18,27 @@ export interface ApiServer {
   /** The port that was actually bound, even if 0 was requested. */
   readonly port: number;
   /** Uses another certificate for new connections. Throws if it is invalid. Does nothing on plain HTTP. */
-  useTls(tls: ApiTls): void;
+  replaceCertificate(tls: ApiTlsCredentials): void;
   /** Stops accepting requests, ends event streams, and resolves when the port is free. */
   close(): Promise<void>;
 }
 
-/** How long `close` waits for responses in progress before it destroys their connections. A limit is needed because event streams never end by themselves. */
+/**
+ * How long `close` waits for responses in progress before it destroys their connections. A limit is needed because
+ * event streams never end by themselves.
+ */
 const CLOSE_GRACE_MS = 500;
 
 /** Starts listening, with HTTPS if `tls` is given. Throws `port-taken`. */
 export async function serveApi(
   app: Hono,
   address: { readonly host: string; readonly port: number },
-  tls: ApiTls | null = null,
+  tls: ApiTlsCredentials | null = null,
 ): Promise<ApiServer> {
   // The hostname is the fallback for HTTP/1.0 health checks, which send no Host header.
-  const common = { fetch: app.fetch, hostname: 'localhost' };
+  const baseOptions = { fetch: app.fetch, hostname: 'localhost' };
   const server = createAdaptorServer(
-    tls === null ? common : { ...common, createServer: createTlsServer, serverOptions: { ...tls } },
+    tls === null ? baseOptions : { ...baseOptions, createServer: createTlsServer, serverOptions: { ...tls } },
   ) as Server | TlsServer;
   server.requestTimeout = 30_000;
   server.headersTimeout = 10_000;
@@ -44,7 +47,7 @@ export async function serveApi(
   return {
     host: address.host,
     port: (server.address() as AddressInfo).port,
-    useTls: next => {
+    replaceCertificate: next => {
       if ('setSecureContext' in server) server.setSecureContext({ ...next });
     },
     close: () => close(server),
@@ -57,8 +60,10 @@ function listen(
 ): Promise<void> {
   return new Promise((resolve, reject) => {
     server.once('error', error => {
-      const taken = (error as NodeJS.ErrnoException).code === 'EADDRINUSE';
-      reject(taken ? new UnderstudyError('port-taken', { port, host, flag: '--http-port' }, { cause: error }) : error);
+      const isPortInUse = (error as NodeJS.ErrnoException).code === 'EADDRINUSE';
+      reject(
+        isPortInUse ? new UnderstudyError('port-taken', { port, host, flag: '--http-port' }, { cause: error }) : error,
+      );
     });
     server.listen(port, host, () => resolve());
   });
@@ -66,9 +71,9 @@ function listen(
 
 function close(server: Server | TlsServer): Promise<void> {
   return new Promise(resolve => {
-    const force = setTimeout(() => server.closeAllConnections(), CLOSE_GRACE_MS);
+    const forceCloseTimer = setTimeout(() => server.closeAllConnections(), CLOSE_GRACE_MS);
     server.close(() => {
-      clearTimeout(force);
+      clearTimeout(forceCloseTimer);
       resolve();
     });
     server.closeIdleConnections();

@@ -32,7 +32,7 @@ export class StatusSampler {
   }
 
   /** Oldest first. */
-  get all(): readonly StatusSample[] {
+  get samples(): readonly StatusSample[] {
     return this.#samples;
   }
 

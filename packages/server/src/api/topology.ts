@@ -1,4 +1,5 @@
-// GET /topology, the long-polling endpoint from which routers that are embedded in applications learn the current primary and replicas.
+// GET /topology, the long-polling endpoint from which routers that are embedded in applications learn the current
+// primary and replicas.
 
 import { formatLsn } from '@understudy/core/cluster';
 import type { Topology } from '@understudy/core/routing';
@@ -34,21 +35,21 @@ function respond(c: Context, poller: TopologyPoller): Response {
  * Detects topology changes for all waiting requests with one timer. The serialized topology serves as its own version.
  */
 class TopologyPoller {
-  readonly #topology: () => Topology;
+  readonly #getTopology: () => Topology;
   readonly #waiters: Set<(version: string) => void> = new Set();
   #timer: NodeJS.Timeout | null = null;
 
   constructor(topology: () => Topology) {
-    this.#topology = topology;
+    this.#getTopology = topology;
   }
 
   currentVersion(): string {
-    const { primary, history, ...rest } = this.#topology();
-    const shown =
+    const { primary, history, ...rest } = this.#getTopology();
+    const serializablePrimary =
       primary.kind === 'draining' ? { kind: primary.kind, server: primary.server, drainUntilMs: 0 } : primary;
     return JSON.stringify({
       ...rest,
-      primary: shown,
+      primary: serializablePrimary,
       history: history.map(({ timeline, endLsn }) => ({ timeline, endLsn: formatLsn(endLsn) })),
     });
   }

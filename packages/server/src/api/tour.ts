@@ -2,11 +2,11 @@
 
 import type { Hono } from 'hono';
 import type { ClusterFacade } from './facade.ts';
-import { refuseCrossSite, requireToken } from './security.ts';
+import { rejectCrossSiteRequests, requireToken } from './security.ts';
 
 /** Reading the tour's state needs no token. Starting, playing and stopping it do, like any other operation. */
 export function addTourRoutes(app: Hono, facade: ClusterFacade): void {
-  const guards = [refuseCrossSite(), requireToken(facade)] as const;
+  const guards = [rejectCrossSiteRequests(), requireToken(facade)] as const;
   app.get('/tour', c => c.json(facade.tour.document()));
   app.post('/tour', ...guards, async c => c.json(await facade.tour.start()));
   app.delete('/tour', ...guards, async c => c.json(await facade.tour.stop()));

@@ -46,10 +46,10 @@ export interface StatusDocument {
 }
 
 /** GET /load: resource usage of the servers and the disk, with warnings. */
-export interface LoadResponse {
+export interface ResourceUsageResponse {
   readonly warnings: readonly ResourceWarning[];
   readonly disk: { readonly freeBytes: number; readonly sizeBytes: number } | null;
-  readonly members: readonly MemberLoad[];
+  readonly members: readonly MemberResourceUsage[];
   readonly certificates: readonly { readonly file: string; readonly endsAtMs: number }[];
   readonly etcd: readonly {
     readonly name: string;
@@ -76,7 +76,7 @@ export interface ResourceWarning {
   readonly message: string;
 }
 
-export interface MemberLoad {
+export interface MemberResourceUsage {
   readonly id: MemberId;
   readonly databaseBytes: number;
   readonly walBytes: number;
@@ -123,7 +123,7 @@ export interface MemberStatus {
   readonly lagBytes: number | null;
   readonly lagMs: number | null;
   /** Lag of each replication stage as seen by the primary. Absent if the primary does not stream to this member. */
-  readonly lagStages?: LagStages | undefined;
+  readonly lagStages?: ReplicationLagByStage | undefined;
   /** Present if an operator has paused replay. The replica then serves no reads. */
   readonly replayPaused?: true | undefined;
   /** The running PostgreSQL version, such as 18.4. Absent while unknown. */
@@ -156,14 +156,14 @@ export interface MemberStatus {
  * Lag at each stage of replication: sent by the primary, then written, flushed and replayed by the replica. Null means
  * not known yet.
  */
-export interface LagStages {
-  readonly sent: StageLag | null;
-  readonly written: StageLag | null;
-  readonly flushed: StageLag | null;
-  readonly replayed: StageLag | null;
+export interface ReplicationLagByStage {
+  readonly sent: ReplicationStageLag | null;
+  readonly written: ReplicationStageLag | null;
+  readonly flushed: ReplicationStageLag | null;
+  readonly replayed: ReplicationStageLag | null;
 }
 
-export interface StageLag {
+export interface ReplicationStageLag {
   readonly bytes: number;
   readonly ms: number;
 }
@@ -189,7 +189,7 @@ export interface EventsResponse {
 }
 
 /** GET /history: one record per term, describing the election of its primary, oldest first. */
-export interface HistoryResponse {
+export interface TermHistoryResponse {
   readonly terms: readonly TermRecord[];
 }
 
@@ -207,7 +207,7 @@ export interface StatusSample {
 }
 
 /** GET /samples: one sample per second for the last few minutes, oldest first. */
-export interface SamplesResponse {
+export interface StatusSamplesResponse {
   readonly samples: readonly StatusSample[];
 }
 
@@ -221,7 +221,7 @@ export interface TopologyResponse {
 }
 
 /** GET /url, which requires the token. */
-export interface UrlResponse {
+export interface ConnectionUrlResponse {
   readonly url: string;
 }
 
@@ -234,7 +234,10 @@ export interface PlanResponse {
   readonly steps: readonly string[];
   /** Null if the operation is allowed. */
   readonly refusal: ErrorBody | null;
-  /** The entries of `steps` that warn about data that a change of primary would lose or leave behind. Absent if there are none. */
+  /**
+   * The entries of `steps` that warn about data that a change of primary would lose or leave behind. Absent if there
+   * are none.
+   */
   readonly losses?: readonly string[] | undefined;
 }
 
@@ -264,14 +267,14 @@ export interface HealthResponse {
 }
 
 /** GET /tour: the current state of the guided tour. */
-export interface TourDocument {
+export interface TourStatus {
   readonly state: 'off' | 'starting' | 'on' | 'stopping';
   /** Statistics of the sample blog's readers and writer. Null while they are not running. */
-  readonly workload: TourWorkload | null;
+  readonly workload: TourWorkloadStats | null;
   readonly chapters: readonly TourChapter[];
 }
 
-export interface TourWorkload {
+export interface TourWorkloadStats {
   readonly readsPerSecond: number;
   readonly writesPerSecond: number;
   /** Reads since the tour started. */

@@ -1,15 +1,15 @@
 // Builds the response of GET /load and derives warnings about resources that are running out.
 
 import { formatBytes, type MemberId } from '@understudy/core/cluster';
-import type { ServerLoad } from '../postgres/instance/server-load.ts';
-import type { ClusterLoad } from './facade.ts';
-import type { LoadResponse, ResourceWarning, StatusDocument } from './types.ts';
+import type { ServerStatistics } from '../postgres/instance/statistics.ts';
+import type { ClusterResourceUsage } from './facade.ts';
+import type { ResourceUsageResponse, ResourceWarning, StatusDocument } from './types.ts';
 
 const DAY_MS = 86_400_000;
 /** The warning thresholds. They match the alert rules in docs/monitoring/alerts.yaml. */
 const THRESHOLDS = {
-  diskFree: 0.1,
-  sessions: 0.9,
+  diskFreeFraction: 0.1,
+  sessionsUsedFraction: 0.9,
   transactionMs: 3_600_000,
   transactionIdAge: 1_000_000_000,
   slotBytes: 2 * 1024 ** 3,
@@ -20,10 +20,14 @@ const THRESHOLDS = {
 } as const;
 
 /** Summarizes the resource usage for GET /load. */
-export function buildLoadResponse(load: ClusterLoad, status: StatusDocument, nowMs: number): LoadResponse {
-  const { disk, members, certificates, etcd } = load;
+export function buildResourceUsageResponse(
+  usage: ClusterResourceUsage,
+  status: StatusDocument,
+  nowMs: number,
+): ResourceUsageResponse {
+  const { disk, members, certificates, etcd } = usage;
   return {
-    warnings: findResourceWarnings(load, status, nowMs),
+    warnings: findResourceWarnings(usage, status, nowMs),
     disk,
     members: [...members].map(([id, server]) => ({
       id,
@@ -31,7 +35,7 @@ export function buildLoadResponse(load: ClusterLoad, status: StatusDocument, now
       walBytes: server.walBytes,
       sessions: countSessions(server),
       sessionsLimit: server.sessionsLimit,
-      blocked: server.blocked,
+      blocked: server.blockedSessions,
       longestTransactionMs: server.longestTransactionMs,
       transactionIdAge: Math.max(0, ...server.databases.map(({ transactionIdAge }) => transactionIdAge)),
     })),
@@ -40,7 +44,7 @@ export function buildLoadResponse(load: ClusterLoad, status: StatusDocument, now
   };
 }
 
-function countSessions({ sessions }: ServerLoad): number {
+function countSessions({ sessions }: ServerStatistics): number {
   return Object.values(sessions).reduce((sum, count) => sum + count, 0);
 }
 
@@ -48,15 +52,15 @@ function countSessions({ sessions }: ServerLoad): number {
  * Returns the conditions that will stop or slow down the cluster unless an operator acts. Each message includes advice.
  */
 export function findResourceWarnings(
-  load: ClusterLoad,
+  usage: ClusterResourceUsage,
   { archive }: Pick<StatusDocument, 'archive'>,
   nowMs: number,
 ): readonly ResourceWarning[] {
-  const { disk, members, certificates, etcd } = load;
+  const { disk, members, certificates, etcd } = usage;
   const warnings: ResourceWarning[] = [];
   const warn = (code: ResourceWarning['code'], member: MemberId | null, message: string): void =>
     void warnings.push({ code, member, message });
-  if (disk !== null && disk.freeBytes / disk.sizeBytes < THRESHOLDS.diskFree)
+  if (disk !== null && disk.freeBytes / disk.sizeBytes < THRESHOLDS.diskFreeFraction)
     warn('disk-fills', null, `Only ${formatBytes(disk.freeBytes)} of the disk are free. Writes stop when it is full.`);
   for (const [member, server] of members)
     for (const [code, message] of findServerWarnings(server)) warn(code, member, message);
@@ -89,39 +93,39 @@ export function findResourceWarnings(
   return warnings;
 }
 
-function findServerWarnings(load: ServerLoad): readonly (readonly [ResourceWarning['code'], string])[] {
-  const found: (readonly [ResourceWarning['code'], string])[] = [];
-  const sessions = countSessions(load);
-  if (sessions > load.sessionsLimit * THRESHOLDS.sessions)
-    found.push([
+function findServerWarnings(usage: ServerStatistics): readonly (readonly [ResourceWarning['code'], string])[] {
+  const warnings: (readonly [ResourceWarning['code'], string])[] = [];
+  const sessions = countSessions(usage);
+  if (sessions > usage.sessionsLimit * THRESHOLDS.sessionsUsedFraction)
+    warnings.push([
       'sessions-near-limit',
-      `${sessions} of ${load.sessionsLimit} connections are in use. Connect through the router, which shares them, or raise max_connections.`,
+      `${sessions} of ${usage.sessionsLimit} connections are in use. Connect through the router, which shares them, or raise max_connections.`,
     ]);
-  if (load.longestTransactionMs > THRESHOLDS.transactionMs)
-    found.push([
+  if (usage.longestTransactionMs > THRESHOLDS.transactionMs)
+    warnings.push([
       'long-transaction',
-      `A transaction has been open for ${Math.floor(load.longestTransactionMs / 3_600_000)} h. Until it ends, VACUUM cannot remove old rows.`,
+      `A transaction has been open for ${Math.floor(usage.longestTransactionMs / 3_600_000)} h. Until it ends, VACUUM cannot remove old rows.`,
     ]);
-  if (load.waitingLong > 0)
-    found.push([
+  if (usage.longBlockedSessions > 0)
+    warnings.push([
       'sessions-blocked',
-      `${load.waitingLong === 1 ? 'A session has' : `${load.waitingLong} sessions have`} waited for a lock for more than a minute. Held by: process ${load.blockers.join(', ')}.`,
+      `${usage.longBlockedSessions === 1 ? 'A session has' : `${usage.longBlockedSessions} sessions have`} waited for a lock for more than a minute. Held by: process ${usage.blockerPids.join(', ')}.`,
     ]);
-  for (const { name, transactionIdAge } of load.databases) {
+  for (const { name, transactionIdAge } of usage.databases) {
     if (transactionIdAge > THRESHOLDS.transactionIdAge)
-      found.push([
+      warnings.push([
         'transaction-ids',
         `The database ${name} has used half of its transaction IDs since it was last frozen. Run VACUUM FREEZE there.`,
       ]);
   }
-  for (const { name, heldBytes } of load.slots) {
-    if (heldBytes > THRESHOLDS.slotBytes)
-      found.push([
+  for (const { name, retainedWalBytes } of usage.slots) {
+    if (retainedWalBytes > THRESHOLDS.slotBytes)
+      warnings.push([
         'slot-holds-wal',
-        `${formatBytes(heldBytes)} of WAL are kept for the replication slot ${name}. If nobody needs it, drop it.`,
+        `${formatBytes(retainedWalBytes)} of WAL are kept for the replication slot ${name}. If nobody needs it, drop it.`,
       ]);
   }
-  return found;
+  return warnings;
 }
 
 function formatDays(ms: number): string {

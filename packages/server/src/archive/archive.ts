@@ -8,22 +8,22 @@ import {
   type ArchivedBackup,
   type ArchivedPosition,
   type ArchiveListing,
-  findContiguousParts,
+  findContiguousWalRanges,
   type InPlaceRestore,
   parseWalObjectName,
   planRecovery,
   type RecoveryPlanResult,
+  type RecoverySegment,
   type RecoveryTarget,
-  type SegmentSource,
   timelineHistoryFileName,
   type WalObject,
-  walFolder,
+  walArchivePrefix,
   walObjectName,
   walSegmentStart,
 } from '@understudy/core/archive';
 import { type ClusterState, formatLsn, type Lsn, parseLsn, type TimelineHistory } from '@understudy/core/cluster';
 import { parseTimelineHistory } from '../postgres/formats/timeline-files.ts';
-import { compress, decompress } from './compression.ts';
+import { compressArchiveObject, decompressArchiveObject } from './compression.ts';
 import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
 
 /** Identifies the cluster that owns an archive. It is written first and never changed. */
@@ -80,31 +80,38 @@ export class Archive {
     this.owner = owner;
   }
 
-  /** Plans the recovery to a target. The archiver may merge partial WAL segments while they are being listed, and the listing can then miss both the old objects and the merged one. A plan that ends at a gap in the WAL is therefore retried with a new listing. */
-  async plan(target: RecoveryTarget): Promise<RecoveryPlanResult> {
-    for (let tries = 1; ; tries += 1) {
-      const result = planRecovery(await this.listing(), target);
-      if (!result.ok || !result.plan.endsAtGap || tries === MAX_LISTING_ATTEMPTS) return result;
+  /**
+   * Plans the recovery to a target. The archiver may merge partial WAL segments while they are being listed, and the
+   * listing can then miss both the old objects and the merged one. A plan that ends at a gap in the WAL is therefore
+   * retried with a new listing.
+   */
+  async planRecovery(target: RecoveryTarget): Promise<RecoveryPlanResult> {
+    for (let attempt = 1; ; attempt += 1) {
+      const result = planRecovery(await this.readListing(), target);
+      if (!result.ok || !result.plan.endsAtGap || attempt === MAX_LISTING_ATTEMPTS) return result;
     }
   }
 
   /** Opens an existing archive, or returns null if the storage has none. Throws `archive-damaged`. */
-  static async find(storage: ArchiveStorage): Promise<Archive | null> {
+  static async openIfExists(storage: ArchiveStorage): Promise<Archive | null> {
     const content = await storage.read(OWNER_FILE);
     return content === null ? null : new Archive(storage, readJson<ArchiveOwner>(OWNER_FILE, content));
   }
 
   /**
-   * Opens this cluster's archive, and creates it if there is none and `mayCreate` is true. Creation is not always allowed, because the mount point of an unmounted disk looks like an empty location. Anything written there would be hidden once the disk is mounted again.
+   * Opens this cluster's archive, and creates it if there is none and `mayCreate` is true. Creation is not always
+   * allowed, because the mount point of an unmounted disk looks like an empty location. Anything written there would be
+   * hidden once the disk is mounted again.
    *
-   * @throws `archive-foreign` if the archive belongs to another cluster, and `archive-unreachable` if it has disappeared.
+   * @throws `archive-foreign` if the archive belongs to another cluster, and `archive-unreachable` if it has
+   *   disappeared.
    */
-  static async claim(storage: ArchiveStorage, owner: ArchiveOwner, mayCreate: boolean): Promise<Archive> {
+  static async openOrCreate(storage: ArchiveStorage, owner: ArchiveOwner, mayCreate: boolean): Promise<Archive> {
     if (!(await storage.read(OWNER_FILE))) {
       if (!mayCreate) throw archiveMissingError(storage);
       await storage.create(OWNER_FILE, toJson(owner));
     }
-    const found = await Archive.find(storage);
+    const found = await Archive.openIfExists(storage);
     if (found?.owner.id === owner.id && found.owner.segmentBytes === owner.segmentBytes) return found;
     throw new ArchiveError(
       'archive-foreign',
@@ -112,12 +119,16 @@ export class Archive {
     );
   }
 
-  async position(): Promise<ArchivedPosition | null> {
+  async readPosition(): Promise<ArchivedPosition | null> {
     const content = await this.storage.read(POSITION_FILE);
     return content === null ? null : positionFromJson(readJson<PositionJson>(POSITION_FILE, content));
   }
 
-  /** Records how far the archive is complete, after checking that the archive still exists. If its disk was unmounted, the preceding writes may have gone into the empty mount point. In that case this method throws `archive-unreachable`, so that the same WAL is archived again when the disk is back. */
+  /**
+   * Records how far the archive is complete, after checking that the archive still exists. If its disk was unmounted,
+   * the preceding writes may have gone into the empty mount point. In that case this method throws
+   * `archive-unreachable`, so that the same WAL is archived again when the disk is back.
+   */
   async setPosition(position: ArchivedPosition): Promise<void> {
     if ((await this.storage.read(OWNER_FILE)) === null) throw archiveMissingError(this.storage);
     await this.storage.replace(POSITION_FILE, toJson(positionToJson(position)));
@@ -125,27 +136,32 @@ export class Archive {
 
   /** Stores a range of WAL. Throws `archive-damaged` if an object with the same name has different content. */
   async putWal(range: Omit<WalObject, 'name'>, content: Buffer): Promise<WalObject> {
-    const compressed = await compress(content);
+    const compressed = await compressArchiveObject(content);
     const name = `${walObjectName(range, this.owner.segmentBytes)}${compressed.extension}`;
     if (!(await this.storage.create(name, compressed.content))) await this.#assertSameContent(name, content);
     return { name, ...range };
   }
 
   async readWal({ name }: Pick<WalObject, 'name'>): Promise<Buffer> {
-    return await decompress(name, await this.#readRequired(name));
+    return await decompressArchiveObject(name, await this.#readRequired(name));
   }
 
-  /** Assembles a full-size WAL segment from its parts (the archive objects that each hold a range of it), padded with zeros as PostgreSQL expects. If the parts have been merged since they were listed, the segment is listed again; the new objects cover at least the same range. Throws `archive-missing` if they cannot be found. */
-  async readSegment({ startLsn, parts }: SegmentSource): Promise<Buffer> {
+  /**
+   * Assembles a full-size WAL segment from its parts (the archive objects that each hold a range of it), padded with
+   * zeros as PostgreSQL expects. If the parts have been merged since they were listed, the segment is listed again; the
+   * new objects cover at least the same range. Throws `archive-missing` if they cannot be found.
+   */
+  async readSegment({ startLsn, parts }: RecoverySegment): Promise<Buffer> {
     const { timeline, endLsn } = parts.at(-1)!;
-    for (let tries = 1, found = parts; ; tries += 1) {
+    for (let attempt = 1, currentParts = parts; ; attempt += 1) {
       // Never accept less WAL than the original listing had.
-      const content = (found.at(-1)?.endLsn ?? 0n) >= endLsn ? await this.#assemble(startLsn, found) : null;
+      const content =
+        (currentParts.at(-1)?.endLsn ?? 0n) >= endLsn ? await this.#assembleSegment(startLsn, currentParts) : null;
       if (content !== null) return content;
-      if (tries === MAX_LISTING_ATTEMPTS)
+      if (attempt === MAX_LISTING_ATTEMPTS)
         throw new ArchiveError('archive-missing', `${parts.at(-1)!.name} is missing in ${this.storage.displayName}`);
       const listed = await this.listWal(timeline);
-      found = findContiguousParts(
+      currentParts = findContiguousWalRanges(
         listed.filter(part => walSegmentStart(part.startLsn, this.owner.segmentBytes) === startLsn),
         startLsn,
       );
@@ -153,12 +169,12 @@ export class Archive {
   }
 
   /** Returns null if a part no longer exists. */
-  async #assemble(startLsn: Lsn, parts: readonly WalObject[]): Promise<Buffer | null> {
+  async #assembleSegment(startLsn: Lsn, parts: readonly WalObject[]): Promise<Buffer | null> {
     const compressed = await Promise.all(parts.map(({ name }) => this.storage.read(name)));
     const segment = Buffer.alloc(this.owner.segmentBytes);
     for (const [i, content] of compressed.entries()) {
       if (content === null) return null;
-      (await decompress(parts[i]!.name, content)).copy(segment, Number(parts[i]!.startLsn - startLsn));
+      (await decompressArchiveObject(parts[i]!.name, content)).copy(segment, Number(parts[i]!.startLsn - startLsn));
     }
     return segment;
   }
@@ -170,7 +186,7 @@ export class Archive {
 
   /** Lists the complete and partial segments of one timeline, or of all timelines if it is null. */
   async listWal(timeline: number | null): Promise<readonly WalObject[]> {
-    const names = await this.storage.list(timeline === null ? 'wal/' : walFolder(timeline));
+    const names = await this.storage.list(timeline === null ? 'wal/' : walArchivePrefix(timeline));
     return names.flatMap(name => parseWalObjectName(name, this.owner.segmentBytes) ?? []);
   }
 
@@ -191,18 +207,18 @@ export class Archive {
   }
 
   async putChunk(
-    backup: string,
-    number: number,
+    backupId: string,
+    chunkNumber: number,
     content: Buffer,
   ): Promise<{ readonly name: string; readonly bytes: number }> {
-    const compressed = await compress(content);
-    const name = `base/${backup}/base.tar.${String(number).padStart(6, '0')}${compressed.extension}`;
+    const compressed = await compressArchiveObject(content);
+    const name = `base/${backupId}/base.tar.${String(chunkNumber).padStart(6, '0')}${compressed.extension}`;
     await this.#createNew(name, compressed.content);
     return { name, bytes: compressed.content.length };
   }
 
   async readChunk(name: string): Promise<Buffer> {
-    return await decompress(name, await this.#readRequired(name));
+    return await decompressArchiveObject(name, await this.#readRequired(name));
   }
 
   /**
@@ -214,7 +230,7 @@ export class Archive {
     const missing = record.pieces.find(name => !listed.has(name));
     if (missing !== undefined)
       throw new ArchiveError('archive-missing', `${missing} is missing in ${this.storage.displayName}`);
-    const compressed = await compress(manifest);
+    const compressed = await compressArchiveObject(manifest);
     await this.#createNew(`base/${record.id}/backup_manifest${compressed.extension}`, compressed.content);
     await this.#createNew(`base/${record.id}/backup.json`, toJson(record));
   }
@@ -222,10 +238,10 @@ export class Archive {
   async readManifest(id: string): Promise<Buffer> {
     const name = (await this.storage.list(`base/${id}/`)).find(each => each.includes('/backup_manifest.'));
     if (name === undefined) throw new ArchiveError('archive-damaged', `base/${id} has no manifest`);
-    return await decompress(name, await this.#readRequired(name));
+    return await decompressArchiveObject(name, await this.#readRequired(name));
   }
 
-  async backups(): Promise<readonly BackupRecord[]> {
+  async listBackups(): Promise<readonly BackupRecord[]> {
     const names = (await this.storage.list('base/')).filter(name => name.endsWith('/backup.json'));
     const records = await Promise.all(
       names.map(async name => readJson<BackupRecord>(name, await this.#readRequired(name))),
@@ -240,7 +256,7 @@ export class Archive {
   }
 
   /** Returns the IDs of backups that have objects but no record. */
-  async unfinishedBackups(): Promise<readonly string[]> {
+  async listUnfinishedBackups(): Promise<readonly string[]> {
     const names = await this.storage.list('base/');
     const complete = new Set(names.filter(name => name.endsWith('/backup.json')).map(backupIdFromName));
     return [...new Set(names.map(backupIdFromName))].filter(id => !complete.has(id));
@@ -269,15 +285,15 @@ export class Archive {
     await this.storage.replace(`set-back/${restore.timeline}.json`, toJson(restore));
   }
 
-  async listing(): Promise<ArchiveListing> {
+  async readListing(): Promise<ArchiveListing> {
     // Read the position first, so that everything it covers is included in the listings that follow.
-    const position = await this.position();
+    const position = await this.readPosition();
     const read = async <T>(prefix: string, parse: (name: string, content: Buffer) => T): Promise<readonly T[]> =>
       await Promise.all(
         (await this.storage.list(prefix)).map(async name => parse(name, await this.#readRequired(name))),
       );
-    const [backups, wal, histories, setBacks] = await Promise.all([
-      this.backups(),
+    const [backups, wal, histories, inPlaceRestores] = await Promise.all([
+      this.listBackups(),
       this.listWal(null),
       read(
         'history/',
@@ -290,7 +306,7 @@ export class Archive {
       backups: backups.map(toArchivedBackup),
       wal,
       histories: new Map(histories),
-      inPlaceRestores: setBacks,
+      inPlaceRestores,
       position,
     };
   }

@@ -10,7 +10,7 @@ import { REPLICATION_ROLE } from '../postgres/config/settings.ts';
 import { advanceSlot } from '../postgres/instance/slots.ts';
 import { Archive } from './archive.ts';
 import { BackupScheduler } from './backup-scheduler.ts';
-import type { ArchiverOptions, ArchiverServer, ArchiverTopology, MessageFromArchiver } from './messages.ts';
+import type { ArchiverOptions, ArchiverServerAddress, ArchiverTopology, MessageFromArchiver } from './messages.ts';
 import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
 import { verifyRestore } from './verify-restore.ts';
 import { abortableSleep, archiveWal, queryWalInfo } from './wal-session.ts';
@@ -21,7 +21,10 @@ const SLOTS_INTERVAL_MS = 10_000;
 const IDLE_POSITION_INTERVAL_MS = 5000;
 const MIN_BACKOFF_MS = 250;
 const MAX_BACKOFF_MS = 10_000;
-/** A storage failure raises an alarm after the first of these times. A failure of the server gets the longer time, because the agent already reports it. */
+/**
+ * A storage failure raises an alarm after the first of these times. A failure of the server gets the longer time,
+ * because the agent already reports it.
+ */
 const STORAGE_ALARM_AFTER_MS = 20_000;
 const SERVER_ALARM_AFTER_MS = 300_000;
 const SERVER_TIMEOUT_MS = 5000;
@@ -34,47 +37,48 @@ export class Archiver {
   readonly #options: ArchiverOptions;
   readonly #storage: ArchiveStorage;
   readonly #send: (message: MessageFromArchiver) => void;
-  readonly #backups: BackupScheduler;
-  readonly #stopped = new AbortController();
-  #servers: ArchiverTopology;
+  readonly #backupScheduler: BackupScheduler;
+  readonly #stopController = new AbortController();
+  #topology: ArchiverTopology;
   /** Aborted when the primary changes, which ends the current stream or backoff. */
-  #attempt = new AbortController();
+  #attemptController = new AbortController();
   #running: Promise<unknown> = Promise.resolve();
   /** Whether the archive may be created if it does not exist. */
   #mayCreate: boolean;
   #position: ArchivedPosition | null = null;
   #positionSavedAtMs = Number.NEGATIVE_INFINITY;
   #savedState: ArchiverTopology['state'];
-  #behindBytes: number | null = null;
+  #lagBytes: number | null = null;
   #failure: { readonly why: string; readonly sinceMs: number; readonly isReported: boolean } | null = null;
 
   constructor(
     options: ArchiverOptions,
     storage: ArchiveStorage,
-    servers: ArchiverTopology,
+    topology: ArchiverTopology,
     send: (message: MessageFromArchiver) => void,
   ) {
     this.#options = options;
     this.#storage = storage;
-    this.#servers = servers;
+    this.#topology = topology;
     this.#send = send;
-    this.#mayCreate = options.isNew;
+    this.#mayCreate = options.isNewArchive;
     const { backupIntervalMs, retentionMs, verifyIntervalMs, verifyOptions, credentials } = options;
-    this.#backups = new BackupScheduler({
+    this.#backupScheduler = new BackupScheduler({
       backupIntervalMs,
       retentionMs,
       verifyIntervalMs,
       verify: archive => verifyRestore(archive, credentials, verifyOptions),
-      endpoint: server => this.#endpoint(server),
+      endpointOf: server => this.#endpoint(server),
       emit: this.#emit.bind(this),
     });
   }
 
   /** Updates the list of servers, and reconnects if the primary has changed. */
-  updateServers(servers: ArchiverTopology): void {
-    const before = this.#servers.primary;
-    this.#servers = servers;
-    if (before?.id !== servers.primary?.id || before?.port !== servers.primary?.port) this.#attempt.abort();
+  updateTopology(topology: ArchiverTopology): void {
+    const previousPrimary = this.#topology.primary;
+    this.#topology = topology;
+    if (previousPrimary?.id !== topology.primary?.id || previousPrimary?.port !== topology.primary?.port)
+      this.#attemptController.abort();
   }
 
   /** Runs until `stop` is called. */
@@ -84,55 +88,70 @@ export class Archiver {
   }
 
   async #archiveLoop(): Promise<void> {
-    for (let retryMs = MIN_BACKOFF_MS; !this.#stopped.signal.aborted; retryMs = Math.min(retryMs * 2, MAX_BACKOFF_MS)) {
-      this.#attempt = new AbortController();
-      const signal = AbortSignal.any([this.#attempt.signal, this.#stopped.signal]);
+    for (
+      let retryMs = MIN_BACKOFF_MS;
+      !this.#stopController.signal.aborted;
+      retryMs = Math.min(retryMs * 2, MAX_BACKOFF_MS)
+    ) {
+      this.#attemptController = new AbortController();
+      const signal = AbortSignal.any([this.#attemptController.signal, this.#stopController.signal]);
       const startMs = performance.now();
       try {
-        if (this.#localPrimary) await this.#archive(this.#localPrimary, signal);
+        if (this.#localPrimary) await this.#archiveFromPrimary(this.#localPrimary, signal);
       } catch (error) {
         if (!signal.aborted) this.#recordFailure(error as Error);
       }
-      if (performance.now() - startMs > MAX_BACKOFF_MS || this.#attempt.signal.aborted) retryMs = MIN_BACKOFF_MS;
+      if (performance.now() - startMs > MAX_BACKOFF_MS || this.#attemptController.signal.aborted)
+        retryMs = MIN_BACKOFF_MS;
       await abortableSleep(retryMs, signal).catch(() => undefined);
     }
   }
 
   /** The primary if it runs on this machine, in which case this archiver is responsible for its WAL. */
-  get #localPrimary(): ArchiverServer | null {
-    return this.#servers.primary?.isLocal ? this.#servers.primary : null;
+  get #localPrimary(): ArchiverServerAddress | null {
+    return this.#topology.primary?.isLocal ? this.#topology.primary : null;
   }
 
   /** Archives the WAL that has already been received, then stops. */
   async stop(): Promise<void> {
-    this.#stopped.abort();
-    await this.#backups.stop();
+    this.#stopController.abort();
+    await this.#backupScheduler.stop();
     await this.#running;
   }
 
-  async #archive(primary: ArchiverServer, signal: AbortSignal): Promise<void> {
+  async #archiveFromPrimary(primary: ArchiverServerAddress, signal: AbortSignal): Promise<void> {
     const endpoint = this.#endpoint(primary);
-    const wal = await withConnection(endpoint, { timeoutMs: SERVER_TIMEOUT_MS, signal }, queryWalInfo);
-    const { archiveId: id, cluster } = this.#options;
-    const owner = { schema: 1, id, cluster, systemId: wal.systemId, segmentBytes: wal.segmentBytes } as const;
-    const archive = await Archive.claim(this.#storage, owner, this.#mayCreate);
+    const serverWal = await withConnection(endpoint, { timeoutMs: SERVER_TIMEOUT_MS, signal }, queryWalInfo);
+    const { archiveId: id, clusterName } = this.#options;
+    const owner = {
+      schema: 1,
+      id,
+      cluster: clusterName,
+      systemId: serverWal.systemId,
+      segmentBytes: serverWal.segmentBytes,
+    } as const;
+    const archive = await Archive.openOrCreate(this.#storage, owner, this.#mayCreate);
     this.#mayCreate = false;
-    if (wal.historyText !== null) await archive.putHistory(wal.timeline, wal.historyText);
+    if (serverWal.historyText !== null) await archive.putHistory(serverWal.timeline, serverWal.historyText);
     // Read the position again, because another machine may have continued the archive meanwhile.
-    const archived = await archive.position();
+    const archivedPosition = await archive.readPosition();
     const onPosition = (position: ArchivedPosition, serverLsn: Lsn): Promise<void> =>
       this.#recordProgress(archive, position, serverLsn);
     try {
-      await archiveWal({ archive, endpoint, wal, archived, signal, onPosition });
+      await archiveWal({ archive, endpoint, serverWal, archivedPosition, signal, onPosition });
     } catch (error) {
-      if (error instanceof ArchiveError && error.code === 'archive-gap') await this.#restartAfterGap(archive, wal);
+      if (error instanceof ArchiveError && error.code === 'archive-gap')
+        await this.#restartAfterGap(archive, serverWal);
       if (error instanceof ArchiveError && error.code === 'archive-full')
-        await this.#backups.freeSpace(archive).catch(() => undefined);
+        await this.#backupScheduler.freeSpace(archive).catch(() => undefined);
       throw error;
     }
   }
 
-  /** Resumes archiving at the server's current position, after the server has removed WAL that was not archived yet. WAL after the gap is only usable with a new base backup, so the scheduler will take one. */
+  /**
+   * Resumes archiving at the server's current position, after the server has removed WAL that was not archived yet. WAL
+   * after the gap is only usable with a new base backup, so the scheduler will take one.
+   */
   async #restartAfterGap(
     archive: Archive,
     { timeline, lsn, history }: Awaited<ReturnType<typeof queryWalInfo>>,
@@ -151,19 +170,19 @@ export class Archiver {
    * recovery target that the archive does not confirm.
    */
   async #recordProgress(archive: Archive, position: ArchivedPosition, serverLsn: Lsn): Promise<void> {
-    const isNew = position.lsn !== this.#position?.lsn || position.timeline !== this.#position.timeline;
+    const hasAdvanced = position.lsn !== this.#position?.lsn || position.timeline !== this.#position.timeline;
     const now = performance.now();
-    this.#behindBytes = lagBytes(serverLsn, position.lsn);
-    if (isNew || now - this.#positionSavedAtMs >= IDLE_POSITION_INTERVAL_MS) {
+    this.#lagBytes = lagBytes(serverLsn, position.lsn);
+    if (hasAdvanced || now - this.#positionSavedAtMs >= IDLE_POSITION_INTERVAL_MS) {
       await archive.setPosition(position);
       this.#position = position;
       this.#positionSavedAtMs = now;
     }
-    const { state } = this.#servers;
+    const { state } = this.#topology;
     if (state && state !== this.#savedState) await archive.saveStateCopy(state);
     this.#savedState = state;
     this.#recordSuccess();
-    this.#backups.runIfDue(archive, position, this.#servers);
+    this.#backupScheduler.runIfDue(archive, position, this.#topology);
     this.#sendStatus();
   }
 
@@ -172,9 +191,9 @@ export class Archiver {
    * slots, and drop them when archiving is turned off.
    */
   async #slotLoop(): Promise<void> {
-    while (!this.#stopped.signal.aborted) {
-      await abortableSleep(SLOTS_INTERVAL_MS, this.#stopped.signal).catch(() => undefined);
-      if (this.#stopped.signal.aborted) return;
+    while (!this.#stopController.signal.aborted) {
+      await abortableSleep(SLOTS_INTERVAL_MS, this.#stopController.signal).catch(() => undefined);
+      if (this.#stopController.signal.aborted) return;
       if (this.#localPrimary === null) await this.#refreshFromArchive();
       if (this.#position !== null) await this.#advanceSlots(this.#position);
     }
@@ -183,9 +202,9 @@ export class Archiver {
   /** Reads the progress that other machines have made. */
   async #refreshFromArchive(): Promise<void> {
     try {
-      const archive = await Archive.find(this.#storage);
-      this.#position = (await archive?.position()) ?? null;
-      if (archive) await this.#backups.refresh(archive);
+      const archive = await Archive.openIfExists(this.#storage);
+      this.#position = (await archive?.readPosition()) ?? null;
+      if (archive) await this.#backupScheduler.refresh(archive);
       this.#recordSuccess();
       this.#sendStatus();
     } catch (error) {
@@ -193,9 +212,14 @@ export class Archiver {
     }
   }
 
-  /** Advances the archive slots of the local servers to the archived position. An unreachable server is skipped, and retains its WAL a while longer. A server on a different timeline than the archive is skipped too: the same LSN refers to different WAL there, which may not be archived yet. This happens after a point-in-time restore, when the archive's LSN is ahead of the server's. */
+  /**
+   * Advances the archive slots of the local servers to the archived position. An unreachable server is skipped, and
+   * retains its WAL a while longer. A server on a different timeline than the archive is skipped too: the same LSN
+   * refers to different WAL there, which may not be archived yet. This happens after a point-in-time restore, when the
+   * archive's LSN is ahead of the server's.
+   */
   async #advanceSlots({ timeline, lsn }: ArchivedPosition): Promise<void> {
-    const { primary, replicas } = this.#servers;
+    const { primary, replicas } = this.#topology;
     const servers = (primary ? [primary, ...replicas] : replicas).filter(({ isLocal }) => isLocal);
     await Promise.allSettled(
       servers.map(server =>
@@ -212,14 +236,14 @@ export class Archiver {
     const alarmAfterMs = error instanceof ArchiveError ? STORAGE_ALARM_AFTER_MS : SERVER_ALARM_AFTER_MS;
     const now = performance.now();
     const { sinceMs, isReported } = this.#failure ?? { sinceMs: now, isReported: false };
-    const isAlarm = !isReported && now - sinceMs >= alarmAfterMs;
-    this.#failure = { why: message, sinceMs, isReported: isReported || isAlarm };
-    if (isAlarm) {
-      const held = 'The servers keep their WAL until it is archived, up to max_slot_wal_keep_size';
+    const shouldRaiseAlarm = !isReported && now - sinceMs >= alarmAfterMs;
+    this.#failure = { why: message, sinceMs, isReported: isReported || shouldRaiseAlarm };
+    if (shouldRaiseAlarm) {
+      const walRetentionNote = 'The servers keep their WAL until it is archived, up to max_slot_wal_keep_size';
       this.#emit(
         'archive-failing',
         null,
-        `WAL cannot be archived to ${this.#storage.displayName}: ${message}. ${held}.`,
+        `WAL cannot be archived to ${this.#storage.displayName}: ${message}. ${walRetentionNote}.`,
       );
     }
     this.#sendStatus();
@@ -241,7 +265,7 @@ export class Archiver {
       : 'the last one archived';
   }
 
-  #endpoint({ host, port, isLocal }: ArchiverServer): Endpoint {
+  #endpoint({ host, port, isLocal }: ArchiverServerAddress): Endpoint {
     const { credentials, tls } = this.#options;
     return isLocal
       ? { host, port, ...superuserLogin(credentials) }
@@ -253,18 +277,18 @@ export class Archiver {
   }
 
   #sendStatus(): void {
-    const { records } = this.#backups;
+    const { backups } = this.#backupScheduler;
     const status: ArchiveStatus = {
       to: this.#storage.displayName,
       state: this.#failure ? 'failing' : this.#position ? 'archiving' : 'starting',
       why: this.#failure?.why ?? null,
-      oldestAtMs: records[0]?.endedAtMs ?? null,
+      oldestAtMs: backups[0]?.endedAtMs ?? null,
       newestAtMs: this.#position?.atMs ?? null,
       newestLsn: this.#position ? formatLsn(this.#position.lsn) : null,
-      behindBytes: this.#behindBytes,
-      backups: records.length,
-      lastBackupAtMs: records.at(-1)?.endedAtMs ?? null,
-      provenAtMs: this.#backups.verifiedAtMs,
+      behindBytes: this.#lagBytes,
+      backups: backups.length,
+      lastBackupAtMs: backups.at(-1)?.endedAtMs ?? null,
+      provenAtMs: this.#backupScheduler.verifiedAtMs,
     };
     this.#send({ kind: 'status', status });
   }

@@ -12,7 +12,7 @@ import type { Endpoint } from '../postgres/client/connection.ts';
 import { formatErrorWithDetail } from '../postgres/os/errors.ts';
 import { type Archive, type BackupRecord, toArchivedBackup } from './archive.ts';
 import { takeBaseBackup } from './base-backup.ts';
-import type { ArchiverServer, ArchiverTopology } from './messages.ts';
+import type { ArchiverServerAddress, ArchiverTopology } from './messages.ts';
 
 /** How often the schedule is checked, and thus how soon a failed backup is retried. */
 const CHECK_INTERVAL_MS = 60_000;
@@ -20,7 +20,7 @@ const CHECK_INTERVAL_MS = 60_000;
 /** How often expired objects are removed. This lists the whole archive. */
 const CLEANUP_INTERVAL_MS = 3_600_000;
 /** The cleanup interval while the archive is full. */
-const FULL_CLEANUP_INTERVAL_MS = 10_000;
+const CLEANUP_INTERVAL_WHEN_FULL_MS = 10_000;
 /** An identical failure is reported again after this time. */
 const REPEAT_FAILURE_EVENT_MS = 3_600_000;
 /** Delay before a failed test restore is retried. */
@@ -32,7 +32,7 @@ export interface BackupSchedulerOptions {
   readonly verifyIntervalMs: number;
   /** Restores the latest state into a temporary directory. Throws if that fails. */
   readonly verify: (archive: Archive) => Promise<void>;
-  readonly endpoint: (server: ArchiverServer) => Endpoint;
+  readonly endpointOf: (server: ArchiverServerAddress) => Endpoint;
   readonly emit: (kind: EventKind, member: MemberId | null, message: string) => void;
 }
 
@@ -42,8 +42,8 @@ export interface BackupSchedulerOptions {
  */
 export class BackupScheduler {
   readonly #options: BackupSchedulerOptions;
-  readonly #stop = new AbortController();
-  #records: readonly BackupRecord[] = [];
+  readonly #stopController = new AbortController();
+  #backups: readonly BackupRecord[] = [];
   #verifiedAtMs: number | null = null;
   #running: Promise<void> | null = null;
   #checkedAtMs = Number.NEGATIVE_INFINITY;
@@ -57,8 +57,8 @@ export class BackupScheduler {
   }
 
   /** The backups in the archive, oldest first. */
-  get records(): readonly BackupRecord[] {
-    return this.#records;
+  get backups(): readonly BackupRecord[] {
+    return this.#backups;
   }
 
   /** When a test restore last succeeded, or null if none has. */
@@ -67,15 +67,15 @@ export class BackupScheduler {
   }
 
   /** Starts the tasks that are due in the background, one at a time. Must be called periodically. */
-  runIfDue(archive: Archive, position: ArchivedPosition, servers: ArchiverTopology): void {
+  runIfDue(archive: Archive, position: ArchivedPosition, topology: ArchiverTopology): void {
     if (
       this.#running !== null ||
-      this.#stop.signal.aborted ||
+      this.#stopController.signal.aborted ||
       performance.now() - this.#checkedAtMs < CHECK_INTERVAL_MS
     )
       return;
     this.#checkedAtMs = performance.now();
-    this.#running = this.#runDueTasks(archive, position, servers)
+    this.#running = this.#runDueTasks(archive, position, topology)
       .catch((error: Error) => this.#reportFailure(`The base backup for the archive failed: ${error.message}.`))
       .finally(() => {
         this.#running = null;
@@ -84,39 +84,41 @@ export class BackupScheduler {
 
   /** Removes expired objects ahead of schedule. Called when the archive is full. */
   async freeSpace(archive: Archive): Promise<void> {
-    if (this.#running !== null || performance.now() - this.#cleanedAtMs < FULL_CLEANUP_INTERVAL_MS) return;
+    if (this.#running !== null || performance.now() - this.#cleanedAtMs < CLEANUP_INTERVAL_WHEN_FULL_MS) return;
     await this.refresh(archive);
     await this.#cleanUp(archive);
   }
 
   /** Reloads the list of backups and the time of the last test restore. */
   async refresh(archive: Archive): Promise<void> {
-    this.#records = await archive.backups();
+    this.#backups = await archive.listBackups();
     this.#verifiedAtMs = await archive.lastVerifiedAtMs();
   }
 
   async stop(): Promise<void> {
-    this.#stop.abort();
+    this.#stopController.abort();
     await this.#running;
   }
 
-  async #runDueTasks(archive: Archive, position: ArchivedPosition, servers: ArchiverTopology): Promise<void> {
+  async #runDueTasks(archive: Archive, position: ArchivedPosition, topology: ArchiverTopology): Promise<void> {
     await this.refresh(archive);
-    const isIncrementalSuspect = this.#hasFailedVerification && this.#records.at(-1)?.basedOn !== undefined;
-    const isDue =
-      isIncrementalSuspect ||
-      isBackupDue(this.#records.map(toArchivedBackup), position, this.#options.backupIntervalMs, Date.now());
-    // Clean up before a backup to free space for it. Clean up again afterwards, because the new backup may allow older ones to expire.
-    if (isDue || performance.now() - this.#cleanedAtMs >= CLEANUP_INTERVAL_MS) await this.#cleanUp(archive);
-    if (isDue) {
-      await this.#takeBackup(archive, position, servers);
+    const hasIncrementalFailedVerification = this.#hasFailedVerification && this.#backups.at(-1)?.basedOn !== undefined;
+    const needsBackup =
+      hasIncrementalFailedVerification ||
+      isBackupDue(this.#backups.map(toArchivedBackup), position, this.#options.backupIntervalMs, Date.now());
+    // Clean up before a backup to free space for it. Clean up again afterwards, because the new backup may allow older
+    // ones to expire.
+    if (needsBackup || performance.now() - this.#cleanedAtMs >= CLEANUP_INTERVAL_MS) await this.#cleanUp(archive);
+    if (needsBackup) {
+      await this.#takeBackup(archive, position, topology);
       await this.#cleanUp(archive);
     }
-    // Do not run a test restore directly after a backup. The first backup is taken when the cluster is new, and the machine is already busy then.
+    // Do not run a test restore directly after a backup. The first backup is taken when the cluster is new, and the
+    // machine is already busy then.
     const isVerifyDue =
       Date.now() - (this.#verifiedAtMs ?? 0) >= this.#options.verifyIntervalMs &&
       performance.now() >= this.#nextVerifyAtMs;
-    if (!isDue && isVerifyDue) await this.#verify(archive);
+    if (!needsBackup && isVerifyDue) await this.#verify(archive);
   }
 
   async #verify(archive: Archive): Promise<void> {
@@ -139,32 +141,36 @@ export class BackupScheduler {
     }
   }
 
-  /** Takes a backup from a replica, to spare the primary. Falls back to the primary if there is no replica, or if the replica's backup fails or ends before the archived WAL begins. Falls back to a full backup if an incremental one fails, as it does on a server that was cloned or rewound since the last full backup. */
+  /**
+   * Takes a backup from a replica, to spare the primary. Falls back to the primary if there is no replica, or if the
+   * replica's backup fails or ends before the archived WAL begins. Falls back to a full backup if an incremental one
+   * fails, as it does on a server that was cloned or rewound since the last full backup.
+   */
   async #takeBackup(
     archive: Archive,
     position: ArchivedPosition,
     { primary, replicas }: ArchiverTopology,
   ): Promise<void> {
     const sources = [...replicas.slice(0, 1), ...(primary ? [primary] : [])];
-    const sized = this.#records.map(record => ({ ...toArchivedBackup(record), bytes: record.bytes }));
+    const backupsWithSize = this.#backups.map(record => ({ ...toArchivedBackup(record), bytes: record.bytes }));
     // Never base an incremental backup on one that failed its test restore.
-    const full = this.#hasFailedVerification
+    const baseBackupId = this.#hasFailedVerification
       ? null
-      : chooseIncrementalBase(sized, position, this.#options.retentionMs, Date.now());
-    const attempts = [...new Set([full, null])].flatMap(base => sources.map(server => ({ server, base })));
+      : chooseIncrementalBase(backupsWithSize, position, this.#options.retentionMs, Date.now());
+    const attempts = [...new Set([baseBackupId, null])].flatMap(base => sources.map(server => ({ server, base })));
     for (const [i, { server, base }] of attempts.entries()) {
       try {
         const record = await takeBaseBackup(
           archive,
-          { id: server.id, endpoint: this.#options.endpoint(server) },
-          this.#stop.signal,
+          { id: server.id, endpoint: this.#options.endpointOf(server) },
+          this.#stopController.signal,
           base,
         );
         if (!isBackupUsable(toArchivedBackup(record), position)) {
           await archive.removeBackup(record.id);
           throw new Error(`${server.id} is behind the beginning of the archive`);
         }
-        this.#records = await archive.backups();
+        this.#backups = await archive.listBackups();
         const size = `${formatBytes(record.bytes)}, ${formatBytes(record.storedBytes)} in the archive`;
         this.#options.emit(
           'backup-taken',
@@ -173,7 +179,7 @@ export class BackupScheduler {
         );
         return;
       } catch (error) {
-        if (i === attempts.length - 1 || this.#stop.signal.aborted) throw error;
+        if (i === attempts.length - 1 || this.#stopController.signal.aborted) throw error;
       }
     }
   }
@@ -181,14 +187,14 @@ export class BackupScheduler {
   #reportFailure(message: string): void {
     const now = performance.now();
     const isRepeated = this.#lastFailure.message === message && now - this.#lastFailure.atMs < REPEAT_FAILURE_EVENT_MS;
-    if (this.#stop.signal.aborted || isRepeated) return;
+    if (this.#stopController.signal.aborted || isRepeated) return;
     this.#lastFailure = { message, atMs: now };
     this.#options.emit('backup-failed', null, message);
   }
 
   async #cleanUp(archive: Archive): Promise<void> {
     this.#cleanedAtMs = performance.now();
-    const backups = this.#records.map(toArchivedBackup);
+    const backups = this.#backups.map(toArchivedBackup);
     const wal = await archive.listWal(null);
     const expired = findExpiredObjects(
       { backups, wal, segmentBytes: archive.owner.segmentBytes },
@@ -197,7 +203,7 @@ export class BackupScheduler {
     );
     for (const { id } of expired.backups) await archive.removeBackup(id);
     for (const { name } of expired.wal) await archive.storage.remove(name);
-    for (const id of await archive.unfinishedBackups()) await archive.removeBackup(id);
-    if (expired.backups.length > 0) this.#records = await archive.backups();
+    for (const id of await archive.listUnfinishedBackups()) await archive.removeBackup(id);
+    if (expired.backups.length > 0) this.#backups = await archive.listBackups();
   }
 }

@@ -2,7 +2,7 @@
 
 import { formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
 import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
-import { ArchiveDigests } from '../postgres/datadir/archive-digests.ts';
+import { TarArchiveHasher } from '../postgres/datadir/archive-digests.ts';
 import { assertManifestMatches } from '../postgres/datadir/backup.ts';
 import { type BackupSink, streamBaseBackup } from '../postgres/datadir/base-backup.ts';
 import { BLOCK_BYTES, BLOCKS_PER_SEGMENT } from '../postgres/datadir/incremental-files.ts';
@@ -13,7 +13,7 @@ import {
   parseManifest,
 } from '../postgres/formats/backup-manifest.ts';
 import type { Tablespace } from '../postgres/instance/tablespaces.ts';
-import { markDisposable } from '../postgres/os/buffer-release.ts';
+import { markBufferFreeable } from '../postgres/os/buffer-release.ts';
 import { PostgresError } from '../postgres/os/errors.ts';
 import type { Archive, BackupRecord } from './archive.ts';
 
@@ -23,16 +23,19 @@ const CHUNK_BYTES = 16 * 1024 * 1024;
 const MAX_PENDING_CHUNKS = 4;
 
 /**
- * Takes a base backup of a running primary or replica, including the WAL that it needs, and verifies it against PostgreSQL's manifest. After an error the partial backup is removed, because the error may be that the archive is full.
+ * Takes a base backup of a running primary or replica, including the WAL that it needs, and verifies it against
+ * PostgreSQL's manifest. After an error the partial backup is removed, because the error may be that the archive is
+ * full.
  *
- * @param fullBackupId ID of an earlier full backup. If the server summarizes its WAL, only the changes since that backup are sent.
+ * @param fullBackupId ID of an earlier full backup. If the server summarizes its WAL, only the changes since that
+ *   backup are sent.
  * @throws `clone-unverified`, `ArchiveError`, and the errors of `withConnection`.
  */
 export async function takeBaseBackup(
   archive: Archive,
   server: { readonly id: string; readonly endpoint: Endpoint },
   signal: AbortSignal,
-  base: string | null = null,
+  fullBackupId: string | null = null,
 ): Promise<BackupRecord> {
   return await withConnection(
     server.endpoint,
@@ -41,7 +44,7 @@ export async function takeBaseBackup(
       const [version] = await connection.query(
         "SELECT pg_catalog.current_setting('server_version_num') AS number, pg_catalog.current_setting('server_version') AS text",
       );
-      const basedOn = base !== null && (await supportsIncrementalBackup(connection)) ? base : null;
+      const basedOn = fullBackupId !== null && (await supportsIncrementalBackup(connection)) ? fullBackupId : null;
       const baseManifest = basedOn === null ? undefined : await archive.readManifest(basedOn);
       const id = new Date().toISOString().replaceAll(/[-:]/g, '');
       const sink = new ChunkSink(archive, id);
@@ -53,7 +56,7 @@ export async function takeBaseBackup(
           serverVersion: version?.[0]?.['text'] ?? '',
           ...(basedOn && { basedOn }),
         };
-        return await finish(connection, metadata, archive, sink);
+        return await verifyAndRecordBackup(connection, metadata, archive, sink);
       } catch (error) {
         await sink.abandon();
         // During shutdown there is no time to remove the partial backup, so it is left to the next cleanup.
@@ -70,7 +73,7 @@ async function supportsIncrementalBackup(connection: Connection): Promise<boolea
   return rows?.length === 3;
 }
 
-async function finish(
+async function verifyAndRecordBackup(
   connection: Connection,
   metadata: Pick<BackupRecord, 'id' | 'from' | 'serverVersion' | 'basedOn'>,
   archive: Archive,
@@ -118,18 +121,21 @@ export function parseManifestWalRange(manifest: Buffer): { timeline: number; sta
  */
 class ChunkSink implements BackupSink {
   bytes = 0;
-  /** The offset in the stream at which each tablespace's tar archive ends. The tablespaces come first, and the data directory last. */
+  /**
+   * The offset in the stream at which each tablespace's tar archive ends. The tablespaces come first, and the data
+   * directory last.
+   */
   readonly tablespaces: { readonly oid: string; readonly endBytes: number }[] = [];
   readonly manifest: Buffer[] = [];
   readonly #archive: Archive;
-  readonly #id: string;
-  readonly #digests = new ArchiveDigests(() => this.#resumeIfPossible());
-  readonly #chunks: Promise<{ readonly name: string; readonly bytes: number }>[] = [];
+  readonly #backupId: string;
+  readonly #digests = new TarArchiveHasher(() => this.#resumeIfPossible());
+  readonly #chunkUploads: Promise<{ readonly name: string; readonly bytes: number }>[] = [];
   /** Buffers of uploaded chunks are reused, because allocating one costs more than filling it. */
   readonly #freeBuffers: Buffer[] = [];
   #tablespace: Tablespace | null = null;
-  #chunk: Buffer | null = null;
-  #chunkBytes = 0;
+  #currentChunk: Buffer | null = null;
+  #currentChunkBytes = 0;
   #pendingChunks = 0;
   #manifestBytes = 0;
   #failure: unknown = null;
@@ -137,7 +143,7 @@ class ChunkSink implements BackupSink {
 
   constructor(archive: Archive, id: string) {
     this.#archive = archive;
-    this.#id = id;
+    this.#backupId = id;
   }
 
   begin(): void {}
@@ -152,13 +158,13 @@ class ChunkSink implements BackupSink {
     if (this.#failure !== null) throw this.#failure;
     this.bytes += data.length;
     for (let offset = 0; offset < data.length; ) {
-      this.#chunk ??= this.#freeBuffers.pop() ?? Buffer.allocUnsafeSlow(CHUNK_BYTES);
-      const bytes = data.copy(this.#chunk, this.#chunkBytes, offset);
+      this.#currentChunk ??= this.#freeBuffers.pop() ?? Buffer.allocUnsafeSlow(CHUNK_BYTES);
+      const bytes = data.copy(this.#currentChunk, this.#currentChunkBytes, offset);
       offset += bytes;
-      this.#chunkBytes += bytes;
-      if (this.#chunkBytes === CHUNK_BYTES) this.#uploadChunk(this.#chunk);
+      this.#currentChunkBytes += bytes;
+      if (this.#currentChunkBytes === CHUNK_BYTES) this.#uploadChunk(this.#currentChunk);
     }
-    this.#digests.write(markDisposable(data));
+    this.#digests.write(markBufferFreeable(data));
     return this.#hasCapacity;
   }
 
@@ -175,8 +181,8 @@ class ChunkSink implements BackupSink {
 
   /** Uploads the last chunk and waits for all uploads. */
   async end(): Promise<{ digests: ReadonlyMap<string, FileDigest>; pieces: readonly string[]; storedBytes: number }> {
-    if (this.#chunk !== null) this.#uploadChunk(this.#chunk);
-    const [digests, pieces] = await Promise.all([this.#digests.end(), Promise.all(this.#chunks)]);
+    if (this.#currentChunk !== null) this.#uploadChunk(this.#currentChunk);
+    const [digests, pieces] = await Promise.all([this.#digests.end(), Promise.all(this.#chunkUploads)]);
     return {
       digests,
       pieces: pieces.map(({ name }) => name),
@@ -186,8 +192,8 @@ class ChunkSink implements BackupSink {
 
   /** Resolves when no upload is in progress any more. */
   async abandon(): Promise<void> {
-    this.#digests.abandon();
-    await Promise.allSettled(this.#chunks);
+    this.#digests.abort();
+    await Promise.allSettled(this.#chunkUploads);
   }
 
   get #hasCapacity(): boolean {
@@ -199,19 +205,23 @@ class ChunkSink implements BackupSink {
   }
 
   #uploadChunk(buffer: Buffer): void {
-    const chunk = this.#archive.putChunk(this.#id, this.#chunks.length, buffer.subarray(0, this.#chunkBytes));
-    this.#chunk = null;
-    this.#chunkBytes = 0;
+    const chunk = this.#archive.putChunk(
+      this.#backupId,
+      this.#chunkUploads.length,
+      buffer.subarray(0, this.#currentChunkBytes),
+    );
+    this.#currentChunk = null;
+    this.#currentChunkBytes = 0;
     this.#pendingChunks += 1;
-    this.#chunks.push(chunk);
-    const settle = (): void => {
+    this.#chunkUploads.push(chunk);
+    const onUploadEnded = (): void => {
       this.#freeBuffers.push(buffer);
       this.#pendingChunks -= 1;
       this.#resumeIfPossible();
     };
-    chunk.then(settle, (error: unknown) => {
+    chunk.then(onUploadEnded, (error: unknown) => {
       this.#failure ??= error;
-      settle();
+      onUploadEnded();
     });
   }
 }

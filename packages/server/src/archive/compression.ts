@@ -24,7 +24,10 @@ const unzstd = zstdDecompress ? (promisify(zstdDecompress) as Codec) : null;
 /** The fastest level. WAL is mostly zeros and repetitions, so higher levels gain little. */
 const GZIP_LEVEL = 1;
 
-/** zlib assembles its output from buffers of this size. With the default size of 16 KB, the work takes three times as long. */
+/**
+ * zlib assembles its output from buffers of this size. With the default size of 16 KB, the work takes three times as
+ * long.
+ */
 const MIN_OUTPUT_BUFFER_BYTES = 1024 * 1024;
 /** Large enough for one chunk of a base backup. */
 const MAX_OUTPUT_BUFFER_BYTES = 16 * 1024 * 1024 + 1;
@@ -35,7 +38,7 @@ const EXPECTED_MAX_RATIO = 32;
  * Returns the compressed content with the usual file extension, so that an administrator can unpack it with gunzip or
  * zstd.
  */
-export async function compress(
+export async function compressArchiveObject(
   content: Buffer,
 ): Promise<{ readonly extension: '.zst' | '.gz'; readonly content: Buffer }> {
   return zstd
@@ -44,7 +47,7 @@ export async function compress(
 }
 
 /** Chooses the algorithm by the extension of `name`. Throws `archive-damaged`. */
-export async function decompress(name: string, content: Buffer): Promise<Buffer> {
+export async function decompressArchiveObject(name: string, content: Buffer): Promise<Buffer> {
   if (name.endsWith('.zst') && !unzstd)
     throw new ArchiveError(
       'archive-damaged',

@@ -4,9 +4,9 @@
 import {
   type ArchiveListing,
   planRecovery,
+  type RecoverySegment,
   type RelationDrop,
   RelationDropScanner,
-  type SegmentSource,
 } from '@understudy/core/archive';
 import type { Archive } from './archive.ts';
 
@@ -21,25 +21,25 @@ export async function* findTableDropsNewestFirst(
   archive: Archive,
   listing: ArchiveListing,
 ): AsyncGenerator<RelationDrop> {
-  let until: bigint | null = null;
+  let scannedFromLsn: bigint | null = null;
   for (const backup of listing.backups.toSorted((a, b) => b.endedAtMs - a.endedAtMs)) {
     const result = planRecovery({ ...listing, backups: [backup] }, { kind: 'newest' });
     if (!result.ok) continue;
-    const end = until;
-    const segments = result.plan.segments.filter(({ startLsn }) => end === null || startLsn <= end);
-    const found = await readAll(archive, segments);
-    yield* found.filter(({ lsn }) => lsn >= backup.endLsn && (end === null || lsn < end)).toReversed();
-    until = backup.endLsn;
+    const endLsn = scannedFromLsn;
+    const segments = result.plan.segments.filter(({ startLsn }) => endLsn === null || startLsn <= endLsn);
+    const drops = await scanSegments(archive, segments);
+    yield* drops.filter(({ lsn }) => lsn >= backup.endLsn && (endLsn === null || lsn < endLsn)).toReversed();
+    scannedFromLsn = backup.endLsn;
   }
 }
 
-async function readAll(archive: Archive, segments: readonly SegmentSource[]): Promise<readonly RelationDrop[]> {
-  const finder = new RelationDropScanner();
-  const found: RelationDrop[] = [];
-  for (let next = 0; next < segments.length; next += FETCH_BATCH_SIZE) {
-    const batch = segments.slice(next, next + FETCH_BATCH_SIZE);
+async function scanSegments(archive: Archive, segments: readonly RecoverySegment[]): Promise<readonly RelationDrop[]> {
+  const scanner = new RelationDropScanner();
+  const drops: RelationDrop[] = [];
+  for (let batchStart = 0; batchStart < segments.length; batchStart += FETCH_BATCH_SIZE) {
+    const batch = segments.slice(batchStart, batchStart + FETCH_BATCH_SIZE);
     const contents = await Promise.all(batch.map(segment => archive.readSegment(segment)));
-    for (const [i, { startLsn }] of batch.entries()) found.push(...finder.read(contents[i]!, startLsn));
+    for (const [i, { startLsn }] of batch.entries()) drops.push(...scanner.scanSegment(contents[i]!, startLsn));
   }
-  return found;
+  return drops;
 }

@@ -19,17 +19,17 @@ function main(): void {
     switch (command.kind) {
       case 'begin':
         servers = command.servers;
-        openArchiveStorage(command.options.to)
+        openArchiveStorage(command.options.location)
           .then(storage => {
             archiver = new Archiver(command.options, storage, servers, send);
             return archiver.run();
           })
-          .catch(fail);
+          .catch(exitWithError);
         return;
       case 'servers':
         // This message may arrive while the storage is still being opened, and it is not repeated, so remember it.
         servers = command.servers;
-        archiver?.updateServers(servers);
+        archiver?.updateTopology(servers);
         return;
       case 'stop':
         void (archiver?.stop() ?? Promise.resolve()).finally(() => process.exit(0));
@@ -41,7 +41,7 @@ function main(): void {
   for (const signal of ['SIGINT', 'SIGTERM'] as const) process.on(signal, () => undefined);
 }
 
-function fail(error: Error): void {
+function exitWithError(error: Error): void {
   process.stderr.write(`${error.stack ?? error.message}\n`);
   process.exit(1);
 }

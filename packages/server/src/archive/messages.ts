@@ -1,7 +1,7 @@
 // The IPC messages between the supervisor and the archiver process.
 
 import type { ArchiveStatus } from '@understudy/core/archive';
-import type { ClusterState, EventDraft, MemberId } from '@understudy/core/cluster';
+import type { ClusterState, MemberId, UnsavedEvent } from '@understudy/core/cluster';
 import type { Credentials } from '../postgres/client/credentials.ts';
 import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
 import type { VerifyRestoreOptions } from './verify-restore.ts';
@@ -10,7 +10,7 @@ import type { VerifyRestoreOptions } from './verify-restore.ts';
  * A server of the cluster. The archiver connects to a local one as the superuser, and to a remote one as the
  * replication role.
  */
-export interface ArchiverServer {
+export interface ArchiverServerAddress {
   readonly id: MemberId;
   readonly host: string;
   readonly port: number;
@@ -19,12 +19,12 @@ export interface ArchiverServer {
 
 export interface ArchiverOptions {
   /** A directory, or `s3://bucket/prefix`. */
-  readonly to: string;
+  readonly location: string;
   /** Distinguishes this cluster from its copies. */
   readonly archiveId: string;
   /** True if nothing has been archived to this location yet, so the archive may be created. */
-  readonly isNew: boolean;
-  readonly cluster: string;
+  readonly isNewArchive: boolean;
+  readonly clusterName: string;
   readonly credentials: Credentials;
   /** This machine's certificate, for connections to remote servers. */
   readonly tls: TlsFilePaths | null;
@@ -43,8 +43,8 @@ export interface ArchiverOptions {
  */
 export interface ArchiverTopology {
   /** Null while there is no primary. */
-  readonly primary: ArchiverServer | null;
-  readonly replicas: readonly ArchiverServer[];
+  readonly primary: ArchiverServerAddress | null;
+  readonly replicas: readonly ArchiverServerAddress[];
   /**
    * The cluster state from etcd, which is saved beside the backups. It contains no secrets. Absent in a single-machine
    * cluster.
@@ -59,5 +59,5 @@ export type MessageToArchiver =
   | { readonly kind: 'stop' };
 
 export type MessageFromArchiver =
-  | { readonly kind: 'event'; readonly event: EventDraft }
+  | { readonly kind: 'event'; readonly event: UnsavedEvent }
   | { readonly kind: 'status'; readonly status: ArchiveStatus };

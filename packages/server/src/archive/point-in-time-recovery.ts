@@ -1,8 +1,8 @@
 // Point-in-time recovery: executes a recovery plan to build a data directory.
 //
 // The base backup is unpacked into a temporary directory. PostgreSQL then replays the WAL in single-user mode, so that
-// no client can connect, while a `WalFeeder` fetches segments from the archive. At the target the server is promoted
-// onto a new timeline, and the directory is renamed into place.
+// no client can connect, while a `RecoveryWalFeeder` fetches segments from the archive. At the target the server is
+// promoted onto a new timeline, and the directory is renamed into place.
 
 import { rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -10,26 +10,29 @@ import { formatRecoveryTargetTime, type RecoveryPlan, type RecoveryTarget } from
 import { formatLsn, type Lsn } from '@understudy/core/cluster';
 import { computeRecoverySettings } from '../postgres/config/recovery-settings.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
-import { makeDataDirectory, writeIsolatedSettings } from '../postgres/datadir/create.ts';
+import { createDataDirectoryAtomically, writeSettingsWithoutReplication } from '../postgres/datadir/create.ts';
 import { newClusterStatements } from '../postgres/datadir/restore.ts';
-import { listHistoryFiles, readTimelineHistory, reserveTimeline } from '../postgres/formats/timeline-files.ts';
+import { listHistoryFiles, readTimelineHistory, reservePromotionTimeline } from '../postgres/formats/timeline-files.ts';
 import { runSingleUser } from '../postgres/instance/single-user.ts';
 import { chownToAccount } from '../postgres/os/account.ts';
 import { PostgresError } from '../postgres/os/errors.ts';
 import { makePrivateDirectory, writeFileAtomically } from '../postgres/os/files.ts';
 import type { Archive } from './archive.ts';
-import { formatWalGap } from './recovery-plan.ts';
+import { formatWalGapError } from './recovery-plan.ts';
 import { ArchiveError } from './storage/storage.ts';
 import { unpackBackup } from './unpack-backup.ts';
-import { WalFeeder } from './wal-feeder.ts';
+import { RecoveryWalFeeder } from './wal-feeder.ts';
 
 export interface PointInTimeRestoreOptions {
   readonly plan: RecoveryPlan;
   readonly recoveryTarget: RecoveryTarget;
   /** The lowest timeline on which the restored cluster may continue, or null for any. */
-  readonly timeline: number | null;
+  readonly minTimeline: number | null;
   readonly onProgress: (bytesDone: number, bytesTotal: number) => void;
-  /** SQL to run before any client can connect. The default is `newClusterStatements`, which prepares the restored data for use as a new cluster. */
+  /**
+   * SQL to run before any client can connect. The default is `newClusterStatements`, which prepares the restored data
+   * for use as a new cluster.
+   */
   readonly statements?: readonly string[];
   readonly signal?: AbortSignal;
 }
@@ -49,7 +52,9 @@ export interface RecoveryOutcome {
 }
 
 /**
- * Builds a member's data directory as of the recovery target. It unpacks a base backup, checks it against its manifest, and replays the WAL after it. By default, Understudy's roles in the restored data get the passwords in `spec.credentials`.
+ * Builds a member's data directory as of the recovery target. It unpacks a base backup, checks it against its manifest,
+ * and replays the WAL after it. By default, Understudy's roles in the restored data get the passwords in
+ * `spec.credentials`.
  *
  * @throws `data-directory-foreign`, `clone-unverified`, `initdb-failed`, `ArchiveError`
  */
@@ -60,21 +65,21 @@ export async function restoreToTarget(
 ): Promise<RecoveryOutcome> {
   const { account, credentials, paths, provider } = spec;
   const { plan, recoveryTarget, statements = newClusterStatements(credentials), onProgress, signal } = options;
-  const fill = async (tempPath: string): Promise<RecoveryOutcome> => {
+  const populateDirectory = async (tempPath: string): Promise<RecoveryOutcome> => {
     await makePrivateDirectory(account, tempPath);
     await unpackBackup(archive, plan.backup, { tempPath, account, onProgress, signal });
-    for (const name of plan.histories) {
+    for (const name of plan.historyFiles) {
       const path = join(tempPath, 'pg_wal', name);
       await writeFile(path, await archive.readHistory(name), { mode: 0o600 });
       await chownToAccount(account, path);
     }
-    if (options.timeline !== null && options.timeline > plan.timeline + 1)
-      await reserveTimeline(account, tempPath, plan.timeline, options.timeline);
+    if (options.minTimeline !== null && options.minTimeline > plan.timeline + 1)
+      await reservePromotionTimeline(account, tempPath, plan.timeline, options.minTimeline);
     // A backup that was taken from a replica contains standby.signal, which would keep the server in standby mode.
     await rm(join(tempPath, 'standby.signal'), { force: true });
-    await writeIsolatedSettings(spec, tempPath);
+    await writeSettingsWithoutReplication(spec, tempPath);
     await writeFileAtomically(account, join(tempPath, 'recovery.signal'), '');
-    const feeder = new WalFeeder(archive, plan.segments, paths.memberDirectory, account);
+    const feeder = new RecoveryWalFeeder(archive, plan.segments, paths.memberDirectory, account);
     const requiredSettings = await computeRecoverySettings(spec, tempPath);
     const recover = async (targetSettings: readonly string[]): Promise<string> => {
       const { log: output } = await runSingleUser({
@@ -98,28 +103,28 @@ export async function restoreToTarget(
       });
       return output;
     };
-    const recoverAll = async (): Promise<string> => {
+    const recoverToEndOfWal = async (): Promise<string> => {
       const output = await recover([]);
       await feeder.assertAllReplayed();
       return output;
     };
     const log = await feeder.feedDuring(async () => {
-      if (recoveryTarget.kind === 'newest') return await recoverAll();
+      if (recoveryTarget.kind === 'newest') return await recoverToEndOfWal();
       try {
         return await recover(recoveryTargetSettings(recoveryTarget));
       } catch (error) {
         if (!endedBeforeTarget(error)) throw error;
-        if (plan.endsAtGap) throw new ArchiveError('archive-gap', formatWalGap(plan), { cause: error });
+        if (plan.endsAtGap) throw new ArchiveError('archive-gap', formatWalGapError(plan), { cause: error });
         // Nothing was committed between the target and the end of the archived WAL, so replaying everything gives the
         // requested state.
-        return await recoverAll();
+        return await recoverToEndOfWal();
       }
     });
-    const { newest } = await listHistoryFiles(tempPath);
-    const lsn = (await readTimelineHistory(tempPath, newest)).at(-1)?.endLsn ?? 0n;
-    return { lsn, timeline: newest, ...parseRecoveryLog(log) };
+    const { newestTimeline } = await listHistoryFiles(tempPath);
+    const lsn = (await readTimelineHistory(tempPath, newestTimeline)).at(-1)?.endLsn ?? 0n;
+    return { lsn, timeline: newestTimeline, ...parseRecoveryLog(log) };
   };
-  return await makeDataDirectory(spec, fill, signal);
+  return await createDataDirectoryAtomically(spec, populateDirectory, signal);
 }
 
 function recoveryTargetSettings(recoveryTarget: Exclude<RecoveryTarget, { kind: 'newest' }>): readonly string[] {
@@ -137,10 +142,10 @@ function endedBeforeTarget(error: unknown): boolean {
 
 /** Parses the log messages of xlogrecovery.c. The server is started with English messages. */
 export function parseRecoveryLog(log: string): Pick<RecoveryOutcome, 'lastCommit' | 'stoppedBefore'> {
-  const stop = /recovery stopping before (?:commit|abort) of transaction (\d+), time ([^\n]+)/.exec(log);
-  const last = /last completed transaction was at log time ([^\n]+)/.exec(log);
+  const stopMatch = /recovery stopping before (?:commit|abort) of transaction (\d+), time ([^\n]+)/.exec(log);
+  const lastCommitMatch = /last completed transaction was at log time ([^\n]+)/.exec(log);
   return {
-    lastCommit: last?.[1]?.trim() ?? null,
-    stoppedBefore: stop ? { transaction: stop[1]!, committed: stop[2]!.trim() } : null,
+    lastCommit: lastCommitMatch?.[1]?.trim() ?? null,
+    stoppedBefore: stopMatch ? { transaction: stopMatch[1]!, committed: stopMatch[2]!.trim() } : null,
   };
 }

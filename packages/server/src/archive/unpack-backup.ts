@@ -6,11 +6,11 @@ import { Readable } from 'node:stream';
 import type { ArchivedBackup } from '@understudy/core/archive';
 import { assertManifestMatches } from '../postgres/datadir/backup.ts';
 import { combineBackups } from '../postgres/datadir/incremental-files.ts';
-import { patchTablespaceWal } from '../postgres/datadir/restore.ts';
+import { rewriteWalForInPlaceTablespaces } from '../postgres/datadir/restore.ts';
 import { unpackInPlaceTablespace, unpackStream } from '../postgres/datadir/unpack.ts';
 import { type FileDigest, findManifestMismatches, parseManifest } from '../postgres/formats/backup-manifest.ts';
 import type { Account } from '../postgres/os/account.ts';
-import { markDisposable } from '../postgres/os/buffer-release.ts';
+import { markBufferFreeable } from '../postgres/os/buffer-release.ts';
 import { PostgresError } from '../postgres/os/errors.ts';
 import { makePrivateDirectory } from '../postgres/os/files.ts';
 import type { Archive, BackupRecord } from './archive.ts';
@@ -36,25 +36,26 @@ export async function unpackBackup(
   backup: ArchivedBackup,
   { tempPath, account, onProgress, signal }: UnpackOptions,
 ): Promise<void> {
-  const records = await archive.backups();
+  const records = await archive.listBackups();
   const record = requireRecord(records, backup.id);
-  const full = backup.basedOn === undefined ? null : requireRecord(records, backup.basedOn);
+  const fullBackup = backup.basedOn === undefined ? null : requireRecord(records, backup.basedOn);
   let bytesDone = 0;
   const onBytes = (bytes: number): void => {
     signal?.throwIfAborted();
     bytesDone += bytes;
-    onProgress(bytesDone, record.bytes + (full?.bytes ?? 0));
+    onProgress(bytesDone, record.bytes + (fullBackup?.bytes ?? 0));
   };
-  const paths = await unpackOne(archive, record, tempPath, account, onBytes);
-  if (full !== null) {
-    // Unpack the full backup into a subdirectory of `tempPath`, so that it is removed along with `tempPath` if the restore fails.
+  const paths = await unpackSingleBackup(archive, record, tempPath, account, onBytes);
+  if (fullBackup !== null) {
+    // Unpack the full backup into a subdirectory of `tempPath`, so that it is removed along with `tempPath` if the
+    // restore fails.
     const fullBackupDirectory = join(tempPath, 'understudy_full_backup');
     await makePrivateDirectory(account, fullBackupDirectory);
-    await unpackOne(archive, full, fullBackupDirectory, account, onBytes);
+    await unpackSingleBackup(archive, fullBackup, fullBackupDirectory, account, onBytes);
     await combineBackups(tempPath, paths, fullBackupDirectory, signal);
     await rm(fullBackupDirectory, { recursive: true });
   }
-  await patchTablespaceWal(tempPath);
+  await rewriteWalForInPlaceTablespaces(tempPath);
 }
 
 function requireRecord(records: readonly BackupRecord[], id: string): BackupRecord {
@@ -64,7 +65,7 @@ function requireRecord(records: readonly BackupRecord[], id: string): BackupReco
 }
 
 /** Returns the paths of the unpacked files. */
-async function unpackOne(
+async function unpackSingleBackup(
   archive: Archive,
   record: BackupRecord,
   tempPath: string,
@@ -83,8 +84,10 @@ async function unpackOne(
     );
     startBytes = endBytes;
   }
-  const inside = new Map(tablespaces.map(({ oid }) => [oid, null]));
-  addDigests(await unpackStream(Readable.from(content.take(Number.POSITIVE_INFINITY)), tempPath, account, inside));
+  const inPlaceTablespaces = new Map(tablespaces.map(({ oid }) => [oid, null]));
+  addDigests(
+    await unpackStream(Readable.from(content.take(Number.POSITIVE_INFINITY)), tempPath, account, inPlaceTablespaces),
+  );
   assertManifestMatches(findManifestMismatches(parseManifest(await archive.readManifest(record.id)), digests));
   return digests.keys();
 }
@@ -131,6 +134,6 @@ async function* fetchChunks(
     const name = record.pieces[next];
     if (name !== undefined) prefetched.push(fetch(name));
     onBytes(chunk.length);
-    yield markDisposable(chunk);
+    yield markBufferFreeable(chunk);
   }
 }

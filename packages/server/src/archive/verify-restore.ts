@@ -12,7 +12,7 @@ import { chooseAccount, chownToAccount } from '../postgres/os/account.ts';
 import { makePrivateDirectory } from '../postgres/os/files.ts';
 import type { Archive } from './archive.ts';
 import { restoreToTarget } from './point-in-time-recovery.ts';
-import { estimateRestoreBytes, formatWalGap } from './recovery-plan.ts';
+import { estimateRestoreBytes, formatWalGapError } from './recovery-plan.ts';
 
 /** Options for a test restore. */
 export interface VerifyRestoreOptions {
@@ -20,10 +20,13 @@ export interface VerifyRestoreOptions {
   readonly directory: string;
   readonly provider: { readonly kind: 'embedded' } | { readonly kind: 'system'; readonly binDirectory: string };
   /** Directory for copies of the embedded binaries that PostgreSQL's system account can access. */
-  readonly binaryCopies: string;
+  readonly binaryCopyDirectory: string;
 }
 
-/** A test restore requires free disk space of this multiple of its estimated size. It runs automatically, so it must leave a margin and never fill the disk. */
+/**
+ * A test restore requires free disk space of this multiple of its estimated size. It runs automatically, so it must
+ * leave a margin and never fill the disk.
+ */
 const DISK_SPACE_FACTOR = 1.5;
 
 /**
@@ -36,15 +39,15 @@ export async function verifyRestore(
   credentials: Credentials,
   options: VerifyRestoreOptions,
 ): Promise<void> {
-  const result = await archive.plan({ kind: 'newest' });
+  const result = await archive.planRecovery({ kind: 'newest' });
   if (!result.ok) throw new Error('the archive does not have a complete base backup yet');
   const { plan } = result;
-  if (plan.endsAtGap) throw new Error(formatWalGap(plan));
+  if (plan.endsAtGap) throw new Error(formatWalGapError(plan));
   const requiredBytes = (await estimateRestoreBytes(archive, plan)) * DISK_SPACE_FACTOR;
   const account = await chooseAccount();
-  const member = join(options.directory, 'member');
+  const memberDirectory = join(options.directory, 'member');
   // Remove what a killed archiver may have left behind.
-  await removeMemberDirectory(member);
+  await removeMemberDirectory(memberDirectory);
   await rm(options.directory, { recursive: true, force: true });
   await makePrivateDirectory(account, options.directory);
   try {
@@ -54,14 +57,14 @@ export async function verifyRestore(
         `${options.directory} does not have enough space for a copy: ${formatBytes(requiredBytes)} needed`,
       );
     const provider = await resolveProvider(options, account);
-    await makePrivateDirectory(account, member);
-    await chownToAccount(account, member);
+    await makePrivateDirectory(account, memberDirectory);
+    await chownToAccount(account, memberDirectory);
     const settings = { ...DEFAULT_SETTINGS, port: 1 };
-    const spec = { provider, account, paths: memberPaths(member), settings, credentials };
+    const spec = { provider, account, paths: memberPaths(memberDirectory), settings, credentials };
     await restoreToTarget(spec, archive, {
       plan,
       recoveryTarget: { kind: 'newest' },
-      timeline: null,
+      minTimeline: null,
       onProgress: () => undefined,
     });
   } finally {
@@ -70,10 +73,10 @@ export async function verifyRestore(
 }
 
 async function resolveProvider(
-  { provider, binaryCopies }: VerifyRestoreOptions,
+  { provider, binaryCopyDirectory }: VerifyRestoreOptions,
   account: Awaited<ReturnType<typeof chooseAccount>>,
 ): Promise<PostgresProvider> {
   return provider.kind === 'embedded'
-    ? await embeddedProvider({ account, copyDirectory: binaryCopies })
+    ? await embeddedProvider({ account, copyDirectory: binaryCopyDirectory })
     : await systemProvider(provider.binDirectory, account);
 }

@@ -4,8 +4,8 @@
 import { randomBytes } from 'node:crypto';
 import { mkdir, readdir, rename, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import type { SegmentSource } from '@understudy/core/archive';
-import { withInPlaceTablespaces } from '../postgres/formats/tablespace-records.ts';
+import type { RecoverySegment } from '@understudy/core/archive';
+import { clearTablespaceLocations } from '../postgres/formats/tablespace-records.ts';
 import { type Account, chownToAccount } from '../postgres/os/account.ts';
 import { exists, makePrivateDirectory } from '../postgres/os/files.ts';
 import type { Archive } from './archive.ts';
@@ -19,9 +19,13 @@ const POLL_MS = 10;
 const DIRECTORY_PREFIX = 'wal-to-replay-';
 
 /**
- * The `restore_command` script. It waits until the requested segment has been downloaded, and moves it into place. It exits with 1 if the segment is not in the recovery plan, or if it was delivered before, in which case PostgreSQL finds it in pg_wal.
+ * The `restore_command` script. It waits until the requested segment has been downloaded, and moves it into place. It
+ * exits with 1 if the segment is not in the recovery plan, or if it was delivered before, in which case PostgreSQL
+ * finds it in pg_wal.
  *
- * PostgreSQL treats exit code 1 as "not in the archive", which can end the recovery early, whereas a code above 128 aborts the recovery. The script therefore exits with 255 if the feeder has failed, if a file cannot be moved (as on a full disk), or if nothing arrives for five minutes.
+ * PostgreSQL treats exit code 1 as "not in the archive", which can end the recovery early, whereas a code above 128
+ * aborts the recovery. The script therefore exits with 255 if the feeder has failed, if a file cannot be moved (as on a
+ * full disk), or if nothing arrives for five minutes.
  */
 const RESTORE_SCRIPT = `#!/bin/sh
 dir=\${0%/*}
@@ -38,26 +42,34 @@ mv "$dir/ready/$1" "$2" && : > "$dir/taken/$1" || exit 255
 `;
 
 /** Fetches WAL from an archive while PostgreSQL replays it, staying only a few segments ahead. */
-export class WalFeeder {
+export class RecoveryWalFeeder {
   readonly #archive: Archive;
-  readonly #segments: readonly SegmentSource[];
-  readonly #parent: string;
-  /** The name is unique to this recovery. A PostgreSQL process left over from an earlier, killed recovery may still be waiting for a segment, and would take it from a shared directory. */
-  readonly #directory: string;
+  readonly #segments: readonly RecoverySegment[];
+  readonly #parentDirectory: string;
+  /**
+   * The name is unique to this recovery. A PostgreSQL process left over from an earlier, killed recovery may still be
+   * waiting for a segment, and would take it from a shared directory.
+   */
+  readonly #spoolDirectory: string;
   readonly #account: Account | null;
 
   /** @param parentDirectory Directory in which segments are spooled until they are replayed. */
-  constructor(archive: Archive, segments: readonly SegmentSource[], parent: string, account: Account | null) {
+  constructor(
+    archive: Archive,
+    segments: readonly RecoverySegment[],
+    parentDirectory: string,
+    account: Account | null,
+  ) {
     this.#archive = archive;
     this.#segments = segments;
-    this.#parent = parent;
-    this.#directory = join(parent, `${DIRECTORY_PREFIX}${randomBytes(4).toString('hex')}`);
+    this.#parentDirectory = parentDirectory;
+    this.#spoolDirectory = join(parentDirectory, `${DIRECTORY_PREFIX}${randomBytes(4).toString('hex')}`);
     this.#account = account;
   }
 
   /** The value for `restore_command`, with percent signs escaped for PostgreSQL and quotes for the shell. */
   get restoreCommand(): string {
-    const script = join(this.#directory, 'fetch').replaceAll('%', '%%').replaceAll("'", String.raw`'\''`);
+    const script = join(this.#spoolDirectory, 'fetch').replaceAll('%', '%%').replaceAll("'", String.raw`'\''`);
     return `sh '${script}' "%f" "%p"`;
   }
 
@@ -66,22 +78,22 @@ export class WalFeeder {
    * of the recovery's.
    */
   async feedDuring<T>(recover: () => Promise<T>): Promise<T> {
-    const done = new AbortController();
+    const stopFeeding = new AbortController();
     await this.#prepare();
     let failure: unknown = null;
-    const feeding = this.#feed(done.signal).catch(async (error: unknown) => {
-      if (done.signal.aborted) return;
+    const feeding = this.#feed(stopFeeding.signal).catch(async (error: unknown) => {
+      if (stopFeeding.signal.aborted) return;
       failure = error;
-      await writeFile(join(this.#directory, 'failed'), '');
+      await writeFile(join(this.#spoolDirectory, 'failed'), '');
     });
     try {
       return await recover();
     } catch (error) {
       throw failure ?? error;
     } finally {
-      done.abort();
+      stopFeeding.abort();
       await feeding;
-      await rm(this.#directory, { recursive: true, force: true });
+      await rm(this.#spoolDirectory, { recursive: true, force: true });
     }
   }
 
@@ -90,60 +102,65 @@ export class WalFeeder {
    * opens the database at that point, so this throws `archive-damaged` unless every segment was requested.
    */
   async assertAllReplayed(): Promise<void> {
-    const taken = new Set(await readdir(join(this.#directory, 'taken')));
-    const next = this.#segments.findIndex(({ name }) => !taken.has(name));
-    if (next === -1) return;
-    const last = this.#segments[next - 1]?.name ?? 'the base backup';
+    const taken = new Set(await readdir(join(this.#spoolDirectory, 'taken')));
+    const firstUnusedIndex = this.#segments.findIndex(({ name }) => !taken.has(name));
+    if (firstUnusedIndex === -1) return;
+    const lastReplayedName = this.#segments[firstUnusedIndex - 1]?.name ?? 'the base backup';
     throw new ArchiveError(
       'archive-damaged',
-      `PostgreSQL cannot read past ${last}, but the archive has WAL up to ${this.#segments.at(-1)!.name}`,
+      `PostgreSQL cannot read past ${lastReplayedName}, but the archive has WAL up to ${this.#segments.at(-1)!.name}`,
     );
   }
 
   async #prepare(): Promise<void> {
-    const leftovers = (await readdir(this.#parent)).filter(name => name.startsWith(DIRECTORY_PREFIX));
-    for (const name of leftovers) await rm(join(this.#parent, name), { recursive: true, force: true });
-    await makePrivateDirectory(this.#account, this.#directory);
+    const leftovers = (await readdir(this.#parentDirectory)).filter(name => name.startsWith(DIRECTORY_PREFIX));
+    for (const name of leftovers) await rm(join(this.#parentDirectory, name), { recursive: true, force: true });
+    await makePrivateDirectory(this.#account, this.#spoolDirectory);
     for (const name of ['ready', 'taken']) {
-      await mkdir(join(this.#directory, name), { mode: 0o700 });
-      await chownToAccount(this.#account, join(this.#directory, name));
+      await mkdir(join(this.#spoolDirectory, name), { mode: 0o700 });
+      await chownToAccount(this.#account, join(this.#spoolDirectory, name));
     }
-    await this.#write('names', this.#segments.map(({ name }) => `${name}\n`).join(''));
-    await this.#write('fetch', RESTORE_SCRIPT);
+    await this.#writeSpoolFile('names', this.#segments.map(({ name }) => `${name}\n`).join(''));
+    await this.#writeSpoolFile('fetch', RESTORE_SCRIPT);
   }
 
   async #feed(signal: AbortSignal): Promise<void> {
-    let next = 0;
+    let nextIndex = 0;
     const worker = async (): Promise<void> => {
-      for (let i = next++; i < this.#segments.length; i = next++) {
-        // Wait until PostgreSQL has taken the segment that is `PREFETCH_SEGMENTS` before this one. Limiting by position, and not by the number of spooled files, ensures that the segment that PostgreSQL needs next can always be fetched.
+      for (let i = nextIndex++; i < this.#segments.length; i = nextIndex++) {
+        // Wait until PostgreSQL has taken the segment that is `PREFETCH_SEGMENTS` before this one. Limiting by
+        // position, and not by the number of spooled files, ensures that the segment that PostgreSQL needs next can
+        // always be fetched.
         while (
           i >= PREFETCH_SEGMENTS &&
-          !(await exists(join(this.#directory, 'taken', this.#segments[i - PREFETCH_SEGMENTS]!.name)))
+          !(await exists(join(this.#spoolDirectory, 'taken', this.#segments[i - PREFETCH_SEGMENTS]!.name)))
         )
           await abortableSleep(POLL_MS, signal);
         signal.throwIfAborted();
         const segment = this.#segments[i]!;
         const content = await this.#archive.readSegment(segment);
-        const rewritten = await withInPlaceTablespaces(
+        const rewritten = await clearTablespaceLocations(
           content,
-          () => this.#read(i - 1),
-          () => this.#read(i + 1),
+          () => this.#readSegmentAt(i - 1),
+          () => this.#readSegmentAt(i + 1),
         );
-        await this.#write(`${segment.name}.coming`, rewritten);
-        await rename(join(this.#directory, `${segment.name}.coming`), join(this.#directory, 'ready', segment.name));
+        await this.#writeSpoolFile(`${segment.name}.coming`, rewritten);
+        await rename(
+          join(this.#spoolDirectory, `${segment.name}.coming`),
+          join(this.#spoolDirectory, 'ready', segment.name),
+        );
       }
     };
     await Promise.all(Array.from({ length: CONCURRENT_FETCHES }, worker));
   }
 
-  async #read(i: number): Promise<Buffer | null> {
+  async #readSegmentAt(i: number): Promise<Buffer | null> {
     const segment = this.#segments[i];
     return segment === undefined ? null : await this.#archive.readSegment(segment);
   }
 
-  async #write(name: string, content: string | Buffer): Promise<void> {
-    const path = join(this.#directory, name);
+  async #writeSpoolFile(name: string, content: string | Buffer): Promise<void> {
+    const path = join(this.#spoolDirectory, name);
     await writeFile(path, content, { mode: 0o600 });
     await chownToAccount(this.#account, path);
   }

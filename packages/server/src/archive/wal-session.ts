@@ -11,7 +11,7 @@ import {
   type ArchivedPosition,
   computeGaplessStartLsn,
   findArchiveResumePoint,
-  findContiguousParts,
+  findContiguousWalRanges,
   walSegmentStart,
 } from '@understudy/core/archive';
 import { type Lsn, parseLsn, type WalPosition } from '@understudy/core/cluster';
@@ -22,7 +22,7 @@ import { parseTimelineHistory } from '../postgres/formats/timeline-files.ts';
 import type { Archive } from './archive.ts';
 import { ArchiveError } from './storage/storage.ts';
 import { streamWal } from './wal-stream.ts';
-import { WalWriter } from './wal-writer.ts';
+import { WalArchiveWriter } from './wal-writer.ts';
 
 const QUERY_TIMEOUT_MS = 5000;
 /** Maximum number of samples that wait for the archive to reach their LSN. */
@@ -42,8 +42,8 @@ export interface ServerWalInfo extends WalPosition {
 export async function queryWalInfo(connection: Connection): Promise<ServerWalInfo> {
   const [system] = await connection.query('IDENTIFY_SYSTEM');
   const [size] = await connection.query("SELECT setting FROM pg_catalog.pg_settings WHERE name = 'wal_segment_size'");
-  const { timeline: number, systemid, xlogpos } = system?.[0] ?? {};
-  const timeline = Number(number);
+  const { timeline: timelineText, systemid, xlogpos } = system?.[0] ?? {};
+  const timeline = Number(timelineText);
   const [file] = timeline > 1 ? await connection.query(`TIMELINE_HISTORY ${timeline}`) : [];
   const historyText = file?.[0]?.['content'] ?? null;
   return {
@@ -56,12 +56,12 @@ export async function queryWalInfo(connection: Connection): Promise<ServerWalInf
   };
 }
 
-export interface WalSessionOptions {
+export interface ArchiveWalOptions {
   readonly archive: Archive;
   readonly endpoint: Endpoint;
-  readonly wal: ServerWalInfo;
+  readonly serverWal: ServerWalInfo;
   /** The position up to which the archive is complete, or null for a new archive. */
-  readonly archived: ArchivedPosition | null;
+  readonly archivedPosition: ArchivedPosition | null;
   readonly signal: AbortSignal;
   /** Called after each flush with the archive's position and the server's LSN. An error from it ends the session. */
   readonly onPosition: (position: ArchivedPosition, serverLsn: Lsn) => Promise<void>;
@@ -73,32 +73,32 @@ export interface WalSessionOptions {
  * @throws `archive-gap` if the server no longer has the next WAL, any other `ArchiveError`, and the errors of
  *   `withConnection`.
  */
-export async function archiveWal(options: WalSessionOptions): Promise<void> {
-  const { archive, wal, archived } = options;
-  const { segmentBytes } = wal;
-  let from = archived
-    ? findArchiveResumePoint(archived, wal, segmentBytes)
-    : { timeline: wal.timeline, lsn: walSegmentStart(wal.lsn, segmentBytes) };
-  const sinceLsn = computeGaplessStartLsn(archived, from.lsn);
+export async function archiveWal(options: ArchiveWalOptions): Promise<void> {
+  const { archive, serverWal, archivedPosition } = options;
+  const { segmentBytes } = serverWal;
+  let resumePoint = archivedPosition
+    ? findArchiveResumePoint(archivedPosition, serverWal, segmentBytes)
+    : { timeline: serverWal.timeline, lsn: walSegmentStart(serverWal.lsn, segmentBytes) };
+  const sinceLsn = computeGaplessStartLsn(archivedPosition, resumePoint.lsn);
   for (;;) {
-    const { timeline, lsn } = from;
-    const inSegment = (await archive.listWal(timeline)).filter(
+    const { timeline, lsn } = resumePoint;
+    const segmentParts = (await archive.listWal(timeline)).filter(
       ({ startLsn }) => walSegmentStart(startLsn, segmentBytes) === lsn,
     );
-    const writer = new WalWriter(archive, { timeline, lsn, parts: findContiguousParts(inSegment, lsn) });
-    const next = await archiveTimeline(options, writer, sinceLsn);
-    from = { timeline: next.timeline, lsn: walSegmentStart(next.lsn, segmentBytes) };
+    const writer = new WalArchiveWriter(archive, { timeline, lsn, parts: findContiguousWalRanges(segmentParts, lsn) });
+    const nextTimelineStart = await archiveTimeline(options, writer, sinceLsn);
+    resumePoint = { timeline: nextTimelineStart.timeline, lsn: walSegmentStart(nextTimelineStart.lsn, segmentBytes) };
   }
 }
 
 /** Archives one timeline, and returns the start of the next when it ends. */
 async function archiveTimeline(
-  options: WalSessionOptions,
-  writer: WalWriter,
+  options: ArchiveWalOptions,
+  writer: WalArchiveWriter,
   sinceLsn: Lsn,
 ): Promise<{ timeline: number; lsn: Lsn }> {
-  const { wal, onPosition } = options;
-  const history = wal.history.filter(({ timeline }) => timeline < writer.timeline);
+  const { serverWal, onPosition } = options;
+  const history = serverWal.history.filter(({ timeline }) => timeline < writer.timeline);
   const samples = new PositionSamples();
   const flushAndReport = async (): Promise<void> => {
     writer.flush();
@@ -110,15 +110,16 @@ async function archiveTimeline(
         samples.newestLsn,
       );
   };
-  const done = new AbortController();
-  const signal = AbortSignal.any([options.signal, done.signal]);
+  const stopSampling = new AbortController();
+  const signal = AbortSignal.any([options.signal, stopSampling.signal]);
   const sampling = sampleAndFlush(options, samples, flushAndReport, signal);
   try {
-    return await Promise.race([receive(options, writer, signal), sampling]);
+    return await Promise.race([streamUntilTimelineEnds(options, writer, signal), sampling]);
   } finally {
-    done.abort();
+    stopSampling.abort();
     await sampling.catch(() => undefined);
-    // Archive the WAL that is still buffered, since the server may have gone down. If this flush fails, the same WAL is streamed again from the next primary.
+    // Archive the WAL that is still buffered, since the server may have gone down. If this flush fails, the same WAL is
+    // streamed again from the next primary.
     await flushAndReport().catch(() => undefined);
   }
 }
@@ -126,7 +127,7 @@ async function archiveTimeline(
 /** Samples of the server's clock and flush LSN, used to convert an archived LSN into a time. */
 class PositionSamples {
   readonly #pending: { readonly atMs: number; readonly lsn: Lsn }[] = [];
-  #reachedAtMs: number | null = null;
+  #archivedUpToMs: number | null = null;
   newestLsn: Lsn = 0n;
 
   add(sample: { readonly atMs: number; readonly lsn: Lsn }): void {
@@ -137,15 +138,15 @@ class PositionSamples {
 
   /** Returns the latest time up to which all acknowledged commits are archived, or null if there is none yet. */
   latestArchivedTimeMs(archivedLsn: Lsn): number | null {
-    const last = this.#pending.findLastIndex(({ lsn }) => lsn <= archivedLsn);
-    if (last >= 0) this.#reachedAtMs = this.#pending.splice(0, last + 1).at(-1)!.atMs;
-    return this.#reachedAtMs;
+    const lastArchivedIndex = this.#pending.findLastIndex(({ lsn }) => lsn <= archivedLsn);
+    if (lastArchivedIndex >= 0) this.#archivedUpToMs = this.#pending.splice(0, lastArchivedIndex + 1).at(-1)!.atMs;
+    return this.#archivedUpToMs;
   }
 }
 
-async function receive(
-  { endpoint }: WalSessionOptions,
-  writer: WalWriter,
+async function streamUntilTimelineEnds(
+  { endpoint }: ArchiveWalOptions,
+  writer: WalArchiveWriter,
   signal: AbortSignal,
 ): Promise<{ timeline: number; lsn: Lsn }> {
   const { timeline } = writer;
@@ -173,20 +174,20 @@ function isWalRemovedError({ cause }: Error): boolean {
 
 /** Periodically samples the server's position and flushes the received WAL to the archive. */
 async function sampleAndFlush(
-  { archive, endpoint }: WalSessionOptions,
+  { archive, endpoint }: ArchiveWalOptions,
   samples: PositionSamples,
   flushAndReport: () => Promise<void>,
   signal: AbortSignal,
 ): Promise<never> {
-  const connection = new ConnectionCache();
+  const connectionCache = new ConnectionCache();
   try {
     for (;;) {
-      samples.add(await connection.use(endpoint, 'kept', QUERY_TIMEOUT_MS, each => queryTimeAndLsn(each)));
+      samples.add(await connectionCache.use(endpoint, 'cached', QUERY_TIMEOUT_MS, each => queryTimeAndLsn(each)));
       await abortableSleep(archive.storage.flushIntervalMs, signal);
       await flushAndReport();
     }
   } finally {
-    connection.closeAll();
+    connectionCache.closeIdle();
   }
 }
 

@@ -22,11 +22,15 @@ const STATUS_INTERVAL_MS = 1000;
 const POSTGRES_EPOCH_MS = 946_684_800_000;
 
 /**
- * Streams WAL into the sink until the timeline ends or the sink is full (see "protocol-replication" in PostgreSQL's documentation). The connection cannot be reused afterwards.
+ * Streams WAL into the sink until the timeline ends or the sink is full (see "protocol-replication" in PostgreSQL's
+ * documentation). The connection cannot be reused afterwards.
  *
- * WAL is reported as flushed on receipt, before it is archived. A server that shuts down waits until its walsenders' WAL is confirmed, and must not be delayed by a slow archive. As a consequence, the stream must not use a replication slot: the slot would advance past WAL that is not archived yet.
+ * WAL is reported as flushed on receipt, before it is archived. A server that shuts down waits until its walsenders'
+ * WAL is confirmed, and must not be delayed by a slow archive. As a consequence, the stream must not use a replication
+ * slot: the slot would advance past WAL that is not archived yet.
  *
- * @throws `query-failed` if the server no longer has the WAL, and the errors of `withConnection` if the connection ends.
+ * @throws `query-failed` if the server no longer has the WAL, and the errors of `withConnection` if the connection
+ *   ends.
  */
 export async function streamWal(
   connection: Connection,
@@ -38,12 +42,12 @@ export async function streamWal(
     endCopyFrom(): void;
   };
   await connection.query("SET wal_sender_timeout = '30s'");
-  let received = from.lsn;
-  const sendStatus = (): void => protocol.sendCopyFromChunk(statusMessage(received));
+  let receivedLsn = from.lsn;
+  const sendStatus = (): void => protocol.sendCopyFromChunk(statusMessage(receivedLsn));
   let timer: NodeJS.Timeout | null = null;
   try {
     return await new Promise<WalStreamEnd>((resolve, reject) => {
-      let next: WalStreamEnd | null = null;
+      let timelineEnd: WalStreamEnd | null = null;
       let isFull = false;
       protocol.on('replicationStart', () => {
         timer = setInterval(sendStatus, STATUS_INTERVAL_MS);
@@ -59,7 +63,7 @@ export async function streamWal(
           const startLsn = chunk.readBigUInt64BE(1);
           const data = chunk.subarray(25);
           sink.write(startLsn, data);
-          received = startLsn + BigInt(data.length);
+          receivedLsn = startLsn + BigInt(data.length);
         } catch (error) {
           isFull = true;
           reject(error);
@@ -73,7 +77,7 @@ export async function streamWal(
         `START_REPLICATION PHYSICAL ${formatLsn(from.lsn)} TIMELINE ${from.timeline}`,
       );
       query.on('row', row => {
-        next = {
+        timelineEnd = {
           kind: 'timeline-ended',
           timeline: Number(row['next_tli']),
           lsn: parseLsn(row['next_tli_startpos'] ?? ''),
@@ -81,7 +85,7 @@ export async function streamWal(
       });
       query.on('error', reject);
       query.on('end', () =>
-        next ? resolve(next) : reject(new Error('Connection terminated: the server ended the stream')),
+        timelineEnd ? resolve(timelineEnd) : reject(new Error('Connection terminated: the server ended the stream')),
       );
       connection.client.query(query);
     });
@@ -93,12 +97,14 @@ export async function streamWal(
 const KEEPALIVE = 'k'.charCodeAt(0);
 const WAL_DATA = 'w'.charCodeAt(0);
 
-/** Builds a standby status update that reports WAL as written and flushed up to `receivedLsn`, and requests no reply. */
-function statusMessage(received: Lsn): Buffer {
+/**
+ * Builds a standby status update that reports WAL as written and flushed up to `receivedLsn`, and requests no reply.
+ */
+function statusMessage(receivedLsn: Lsn): Buffer {
   const message = Buffer.alloc(34);
   message.write('r', 0, 'latin1');
-  message.writeBigUInt64BE(received, 1);
-  message.writeBigUInt64BE(received, 9);
+  message.writeBigUInt64BE(receivedLsn, 1);
+  message.writeBigUInt64BE(receivedLsn, 9);
   message.writeBigInt64BE(BigInt(Date.now() - POSTGRES_EPOCH_MS) * 1000n, 25);
   return message;
 }

@@ -1,13 +1,14 @@
-// Buffers streamed WAL into segments and uploads them to the archive. A segment that is not full yet is uploaded in parts (objects that each hold a byte range of it), which are deleted once the whole segment is archived.
+// Buffers streamed WAL into segments and uploads them to the archive. A segment that is not full yet is uploaded in
+// parts (objects that each hold a byte range of it), which are deleted once the whole segment is archived.
 
-import { planPartialSegment, type WalObject } from '@understudy/core/archive';
+import { planPartialSegmentUpload, type WalObject } from '@understudy/core/archive';
 import type { Lsn } from '@understudy/core/cluster';
 import type { Archive } from './archive.ts';
 
 /** Backpressure starts when this many segments wait for their upload, because each is held in memory. */
 const MAX_PENDING_SEGMENTS = 4;
 
-export interface WalWriterStart {
+export interface WalWriterStartPosition {
   readonly timeline: number;
   /** The start of a segment. */
   readonly lsn: Lsn;
@@ -19,7 +20,7 @@ export interface WalWriterStart {
 interface Segment {
   readonly startLsn: Lsn;
   readonly content: Buffer;
-  filled: number;
+  filledBytes: number;
   /** Its archived parts, in order and contiguous. */
   parts: readonly WalObject[];
 }
@@ -28,7 +29,7 @@ interface Segment {
  * Writes one timeline's WAL to the archive: each segment when it is full, and the current segment in parts on `flush`.
  * After an archive error the writer is unusable, and the WAL that was not archived must be streamed again.
  */
-export class WalWriter {
+export class WalArchiveWriter {
   readonly timeline: number;
   readonly #archive: Archive;
   readonly #segmentBytes: number;
@@ -40,22 +41,23 @@ export class WalWriter {
   #isUploadingPart = false;
   #failure: unknown = null;
 
-  constructor(archive: Archive, { timeline, lsn, parts }: WalWriterStart) {
+  constructor(archive: Archive, { timeline, lsn, parts }: WalWriterStartPosition) {
     this.timeline = timeline;
     this.#archive = archive;
     this.#segmentBytes = archive.owner.segmentBytes;
-    const isPart = ({ startLsn, endLsn }: WalObject): boolean => endLsn - startLsn < BigInt(this.#segmentBytes);
+    const isPartialSegment = ({ startLsn, endLsn }: WalObject): boolean =>
+      endLsn - startLsn < BigInt(this.#segmentBytes);
     this.#segment = {
       startLsn: lsn,
       content: Buffer.allocUnsafe(this.#segmentBytes),
-      filled: 0,
-      parts: parts.filter(isPart),
+      filledBytes: 0,
+      parts: parts.filter(isPartialSegment),
     };
     this.#archivedLsn = parts.at(-1)?.endLsn ?? lsn;
   }
 
   get receivedLsn(): Lsn {
-    return this.#segment.startLsn + BigInt(this.#segment.filled);
+    return this.#segment.startLsn + BigInt(this.#segment.filledBytes);
   }
 
   /** All WAL before this LSN is in the archive. */
@@ -74,10 +76,10 @@ export class WalWriter {
       throw new RangeError(`WAL of ${startLsn} came where ${this.receivedLsn} was due`);
     for (let offset = 0; offset < data.length; ) {
       const segment = this.#segment;
-      const copied = data.copy(segment.content, segment.filled, offset);
+      const copied = data.copy(segment.content, segment.filledBytes, offset);
       offset += copied;
-      segment.filled += copied;
-      if (segment.filled === this.#segmentBytes) this.#finishSegment(segment);
+      segment.filledBytes += copied;
+      if (segment.filledBytes === this.#segmentBytes) this.#finishSegment(segment);
     }
   }
 
@@ -87,9 +89,9 @@ export class WalWriter {
     const endLsn = this.receivedLsn;
     if (this.#isUploadingPart || this.#failure !== null || endLsn <= (segment.parts.at(-1)?.endLsn ?? segment.startLsn))
       return;
-    const { startLsn, replaces } = planPartialSegment(segment.parts, segment.startLsn, endLsn);
+    const { startLsn, replaces } = planPartialSegmentUpload(segment.parts, segment.startLsn, endLsn);
     // No copy is needed, because later writes only append after these bytes.
-    const content = segment.content.subarray(Number(startLsn - segment.startLsn), segment.filled);
+    const content = segment.content.subarray(Number(startLsn - segment.startLsn), segment.filledBytes);
     this.#isUploadingPart = true;
     this.#upload({ timeline: this.timeline, startLsn, endLsn }, content, part => {
       this.#isUploadingPart = false;
@@ -106,7 +108,7 @@ export class WalWriter {
 
   #finishSegment(segment: Segment): void {
     const endLsn = segment.startLsn + BigInt(this.#segmentBytes);
-    this.#segment = { startLsn: endLsn, content: Buffer.allocUnsafe(this.#segmentBytes), filled: 0, parts: [] };
+    this.#segment = { startLsn: endLsn, content: Buffer.allocUnsafe(this.#segmentBytes), filledBytes: 0, parts: [] };
     this.#pendingSegments += 1;
     this.#upload({ timeline: this.timeline, startLsn: segment.startLsn, endLsn }, segment.content, () => {
       this.#pendingSegments -= 1;

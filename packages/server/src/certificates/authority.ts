@@ -19,11 +19,14 @@ import {
 
 const ALGORITHM = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' } as const;
 const DAY_MS = 86_400_000;
-const AUTHORITY_DAYS = 3650;
-/** The router's certificate is valid for as long as the CA. Its key is stored beside the CA's key, so an attacker who obtains one obtains both. A shorter validity would add no security, and would risk an outage at expiry. */
-const ROUTER_DAYS = AUTHORITY_DAYS;
+const AUTHORITY_VALIDITY_DAYS = 3650;
+/**
+ * The router's certificate is valid for as long as the CA. Its key is stored beside the CA's key, so an attacker who
+ * obtains one obtains both. A shorter validity would add no security, and would risk an outage at expiry.
+ */
+const ROUTER_VALIDITY_DAYS = AUTHORITY_VALIDITY_DAYS;
 /** Short enough that renewal stays routine, and long enough that a renewal can be a few months late. */
-const MACHINE_DAYS = 397;
+const MACHINE_VALIDITY_DAYS = 397;
 
 /** A certificate with its private key, in PEM format. */
 export interface CertificateWithKey {
@@ -32,12 +35,12 @@ export interface CertificateWithKey {
 }
 
 /** Creates a self-signed CA for one cluster. A certificate issued by it proves membership in that cluster. */
-export async function createAuthority(cluster: string, nowMs: number): Promise<CertificateWithKey> {
+export async function createCertificateAuthority(clusterName: string, nowMs: number): Promise<CertificateWithKey> {
   const keys = await generateKeyPair();
   const certificate = await X509CertificateGenerator.createSelfSigned({
     serialNumber: serialNumber(),
-    name: `O=Understudy, CN=cluster ${cluster}`,
-    ...validityPeriod(nowMs, AUTHORITY_DAYS),
+    name: `O=Understudy, CN=cluster ${clusterName}`,
+    ...validityPeriod(nowMs, AUTHORITY_VALIDITY_DAYS),
     signingAlgorithm: ALGORITHM,
     keys,
     extensions: [
@@ -50,12 +53,12 @@ export async function createAuthority(cluster: string, nowMs: number): Promise<C
 }
 
 /** Issues a router certificate for the given host names and addresses. The first name becomes the common name. */
-export async function issueCertificate(
+export async function issueRouterCertificate(
   authority: CertificateWithKey,
   names: readonly string[],
   nowMs: number,
 ): Promise<CertificateWithKey> {
-  return issue(authority, { subject: `CN=${names[0] ?? 'localhost'}`, names, days: ROUTER_DAYS }, nowMs);
+  return issue(authority, { subject: `CN=${names[0] ?? 'localhost'}`, names, days: ROUTER_VALIDITY_DAYS }, nowMs);
 }
 
 /**
@@ -68,7 +71,7 @@ export async function issueMachineCertificate(
   nowMs: number,
 ): Promise<CertificateWithKey> {
   const names = [...new Set([address, 'localhost', '127.0.0.1', '::1'])];
-  return issue(authority, { subject: `O=Understudy, OU=${address}`, names, days: MACHINE_DAYS }, nowMs);
+  return issue(authority, { subject: `O=Understudy, OU=${address}`, names, days: MACHINE_VALIDITY_DAYS }, nowMs);
 }
 
 /** Returns the host names and addresses for which a certificate is valid. */

@@ -5,7 +5,7 @@ import { type Command, CommanderError } from 'commander';
 import type { CommandContext } from './context/command-context.ts';
 import { detectProgramName, findDataFlag } from './context/command-hints.ts';
 import { withCommandHints } from './context/hint-terminal.ts';
-import { processTerminal } from './context/terminal.ts';
+import { createProcessTerminal } from './context/terminal.ts';
 import { reportFailure } from './output/failure.ts';
 import { packageVersion } from './package-version.ts';
 import { createProgram } from './program/program.ts';
@@ -13,18 +13,18 @@ import { createProgram } from './program/program.ts';
 /** Runs one command line (without the node and script paths) and returns the exit code. Never throws. */
 export async function runCommandLine(
   argv: readonly string[],
-  baseContext: Omit<CommandContext, 'caller'>,
-  name: string = 'understudy',
+  baseContext: Omit<CommandContext, 'invocation'>,
+  programName: string = 'understudy',
 ): Promise<ExitCode> {
-  const caller = { program: name, data: findDataFlag(argv) };
-  const terminal = wantsJson(argv) ? baseContext.terminal : withCommandHints(baseContext.terminal, caller);
-  const context: CommandContext = { ...baseContext, caller, terminal };
-  let code: ExitCode = EXIT_CODES.ok;
-  const program = createProgram(context, exit => (code = exit), packageVersion());
+  const invocation = { program: programName, dataDirectory: findDataFlag(argv) };
+  const terminal = wantsJson(argv) ? baseContext.terminal : withCommandHints(baseContext.terminal, invocation);
+  const context: CommandContext = { ...baseContext, invocation, terminal };
+  let exitCode: ExitCode = EXIT_CODES.ok;
+  const program = createProgram(context, exit => (exitCode = exit), packageVersion());
   redirectOutput(program, context);
   try {
     await program.parseAsync([...argv], { from: 'user' });
-    return code;
+    return exitCode;
   } catch (error) {
     if (error instanceof CommanderError && error.exitCode === 0) return EXIT_CODES.ok;
     // No command was given, and commander has already printed the help.
@@ -69,19 +69,19 @@ export async function main(): Promise<never> {
     process.exit((error as NodeJS.ErrnoException).code === 'EPIPE' ? EXIT_CODES.ok : EXIT_CODES.error),
   );
   const context = {
-    terminal: processTerminal(),
+    terminal: createProcessTerminal(),
     env: process.env,
     cwd: process.cwd(),
-    ...(process.stdin.isTTY && process.stderr.isTTY ? { confirm, ask } : { confirm: null, ask: null }),
+    ...(process.stdin.isTTY && process.stderr.isTTY ? { confirm, prompt: ask } : { confirm: null, prompt: null }),
     trapInterrupts,
   };
-  const code = await runCommandLine(
+  const exitCode = await runCommandLine(
     process.argv.slice(2),
     context,
     detectProgramName(process.argv[1] ?? '', process.cwd()),
   );
   await Promise.all([process.stdout, process.stderr].map(stream => new Promise(resolve => stream.write('', resolve))));
-  process.exit(code);
+  process.exit(exitCode);
 }
 
 async function confirm(question: string): Promise<boolean> {
@@ -92,11 +92,11 @@ async function confirm(question: string): Promise<boolean> {
 async function ask(question: string): Promise<string | null> {
   const { createInterface } = await import('node:readline/promises');
   const readline = createInterface({ input: process.stdin, output: process.stderr });
-  const ended = new AbortController();
+  const inputClosed = new AbortController();
   // Without this, the prompt would keep waiting after the end of the input.
-  readline.once('close', () => ended.abort());
+  readline.once('close', () => inputClosed.abort());
   try {
-    return (await readline.question(question, { signal: ended.signal })).trim();
+    return (await readline.question(question, { signal: inputClosed.signal })).trim();
   } catch (error) {
     if ((error as Error).name === 'AbortError') return null;
     throw error;
@@ -106,7 +106,7 @@ async function ask(question: string): Promise<string | null> {
 }
 
 function trapInterrupts(): AbortSignal {
-  const stop = new AbortController();
-  for (const signal of ['SIGINT', 'SIGTERM'] as const) process.on(signal, () => stop.abort());
-  return stop.signal;
+  const interrupt = new AbortController();
+  for (const signal of ['SIGINT', 'SIGTERM'] as const) process.on(signal, () => interrupt.abort());
+  return interrupt.signal;
 }

@@ -5,25 +5,32 @@ import { dirname } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { type Account, canAccess } from '../postgres/os/account.ts';
 
-/** Matches the entries that a directory may contain and still count as Understudy's: the data directories that `understudy init` names (e1, n1, p1, …), `bin` and the file system's lost+found. */
-const MANAGED_ENTRY = /^([enp]\d+|bin|lost\+found)$/;
+/**
+ * Matches the entries that a directory may contain and still count as Understudy's: the data directories that
+ * `understudy init` names (e1, n1, p1, …), `bin` and the file system's lost+found.
+ */
+const MANAGED_ENTRY_PATTERN = /^([enp]\d+|bin|lost\+found)$/;
 /** Execute permission for all: the directory can be traversed but not listed. */
 const TRAVERSE_BITS = 0o111;
 
-/** Gives PostgreSQL's account execute permission on the path to the cluster directory `root`. This is needed when etcd has created the parent directory with private permissions. Returns the directories whose mode was changed. Throws `data-unreachable` if the path is blocked by a directory that is not Understudy's. */
-export async function ensureTraversable(account: Account | null, root: string): Promise<readonly string[]> {
+/**
+ * Gives PostgreSQL's account execute permission on the path to the cluster directory `root`. This is needed when etcd
+ * has created the parent directory with private permissions. Returns the directories whose mode was changed. Throws
+ * `data-unreachable` if the path is blocked by a directory that is not Understudy's.
+ */
+export async function ensureDirectoryTraversable(account: Account | null, root: string): Promise<readonly string[]> {
   if (account === null) return [];
-  const opened: string[] = [];
+  const changedDirectories: string[] = [];
   for (const directory of listAncestors(root)) {
     if (await canAccess(account, directory, 'enter')) continue;
     const isManaged =
       directory === root ||
-      (directory === dirname(root) && readdirSync(directory).every(name => MANAGED_ENTRY.test(name)));
+      (directory === dirname(root) && readdirSync(directory).every(name => MANAGED_ENTRY_PATTERN.test(name)));
     if (!isManaged) throw new UnderstudyError('data-unreachable', { account: account.name, path: directory });
     chmodSync(directory, (statSync(directory).mode & 0o7777) | TRAVERSE_BITS);
-    opened.push(directory);
+    changedDirectories.push(directory);
   }
-  return opened;
+  return changedDirectories;
 }
 
 /** Returns the path and all its ancestors, starting at the file system root. */

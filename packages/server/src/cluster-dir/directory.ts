@@ -36,15 +36,17 @@ const schema: z.ZodType<DirectoryMarker> = z.strictObject({
 });
 
 /** The disk space of a new member, including its first WAL segments. */
-const MEMBER_BYTES = 150 * 1024 * 1024;
+const NEW_MEMBER_DISK_BYTES = 150 * 1024 * 1024;
 
-export type DirectoryContent = { readonly kind: 'new' } | { readonly kind: 'ours'; readonly marker: DirectoryMarker };
+export type ClusterDirectoryContent =
+  | { readonly kind: 'new' }
+  | { readonly kind: 'ours'; readonly marker: DirectoryMarker };
 
 /**
  * Classifies a directory without modifying it. Throws `not-our-directory`, `plain-data-directory`, `state-corrupt` or
  * `state-newer`.
  */
-export function inspectDirectory(paths: ClusterPaths): DirectoryContent {
+export function inspectClusterDirectory(paths: ClusterPaths): ClusterDirectoryContent {
   if (!existsSync(paths.root)) return { kind: 'new' };
   let entries: string[];
   try {
@@ -52,7 +54,8 @@ export function inspectDirectory(paths: ClusterPaths): DirectoryContent {
   } catch (error) {
     throw new UnderstudyError('not-our-directory', { path: paths.root }, { cause: error });
   }
-  // `log` and `run` are created before the lock is taken and the marker is written, so a directory that has only these two is still new.
+  // `log` and `run` are created before the lock is taken and the marker is written, so a directory that has only these
+  // two is still new.
   if (entries.every(name => name === 'log' || name === 'run')) return { kind: 'new' };
   if (entries.includes('PG_VERSION')) throw new UnderstudyError('plain-data-directory', { path: paths.root });
   if (!existsSync(paths.marker)) throw new UnderstudyError('not-our-directory', { path: paths.root });
@@ -72,17 +75,21 @@ function readMarker(path: string): DirectoryMarker {
 }
 
 /** Throws `disk-full` if this many new members, each with `dataBytes` of data, would not fit. */
-export function requireDiskSpace(root: string, members: number, dataBytes: number = 0): void {
-  let existing = root;
-  while (!existsSync(existing)) existing = dirname(existing);
-  const { bavail, bsize } = statfsSync(existing);
+export function requireDiskSpace(root: string, memberCount: number, dataBytes: number = 0): void {
+  let existingAncestor = root;
+  while (!existsSync(existingAncestor)) existingAncestor = dirname(existingAncestor);
+  const { bavail, bsize } = statfsSync(existingAncestor);
   const free = bavail * bsize;
-  const needed = members * (MEMBER_BYTES + dataBytes);
+  const needed = memberCount * (NEW_MEMBER_DISK_BYTES + dataBytes);
   if (free < needed)
-    throw new UnderstudyError('disk-full', { path: root, free: megabytes(free), needed: megabytes(needed) });
+    throw new UnderstudyError('disk-full', {
+      path: root,
+      free: formatMegabytes(free),
+      needed: formatMegabytes(needed),
+    });
 }
 
-function megabytes(bytes: number): string {
+function formatMegabytes(bytes: number): string {
   return `${Math.round(bytes / 1_048_576)} MB`;
 }
 
@@ -97,7 +104,7 @@ export function ensureDirectory(path: string): void {
   chmodSync(path, 0o711);
 }
 
-export function writeMarker(paths: ClusterPaths, marker: DirectoryMarker): void {
+export function writeDirectoryMarker(paths: ClusterPaths, marker: DirectoryMarker): void {
   writeFileDurably(paths.marker, `${JSON.stringify(marker, null, 2)}\n`, 0o644);
 }
 
@@ -113,25 +120,32 @@ export function hasMemberData(paths: ClusterPaths): boolean {
 }
 
 /** Returns true if the directory holds a cluster with data. The leftovers of an interrupted copy do not count. */
-export function hasCluster(paths: ClusterPaths): boolean {
-  if (existsSync(paths.adopted)) return true;
+export function hasClusterData(paths: ClusterPaths): boolean {
+  if (existsSync(paths.adoptedServerFile)) return true;
   return hasMemberData(paths) && (existsSync(paths.state) || !existsSync(paths.copyMarker));
 }
 
 /** Throws `wrong-pg-version` if a member's data directory has a different major version than the binaries. */
-export function requireMajorVersion(paths: ClusterPaths, major: number, offered: string): void {
+export function requireMajorVersion(paths: ClusterPaths, major: number, binariesVersion: string): void {
   if (!existsSync(paths.members)) return;
   for (const id of readdirSync(paths.members)) {
     const file = join(paths.members, id, 'data', 'PG_VERSION');
     if (!existsSync(file)) continue;
     const found = readFileSync(file, 'utf8').trim();
     if (found !== String(major))
-      throw new UnderstudyError('wrong-pg-version', { path: join(paths.members, id, 'data'), found, offered });
+      throw new UnderstudyError('wrong-pg-version', {
+        path: join(paths.members, id, 'data'),
+        found,
+        offered: binariesVersion,
+      });
   }
 }
 
 /** Builds the marker for the directory of a member of a multi-machine cluster. */
-export function createMemberMarker(settings: Settings, provider: PostgresProvider): Parameters<typeof writeMarker>[1] {
+export function createMemberDirectoryMarker(
+  settings: Settings,
+  provider: PostgresProvider,
+): Parameters<typeof writeDirectoryMarker>[1] {
   return {
     schema: 1,
     cluster: settings.cluster,

@@ -20,60 +20,63 @@ export function lockDirectory(path: string): DirectoryLock {
     for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
       // A hard link appears atomically with its content, so no process ever reads an empty lock file.
       if (tryLink(tempPath, path) || takeOverStaleLock(path, tempPath))
-        return { release: () => release(path, content) };
-      const holder = findLockHolder(path);
+        return { release: () => removeLockIfUnchanged(path, content) };
+      const holder = findLockHolderPid(path);
       if (holder !== null) throw new UnderstudyError('already-running', { pid: holder });
     }
   } finally {
     rmSync(tempPath, { force: true });
   }
-  throw new UnderstudyError('already-running', { pid: findLockHolder(path) ?? 0 });
+  throw new UnderstudyError('already-running', { pid: findLockHolderPid(path) ?? 0 });
 }
 
 /**
- * Takes over the lock of a dead holder. Several processes may find the same stale lock, so each first tries to create a claim file named after the dead holder, which only one of them can do. If the creator of a claim file has died as well, the procedure repeats with a claim file named after that process.
+ * Takes over the lock of a dead holder. Several processes may find the same stale lock, so each first tries to create a
+ * claim file named after the dead holder, which only one of them can do. If the creator of a claim file has died as
+ * well, the procedure repeats with a claim file named after that process.
  *
- * The winner then reads the lock file again and replaces it only if its content is unchanged, which shows that no other process took over first.
+ * The winner then reads the lock file again and replaces it only if its content is unchanged, which shows that no other
+ * process took over first.
  */
 function takeOverStaleLock(path: string, tempPath: string): boolean {
-  const stale = readOrNull(path);
-  if (stale === null || livePid(stale) !== null) return false;
-  const claims: string[] = [];
-  for (let dead = stale; claims.length < MAX_ATTEMPTS; ) {
-    const claim = `${path}.after.${dead.trim().replace(/\D+/g, '-')}`;
-    claims.push(claim);
-    if (tryLink(tempPath, claim)) return replaceIfStale(path, stale, tempPath, claims);
-    const claimant = readOrNull(claim);
-    if (claimant === null || livePid(claimant) !== null) return false;
-    dead = claimant;
+  const staleContent = readOrNull(path);
+  if (staleContent === null || parseLivePid(staleContent) !== null) return false;
+  const claimPaths: string[] = [];
+  for (let deadHolder = staleContent; claimPaths.length < MAX_ATTEMPTS; ) {
+    const claimPath = `${path}.after.${deadHolder.trim().replace(/\D+/g, '-')}`;
+    claimPaths.push(claimPath);
+    if (tryLink(tempPath, claimPath)) return replaceIfStale(path, staleContent, tempPath, claimPaths);
+    const claimant = readOrNull(claimPath);
+    if (claimant === null || parseLivePid(claimant) !== null) return false;
+    deadHolder = claimant;
   }
   return false;
 }
 
-function replaceIfStale(path: string, stale: string, tempPath: string, claims: readonly string[]): boolean {
-  const isStale = readOrNull(path) === stale;
+function replaceIfStale(path: string, staleContent: string, tempPath: string, claimPaths: readonly string[]): boolean {
+  const isStale = readOrNull(path) === staleContent;
   if (isStale) {
-    const next = `${tempPath}.next`;
-    linkSync(tempPath, next);
-    renameSync(next, path);
+    const replacementPath = `${tempPath}.next`;
+    linkSync(tempPath, replacementPath);
+    renameSync(replacementPath, path);
   }
-  for (const claim of isStale ? claims : claims.slice(-1)) rmSync(claim, { force: true });
+  for (const claimPath of isStale ? claimPaths : claimPaths.slice(-1)) rmSync(claimPath, { force: true });
   return isStale;
 }
 
 /**
  * Returns the PID of the live process that holds the lock, or null. The recorded start time guards against PID reuse.
  */
-export function findLockHolder(path: string): number | null {
-  return livePid(readOrNull(path) ?? '');
+export function findLockHolderPid(path: string): number | null {
+  return parseLivePid(readOrNull(path) ?? '');
 }
 
-function livePid(text: string): number | null {
-  const [pidText, ticks] = text.trim().split(' ');
+function parseLivePid(text: string): number | null {
+  const [pidText, recordedStartTicks] = text.trim().split(' ');
   const pid = Number(pidText);
   if (!Number.isInteger(pid) || pid <= 0 || !isProcessAlive(pid)) return null;
-  const now = readProcStat(pid)?.startTicks;
-  return ticks && now && now !== ticks ? null : pid;
+  const currentStartTicks = readProcStat(pid)?.startTicks;
+  return recordedStartTicks && currentStartTicks && currentStartTicks !== recordedStartTicks ? null : pid;
 }
 
 /** Returns true if the process exists. A zombie counts as dead, because in a container it may never be reaped. */
@@ -96,7 +99,7 @@ function tryLink(from: string, to: string): boolean {
   }
 }
 
-function release(path: string, content: string): void {
+function removeLockIfUnchanged(path: string, content: string): void {
   if (readOrNull(path) === content) rmSync(path, { force: true });
 }
 
@@ -108,7 +111,11 @@ function readOrNull(path: string): string | null {
   }
 }
 
-/** Reads fields 3 (state) and 22 (start time in ticks) of /proc/PID/stat; see proc_pid_stat(5). Field 2, the command name, may contain any character, so parsing starts after its closing parenthesis. Returns null if the file cannot be read, as on systems without /proc. */
+/**
+ * Reads fields 3 (state) and 22 (start time in ticks) of /proc/PID/stat; see proc_pid_stat(5). Field 2, the command
+ * name, may contain any character, so parsing starts after its closing parenthesis. Returns null if the file cannot be
+ * read, as on systems without /proc.
+ */
 function readProcStat(pid: number): { state: string; startTicks: string } | null {
   const stat = readOrNull(`/proc/${pid}/stat`);
   if (stat === null) return null;

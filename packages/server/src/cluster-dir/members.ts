@@ -1,13 +1,16 @@
 // Constructors for member specs and for the state of a new cluster.
 
-import type { ClusterState, Durability, MemberId, MemberSpec, Settings } from '@understudy/core/cluster';
+import type { ClusterState, DurabilitySettings, MemberId, MemberSpec, Settings } from '@understudy/core/cluster';
 
 /** The options that an operator can set when adding a member. */
 export type NewMemberOptions = Pick<MemberSpec, 'applyDelayMs' | 'follows'>;
 
 const DEFAULT_MEMBER_OPTIONS: NewMemberOptions = { applyDelayMs: 0, follows: null };
 
-/** Returns a new member's share of reads. A delayed replica exists to recover from mistakes, so by default it serves no reads. */
+/**
+ * Returns a new member's share of reads. A delayed replica exists to recover from mistakes, so by default it serves no
+ * reads.
+ */
 export function defaultReadWeight(applyDelayMs: number): number {
   return applyDelayMs > 0 ? 0 : 100;
 }
@@ -43,13 +46,17 @@ export function nextMemberId(state: ClusterState): MemberId {
   return `n${Math.max(0, ...numbers) + 1}`;
 }
 
-export function durabilityFromSettings(settings: Settings): Durability {
+export function durabilityFromSettings(settings: Settings): DurabilitySettings {
   const { durability: mode, acks, whenAlone, acksFrom, maxLossBytes } = settings;
   return { mode, acks, whenAlone, acksFrom, maxLossBytes };
 }
 
 /** Returns the state of a cluster that has no data and no primary yet. */
-export function createInitialState(name: string, members: readonly MemberSpec[], durability: Durability): ClusterState {
+export function createInitialState(
+  name: string,
+  members: readonly MemberSpec[],
+  durability: DurabilitySettings,
+): ClusterState {
   return {
     schema: 1,
     name,

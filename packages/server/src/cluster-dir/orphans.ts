@@ -11,11 +11,14 @@ import { clusterPaths } from './paths.ts';
 
 const POLL_MS = 20;
 
-/** Requests a fast shutdown of this cluster's orphaned servers and waits up to `timeoutMs` in total. Returns the number of postmasters found. A server that does not stop in time keeps running, and the next `up` takes control of it. */
-export async function stopOrphans(directory: string, timeoutMs = 30_000): Promise<number> {
+/**
+ * Requests a fast shutdown of this cluster's orphaned servers and waits up to `timeoutMs` in total. Returns the number
+ * of postmasters found. A server that does not stop in time keeps running, and the next `up` takes control of it.
+ */
+export async function stopOrphanedServers(directory: string, timeoutMs = 30_000): Promise<number> {
   const { members } = clusterPaths(directory);
   return existsSync(members)
-    ? await stopServers(
+    ? await stopServersInDirectories(
         readdirSync(members).map(id => join(members, id)),
         timeoutMs,
       )
@@ -23,11 +26,15 @@ export async function stopOrphans(directory: string, timeoutMs = 30_000): Promis
 }
 
 /** Like `stopOrphanedServers`, but only for the members in the given directories. */
-export async function stopServers(memberDirectories: readonly string[], timeoutMs: number): Promise<number> {
+export async function stopServersInDirectories(
+  memberDirectories: readonly string[],
+  timeoutMs: number,
+): Promise<number> {
   const postmasters: number[] = [];
   for (const directory of memberDirectories) {
     const paths = { ...memberPaths(directory), dataDirectory: await resolveDataDirectory(directory) };
-    // An import that replicates from its source runs a server in the staging directory, so that directory is checked too.
+    // An import that replicates from its source runs a server in the staging directory, so that directory is checked
+    // too.
     const processes = (
       await Promise.all([paths.dataDirectory, stagingDirectoryPath(paths)].map(listServerProcesses))
     ).flat();
@@ -35,8 +42,8 @@ export async function stopServers(memberDirectories: readonly string[], timeoutM
     for (const { pid, parentPid } of processes) if (!pids.has(parentPid)) postmasters.push(pid);
   }
   for (const pid of postmasters) requestFastShutdown(pid);
-  const end = performance.now() + timeoutMs;
-  while (postmasters.some(isProcessAlive) && performance.now() < end) await sleep(POLL_MS);
+  const deadlineMs = performance.now() + timeoutMs;
+  while (postmasters.some(isProcessAlive) && performance.now() < deadlineMs) await sleep(POLL_MS);
   return postmasters.length;
 }
 

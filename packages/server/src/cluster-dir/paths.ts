@@ -14,16 +14,16 @@ export interface ClusterPaths {
   readonly state: string;
   readonly secrets: string;
   /** Exists if the cluster was built around a server that the user already ran (`understudy adopt`). */
-  readonly adopted: string;
+  readonly adoptedServerFile: string;
   readonly events: string;
   readonly run: string;
   /** The file with the running supervisor's address and API token, which CLI commands read. Has mode 0600. */
-  readonly runtime: string;
+  readonly runtimeFile: string;
   readonly lock: string;
   /** Exists while a new cluster's data is being copied or restored. Contains the name of the data's source. */
   readonly copyMarker: string;
   /** Exists while an import replicates from its source server (see follow-file.ts). */
-  readonly following: string;
+  readonly followFile: string;
   /** The lock held by a running `restore` command. */
   readonly restoreLock: string;
   /** Exists while the members' data is being swapped for restored data (see swap.ts). */
@@ -48,13 +48,13 @@ export function clusterPaths(root: string): ClusterPaths {
     marker: join(root, 'understudy.json'),
     state: join(root, 'state.json'),
     secrets: join(root, 'secrets.json'),
-    adopted: join(root, 'adopted-server.json'),
+    adoptedServerFile: join(root, 'adopted-server.json'),
     events: join(root, 'events.jsonl'),
     run: join(root, 'run'),
-    runtime: join(root, 'run', 'supervisor.json'),
+    runtimeFile: join(root, 'run', 'supervisor.json'),
     lock: join(root, 'run', 'supervisor.lock'),
     copyMarker: join(root, 'run', 'copying'),
-    following: join(root, 'run', 'following'),
+    followFile: join(root, 'run', 'following'),
     restoreLock: join(root, 'run', 'restore.lock'),
     swapMarker: join(root, 'run', 'exchange'),
     restartRequest: join(root, 'run', 'start-again'),

@@ -6,7 +6,10 @@ import { UnderstudyError } from '@understudy/core/cluster';
 /** How many ports above the requested one are tried. */
 const MAX_PORT_SEARCH = 200;
 
-/** A requested port. If the port is in use, that is an error when the user chose it (`explicit`). Otherwise the next free port is used. */
+/**
+ * A requested port. If the port is in use, that is an error when the user chose it (`explicit`). Otherwise the next
+ * free port is used.
+ */
 export interface PortRequest {
   readonly port: number;
   readonly explicit: boolean;
@@ -34,16 +37,20 @@ export function isPortFree(host: string, port: number): Promise<boolean> {
  * Returns the requested port or, for a default, the next free one. Throws `port-taken`, `no-free-port`, or `bad-option`
  * if the address cannot be bound.
  */
-export async function choosePort(host: string, request: PortRequest, taken: ReadonlySet<number>): Promise<number> {
+export async function choosePort(
+  host: string,
+  request: PortRequest,
+  reservedPorts: ReadonlySet<number>,
+): Promise<number> {
   if (request.explicit) {
-    if (taken.has(request.port) || !(await canListen(host, request.port, request.flag))) {
+    if (reservedPorts.has(request.port) || !(await canListen(host, request.port, request.flag))) {
       throw new UnderstudyError('port-taken', { port: request.port, host, flag: request.flag });
     }
     return request.port;
   }
   const last = Math.min(request.port + MAX_PORT_SEARCH, 65_535);
   for (let port = request.port; port <= last; port++) {
-    if (!taken.has(port) && (await canListen(host, port, request.flag))) return port;
+    if (!reservedPorts.has(port) && (await canListen(host, port, request.flag))) return port;
   }
   throw new UnderstudyError('no-free-port', { port: request.port, last });
 }
@@ -52,7 +59,7 @@ async function canListen(host: string, port: number, flag: string): Promise<bool
   try {
     return await isPortFree(host, port);
   } catch (error) {
-    const why = `nothing can listen on ${host}, port ${port} (${(error as NodeJS.ErrnoException).code ?? (error as Error).message})`;
-    throw new UnderstudyError('bad-option', { option: flag, why, command: 'up' }, { cause: error });
+    const reason = `nothing can listen on ${host}, port ${port} (${(error as NodeJS.ErrnoException).code ?? (error as Error).message})`;
+    throw new UnderstudyError('bad-option', { option: flag, why: reason, command: 'up' }, { cause: error });
   }
 }

@@ -4,7 +4,7 @@ import { randomBytes } from 'node:crypto';
 import { existsSync, readFileSync } from 'node:fs';
 import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
 import * as z from 'zod';
-import { SUPERUSER } from '../postgres/client/credentials.ts';
+import { DEFAULT_SUPERUSER } from '../postgres/client/credentials.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 
 /**
@@ -20,7 +20,7 @@ export interface ClusterSecrets {
 }
 
 /** Matches role names that need no quoting in SQL, pg_hba.conf or a URL. */
-export const ROLE_NAME_PATTERN: RegExp = /^[a-z_][a-z0-9_]{0,62}$/;
+export const UNQUOTED_ROLE_NAME_PATTERN: RegExp = /^[a-z_][a-z0-9_]{0,62}$/;
 
 /** The content of a secrets file. Each rotation adds a generation: a new set of passwords and a new token. */
 export interface SecretGenerations {
@@ -35,7 +35,7 @@ const MAX_EARLIER_GENERATIONS = 4;
 
 const generationSchema = z.strictObject({
   superuser: z.string().min(1),
-  superuserRole: z.string().regex(ROLE_NAME_PATTERN).default(SUPERUSER),
+  superuserRole: z.string().regex(UNQUOTED_ROLE_NAME_PATTERN).default(DEFAULT_SUPERUSER),
   replication: z.string().min(1),
   router: z.string().min(1),
   token: z.string().min(1),
@@ -50,13 +50,16 @@ function generatePassword(): string {
   return randomBytes(18).toString('base64url').replaceAll('-', 'x').replaceAll('_', 'y');
 }
 
-/** Creates the secrets file. If the cluster starts with another cluster's data, `existingPasswords` supplies the passwords that the roles have in that data. The token is always new. */
+/**
+ * Creates the secrets file. If the cluster starts with another cluster's data, `existingPasswords` supplies the
+ * passwords that the roles have in that data. The token is always new.
+ */
 export function createSecrets(
   path: string,
-  superuserRole: string = SUPERUSER,
-  roles: Omit<ClusterSecrets, 'token'> | null = null,
+  superuserRole: string = DEFAULT_SUPERUSER,
+  existingPasswords: Omit<ClusterSecrets, 'token'> | null = null,
 ): ClusterSecrets {
-  const passwords = roles ?? {
+  const passwords = existingPasswords ?? {
     superuser: generatePassword(),
     superuserRole,
     replication: generatePassword(),
@@ -73,10 +76,13 @@ export function createSecrets(
   return secrets;
 }
 
-/** Adds a new generation to the file. The scope `except-superuser` leaves the superuser's password unchanged, because applications may be using it. Throws `state-corrupt`. */
-export function rotateSecrets(path: string, which: 'own' | 'all' = 'own'): void {
+/**
+ * Adds a new generation to the file. The scope `except-superuser` leaves the superuser's password unchanged, because
+ * applications may be using it. Throws `state-corrupt`.
+ */
+export function rotateSecrets(path: string, scope: 'except-superuser' | 'all' = 'except-superuser'): void {
   const { generation, newest, earlier } = readSecretGenerations(path);
-  const superuser = which === 'all' ? generatePassword() : newest.superuser;
+  const superuser = scope === 'all' ? generatePassword() : newest.superuser;
   const next = {
     ...newest,
     superuser,

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import type { ClusterState, MemberId } from '@understudy/core/cluster';
 import type { PersistedMemberState } from '@understudy/core/failover';
 import { parseClusterState } from '@understudy/core/schemas';
-import { PromiseFile } from '../agent/state/promise-file.ts';
+import { TermPromiseFile } from '../agent/state/promise-file.ts';
 import type { Logger } from '../log/log.ts';
 import { writeFileAtomically } from '../postgres/os/files.ts';
 import { CoalescingWriter } from '../store/etcd/coalescing-writer.ts';
@@ -19,25 +19,29 @@ const stateCopyPath = ({ root }: ClusterPaths): string => join(root, 'state-copy
  * Writes every new state to disk in the background; nothing waits for the write. Returns a function that stops
  * watching.
  */
-export function keepStateCopy(paths: ClusterPaths, store: EtcdStore, log: Logger): () => void {
-  const outbox = new CoalescingWriter<ClusterState>(state =>
+export function mirrorStateToDisk(paths: ClusterPaths, store: EtcdStore, log: Logger): () => void {
+  const writer = new CoalescingWriter<ClusterState>(state =>
     writeFileAtomically(null, stateCopyPath(paths), `${JSON.stringify(state)}\n`),
   );
   return store.watch({
-    state: ({ state }) =>
-      void outbox
+    onState: ({ state }) =>
+      void writer
         .put(state)
         .catch((error: Error) => log.warn(`The copy of the cluster's state is not up to date: ${error.message}`)),
-    report: () => undefined,
+    onReport: () => undefined,
   });
 }
 
-/** Reads the member's copy of the cluster state and its promised term (the highest election term that the member has accepted). An unreadable copy counts as missing, since the other members have copies too. Throws `state-corrupt` if the file with the promised term is unreadable. */
+/**
+ * Reads the member's copy of the cluster state and its promised term (the highest election term that the member has
+ * accepted). An unreadable copy counts as missing, since the other members have copies too. Throws `state-corrupt` if
+ * the file with the promised term is unreadable.
+ */
 export function readPersistedState(paths: ClusterPaths, id: MemberId): PersistedMemberState {
-  const promisedTerm = new PromiseFile(memberDirectory(paths, id)).term;
+  const promisedTerm = new TermPromiseFile(memberDirectory(paths, id)).term;
   try {
-    return { copy: parseClusterState(JSON.parse(readFileSync(stateCopyPath(paths), 'utf8'))), promisedTerm };
+    return { savedState: parseClusterState(JSON.parse(readFileSync(stateCopyPath(paths), 'utf8'))), promisedTerm };
   } catch {
-    return { copy: null, promisedTerm };
+    return { savedState: null, promisedTerm };
   }
 }

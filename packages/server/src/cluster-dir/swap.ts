@@ -12,15 +12,19 @@ import type { ClusterPaths } from './paths.ts';
 type SwapPaths = Pick<ClusterPaths, 'swapMarker' | 'members' | 'state'>;
 
 /** The member directory that replaces all existing ones. */
-export interface ReplacementMember {
+export interface RestoredMemberDirectory {
   readonly id: MemberId;
   readonly directory: string;
 }
 
-/** Moves all member directories and a copy of the state to `backupDirectory`, and moves `replacement` into their place. The cluster directory must be locked. Until `commitDataSwap` is called, `rollBackDataSwap` can undo this, even after a crash. */
-export function beginSwap(
+/**
+ * Moves all member directories and a copy of the state to `backupDirectory`, and moves `replacement` into their place.
+ * The cluster directory must be locked. Until `commitDataSwap` is called, `rollBackDataSwap` can undo this, even after
+ * a crash.
+ */
+export function beginDataSwap(
   { swapMarker, members, state }: SwapPaths,
-  next: ReplacementMember,
+  replacement: RestoredMemberDirectory,
   backupDirectory: string,
 ): void {
   ensureDirectory(backupDirectory);
@@ -28,13 +32,14 @@ export function beginSwap(
   writeFileDurably(swapMarker, backupDirectory);
   renameSync(members, join(backupDirectory, 'members'));
   ensureDirectory(members);
-  renameSync(next.directory, join(members, next.id));
+  renameSync(replacement.directory, join(members, replacement.id));
 }
 
 /** Makes the swap permanent. */
-export async function commitSwap({ swapMarker }: Pick<ClusterPaths, 'swapMarker'>): Promise<void> {
+export async function commitDataSwap({ swapMarker }: Pick<ClusterPaths, 'swapMarker'>): Promise<void> {
   rmSync(swapMarker);
-  // Make the removal durable. If the marker reappeared after a power failure, the next start would roll the swap back and discard everything written since.
+  // Make the removal durable. If the marker reappeared after a power failure, the next start would roll the swap back
+  // and discard everything written since.
   await syncDirectory(join(swapMarker, '..'));
 }
 
@@ -42,13 +47,13 @@ export async function commitSwap({ swapMarker }: Pick<ClusterPaths, 'swapMarker'
  * Restores the members and the state from before an uncommitted swap, and deletes the swapped-in data. Does nothing if
  * there is no such swap. The cluster directory must be locked.
  */
-export function rollBackSwap({ swapMarker, members, state }: SwapPaths): void {
+export function rollBackDataSwap({ swapMarker, members, state }: SwapPaths): void {
   if (!existsSync(swapMarker)) return;
   const backupDirectory = readFileSync(swapMarker, 'utf8');
-  const before = join(backupDirectory, 'members');
-  if (existsSync(before)) {
+  const savedMembersDirectory = join(backupDirectory, 'members');
+  if (existsSync(savedMembersDirectory)) {
     rmSync(members, { recursive: true, force: true });
-    renameSync(before, members);
+    renameSync(savedMembersDirectory, members);
   }
   writeFileDurably(state, readFileSync(join(backupDirectory, 'state.json'), 'utf8'));
   rmSync(swapMarker);

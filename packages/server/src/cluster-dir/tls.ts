@@ -19,7 +19,7 @@ export function isLoopback(host: string): boolean {
 const WILDCARD: ReadonlySet<string> = new Set(['0.0.0.0', '::', '*']);
 
 /** Returns true if the address stands for all interfaces. */
-export function isWildcard(host: string): boolean {
+export function isWildcardAddress(host: string): boolean {
   return WILDCARD.has(host);
 }
 
@@ -30,18 +30,22 @@ export async function loadRouterTls(
   nowMs: number,
 ): Promise<ClientTlsOptions | null> {
   const { mode, cert, key, clientCa } = tls;
-  const wanted = mode !== 'off' && (mode !== 'auto' || cert !== null || clientCa !== null || !isLoopback(host));
-  if (!wanted) return null;
+  const isTlsEnabled = mode !== 'off' && (mode !== 'auto' || cert !== null || clientCa !== null || !isLoopback(host));
+  if (!isTlsEnabled) return null;
   const keyPair: CertificateWithKey =
     cert !== null && key !== null
       ? { cert: readPem(cert), key: readPem(key) }
       : await ensureGeneratedCertificate(directory, cluster, host, nowMs);
-  const material = { ...keyPair, clientCa: clientCa === null ? null : readPem(clientCa), required: mode === 'require' };
+  const tlsOptions = {
+    ...keyPair,
+    clientCa: clientCa === null ? null : readPem(clientCa),
+    required: mode === 'require',
+  };
   try {
     createSecureContext({
-      cert: material.cert,
-      key: material.key,
-      ...(material.clientCa === null ? {} : { ca: material.clientCa }),
+      cert: tlsOptions.cert,
+      key: tlsOptions.key,
+      ...(tlsOptions.clientCa === null ? {} : { ca: tlsOptions.clientCa }),
     });
   } catch (error) {
     throw new UnderstudyError(
@@ -50,7 +54,7 @@ export async function loadRouterTls(
       { cause: error },
     );
   }
-  return material;
+  return tlsOptions;
 }
 
 /** Returns the certificate files that `loadRouterTls` uses. They may not exist if TLS is off. */
@@ -76,26 +80,29 @@ async function ensureGeneratedCertificate(
   host: string,
   nowMs: number,
 ): Promise<CertificateWithKey> {
-  const { createAuthority, issueCertificate, getSubjectAltNames } = await import('../certificates/authority.ts');
+  const { createCertificateAuthority, issueRouterCertificate, getSubjectAltNames } = await import(
+    '../certificates/authority.ts'
+  );
   if (!existsSync(directory)) mkdirSync(directory, { recursive: true });
-  // The directory is world-readable, because clients need to copy the CA certificate from it. The private keys in it have mode 0600.
+  // The directory is world-readable, because clients need to copy the CA certificate from it. The private keys in it
+  // have mode 0600.
   chmodSync(directory, 0o755);
-  const authority = await loadOrCreate(
+  const authority = await loadOrCreateCertificate(
     directory,
     'ca',
     () => true,
-    () => createAuthority(cluster, nowMs),
+    () => createCertificateAuthority(cluster, nowMs),
   );
   const names = listLocalNames(host);
-  return loadOrCreate(
+  return loadOrCreateCertificate(
     directory,
     'server',
     cert => isSubset(names, getSubjectAltNames(cert)),
-    () => issueCertificate(authority, names, nowMs),
+    () => issueRouterCertificate(authority, names, nowMs),
   );
 }
 
-async function loadOrCreate(
+async function loadOrCreateCertificate(
   directory: string,
   name: string,
   isValid: (cert: string) => boolean,
@@ -126,6 +133,6 @@ function listLocalNames(host: string): readonly string[] {
     (list ?? []).filter(a => a.scopeid === undefined || a.scopeid === 0),
   );
   const names = ['localhost', hostname(), '127.0.0.1', '::1', ...addresses.map(({ address }) => address)];
-  if (!isWildcard(host)) names.push(host);
+  if (!isWildcardAddress(host)) names.push(host);
   return [...new Set(names)];
 }

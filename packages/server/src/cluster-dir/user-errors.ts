@@ -32,15 +32,15 @@ export function toUserError(error: unknown, details: Readonly<Record<string, str
  */
 export function toBackupError(error: unknown, path: string): unknown {
   if (!(error instanceof PostgresError)) return error;
-  const why = formatErrorWithDetail(error);
+  const reason = formatErrorWithDetail(error);
   switch (error.code) {
     case 'data-directory-foreign':
       return new UnderstudyError('backup-exists', { path }, { cause: error });
     case 'clone-unverified':
-      return new UnderstudyError('bad-backup', { path, why }, { cause: error });
+      return new UnderstudyError('bad-backup', { path, why: reason }, { cause: error });
     case 'data-directory-version':
-      return new UnderstudyError('backup-version', { why }, { cause: error });
+      return new UnderstudyError('backup-version', { why: reason }, { cause: error });
     default:
-      return new UnderstudyError('backup-failed', { why }, { cause: error });
+      return new UnderstudyError('backup-failed', { why: reason }, { cause: error });
   }
 }

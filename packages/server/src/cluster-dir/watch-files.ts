@@ -4,13 +4,16 @@
 const POLL_INTERVAL_MS = 10_000;
 
 /** Callbacks for reading and applying a set of watched files. */
-export interface WatchedFiles<Content extends object> {
+export interface FileWatchCallbacks<Content extends object> {
   /** Returns the current content. Throws if a file cannot be read. */
   read(): Content;
   /** Puts new content into use. If that is not possible, it must throw and change nothing. */
   apply(content: Content): void | Promise<void>;
-  /** Called when reading or applying the files fails, unless the previous poll failed with the same message. Every poll tries again. */
-  warn(why: string): void;
+  /**
+   * Called when reading or applying the files fails, unless the previous poll failed with the same message. Every poll
+   * tries again.
+   */
+  warn(reason: string): void;
   readonly intervalMs?: number;
 }
 
@@ -19,10 +22,10 @@ export interface WatchedFiles<Content extends object> {
  * polling.
  */
 export function watchFiles<Content extends object>(
-  inUse: Content,
-  { read, apply, warn, intervalMs }: WatchedFiles<Content>,
+  initialContent: Content,
+  { read, apply, warn, intervalMs }: FileWatchCallbacks<Content>,
 ): () => void {
-  let last = JSON.stringify(inUse);
+  let appliedJson = JSON.stringify(initialContent);
   let lastWarning = '';
   let isApplying = false;
   const check = async (): Promise<void> => {
@@ -30,14 +33,14 @@ export function watchFiles<Content extends object>(
     isApplying = true;
     try {
       const content = read();
-      const now = JSON.stringify(content);
-      if (now !== last) await apply(content);
-      last = now;
+      const currentJson = JSON.stringify(content);
+      if (currentJson !== appliedJson) await apply(content);
+      appliedJson = currentJson;
       lastWarning = '';
     } catch (error) {
-      const why = (error as Error).message;
-      if (why !== lastWarning) warn(why);
-      lastWarning = why;
+      const reason = (error as Error).message;
+      if (reason !== lastWarning) warn(reason);
+      lastWarning = reason;
     } finally {
       isApplying = false;
     }

@@ -1,6 +1,6 @@
 // The logger of Understudy's processes. It writes plain lines or JSON, and redacts secrets.
 
-import { type EventDraft, getEventLogLevel, LOG_LEVELS, type LogLevel } from '@understudy/core/cluster';
+import { getEventLogLevel, LOG_LEVELS, type LogLevel, type UnsavedEvent } from '@understudy/core/cluster';
 import { redactSecrets } from './redact.ts';
 
 /**
@@ -20,7 +20,7 @@ export interface LogSink {
   readonly isTty: boolean;
   readonly write: (text: string) => void;
   /** Formats an event for the `pretty` format, in the same way as `understudy events`. */
-  readonly formatEvent: (event: EventDraft) => string;
+  readonly formatEvent: (event: UnsavedEvent) => string;
 }
 
 /**
@@ -30,12 +30,12 @@ export interface LogSink {
 export class Logger {
   readonly #options: LogOptions;
   readonly #sink: LogSink;
-  readonly #json: boolean;
+  readonly #isJson: boolean;
 
   constructor(options: LogOptions, sink: LogSink) {
     this.#options = options;
     this.#sink = sink;
-    this.#json = options.format === 'json' || (options.format === 'auto' && !sink.isTty);
+    this.#isJson = options.format === 'json' || (options.format === 'auto' && !sink.isTty);
   }
 
   info(message: string): void {
@@ -46,17 +46,17 @@ export class Logger {
     this.#log('warn', message);
   }
 
-  event(event: EventDraft): void {
+  event(event: UnsavedEvent): void {
     const level = getEventLogLevel(event.kind);
     if (!this.#isEnabled(level)) return;
-    if (!this.#json) return this.#sink.write(`${redactSecrets(this.#sink.formatEvent(event))}\n`);
+    if (!this.#isJson) return this.#sink.write(`${redactSecrets(this.#sink.formatEvent(event))}\n`);
     const { atMs, kind, member, term, message, inputs } = event;
     this.#writeJson(atMs, level, { kind, member, term, message, inputs });
   }
 
   #log(level: LogLevel, message: string): void {
     if (!this.#isEnabled(level)) return;
-    if (this.#json) this.#writeJson(Date.now(), level, { message });
+    if (this.#isJson) this.#writeJson(Date.now(), level, { message });
     else this.#sink.write(`${redactSecrets(message)}\n`);
   }
 

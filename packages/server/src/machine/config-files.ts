@@ -23,22 +23,23 @@ export interface ClusterLayout {
  */
 export function generateConfigFiles(layout: ClusterLayout, address: string): ReadonlyMap<string, string> {
   const files = new Map<string, string>();
-  const etcd = layout.etcd.indexOf(address);
-  const member = layout.members.indexOf(address);
-  const proxy = layout.proxies.indexOf(address);
-  if (etcd !== -1) files.set('etcd.yaml', etcdFile(layout, address, `e${etcd + 1}`));
-  if (member !== -1) files.set('member.yaml', memberFile(layout, address, `n${member + 1}`));
-  if (proxy !== -1) files.set('proxy.yaml', proxyFile(layout, address, `p${proxy + 1}`));
+  const etcdIndex = layout.etcd.indexOf(address);
+  const memberIndex = layout.members.indexOf(address);
+  const proxyIndex = layout.proxies.indexOf(address);
+  if (etcdIndex !== -1) files.set('etcd.yaml', etcdFile(layout, address, `e${etcdIndex + 1}`));
+  if (memberIndex !== -1) files.set('member.yaml', memberFile(layout, address, `n${memberIndex + 1}`));
+  if (proxyIndex !== -1) files.set('proxy.yaml', proxyFile(layout, address, `p${proxyIndex + 1}`));
   return files;
 }
 
 /** Returns the distinct addresses of the layout. */
-export function listAddresses({ etcd, members, proxies }: ClusterLayout): readonly string[] {
+export function listMachineAddresses({ etcd, members, proxies }: ClusterLayout): readonly string[] {
   return [...new Set([...etcd, ...members, ...proxies])];
 }
 
 function etcdFile(layout: ClusterLayout, address: string, name: string): string {
-  // etcd can only listen on IP addresses. A host name may resolve to loopback on the machine itself, so for a host name etcd listens on all interfaces.
+  // etcd can only listen on IP addresses. A host name may resolve to loopback on the machine itself, so for a host name
+  // etcd listens on all interfaces.
   const listenHost = isIP(address) === 0 ? '0.0.0.0' : address;
   const tlsConfig = {
     'cert-file': 'machine.crt',
@@ -56,7 +57,9 @@ function etcdFile(layout: ClusterLayout, address: string, name: string): string 
     'initial-cluster': layout.etcd.map((each, i) => `e${i + 1}=https://${formatHostPort(each, 2380)}`).join(','),
     'initial-cluster-state': 'new',
     'initial-cluster-token': `understudy-${layout.cluster}`,
-    // If a failed machine ran both the primary and etcd's leader, the failover must wait for etcd to elect a new leader, so etcd's timeouts are short. A spurious etcd election is harmless, because a primary is not demoted when etcd is unavailable. Machines with 10 ms or more of latency between them need higher values.
+    // If a failed machine ran both the primary and etcd's leader, the failover must wait for etcd to elect a new
+    // leader, so etcd's timeouts are short. A spurious etcd election is harmless, because a primary is not demoted when
+    // etcd is unavailable. Machines with 10 ms or more of latency between them need higher values.
     'heartbeat-interval': 100,
     'election-timeout': 500,
     'pre-vote': true,

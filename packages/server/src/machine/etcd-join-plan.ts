@@ -18,10 +18,10 @@ export interface LocalEtcdNode {
  *   Then this node is added, if `mustAdd` is true.
  */
 export type EtcdJoinPlan =
-  | { readonly kind: 'stay' }
-  | { readonly kind: 'enter'; readonly remove: EtcdMember | null; readonly add: boolean }
+  | { readonly kind: 'no-change' }
+  | { readonly kind: 'join-existing'; readonly nodeToRemove: EtcdMember | null; readonly mustAdd: boolean }
   /** A node with the same name is registered for another machine, which may come back. */
-  | { readonly kind: 'taken'; readonly by: EtcdMember };
+  | { readonly kind: 'name-conflict'; readonly existingNode: EtcdMember };
 
 /**
  * Plans the join. `members` is the membership that the other nodes report, or null if none responds. `mayReplace` is
@@ -32,15 +32,15 @@ export function planEtcdJoin(
   members: readonly EtcdMember[] | null,
   mayReplace: boolean,
 ): EtcdJoinPlan {
-  if (local.hasData || members === null) return { kind: 'stay' };
-  const same = members.find(({ peerURLs }) => peerURLs.includes(local.peerUrl));
-  if (same) {
-    const hasRun = (same.clientURLs ?? []).length > 0;
-    return { kind: 'enter', remove: hasRun ? same : null, add: hasRun };
+  if (local.hasData || members === null) return { kind: 'no-change' };
+  const samePeerUrl = members.find(({ peerURLs }) => peerURLs.includes(local.peerUrl));
+  if (samePeerUrl) {
+    const hasStartedBefore = (samePeerUrl.clientURLs ?? []).length > 0;
+    return { kind: 'join-existing', nodeToRemove: hasStartedBefore ? samePeerUrl : null, mustAdd: hasStartedBefore };
   }
   const sameName = members.find(({ name }) => name === local.name);
-  if (sameName && !mayReplace) return { kind: 'taken', by: sameName };
-  return { kind: 'enter', remove: sameName ?? null, add: true };
+  if (sameName && !mayReplace) return { kind: 'name-conflict', existingNode: sameName };
+  return { kind: 'join-existing', nodeToRemove: sameName ?? null, mustAdd: true };
 }
 
 /** Returns etcd's `initial-cluster` value for a joining node: all current nodes, with this node under its own name. */

@@ -6,17 +6,24 @@ import { parseDocument } from 'yaml';
 import { EtcdError, type EtcdTls } from '../store/etcd/gateway.ts';
 import { callEtcd, type EtcdMember, listEtcdMembers } from '../store/etcd/nodes.ts';
 import { type EtcdJoinPlan, formatInitialCluster, planEtcdJoin } from './etcd-join-plan.ts';
-import type { EtcdNode, Machine } from './files.ts';
+import type { EtcdNode, MachineConfig } from './files.ts';
 
-/** How long a membership change is retried. A node that was just removed may have been the leader. The other nodes then refuse changes until they have elected a new leader and have been connected for a while (etcd's strict-reconfig-check). */
+/**
+ * How long a membership change is retried. A node that was just removed may have been the leader. The other nodes then
+ * refuse changes until they have elected a new leader and have been connected for a while (etcd's
+ * strict-reconfig-check).
+ */
 const CHANGE_TIMEOUT_MS = 30_000;
 const RETRY_MS = 500;
 
 /** Queries the other nodes and decides what this machine's node must do to join them. */
-export async function planEtcdNode({ node, endpoints, tls }: Machine, mayReplace: boolean): Promise<EtcdJoinPlan> {
-  if (node === null) return { kind: 'stay' };
-  const others = endpoints.filter(endpoint => endpoint !== node.clientUrl);
-  return planEtcdJoin(node, node.hasData ? null : await listEtcdMembers(others, tls), mayReplace);
+export async function queryAndPlanEtcdJoin(
+  { etcdNode, etcdEndpoints, tls }: MachineConfig,
+  mayReplace: boolean,
+): Promise<EtcdJoinPlan> {
+  if (etcdNode === null) return { kind: 'no-change' };
+  const otherEndpoints = etcdEndpoints.filter(endpoint => endpoint !== etcdNode.clientUrl);
+  return planEtcdJoin(etcdNode, etcdNode.hasData ? null : await listEtcdMembers(otherEndpoints, tls), mayReplace);
 }
 
 /**
@@ -24,22 +31,23 @@ export async function planEtcdNode({ node, endpoints, tls }: Machine, mayReplace
  * starts as part of the existing cluster. Throws `store-unreachable`.
  */
 export async function joinEtcd(
-  { endpoints, tls }: Machine,
+  { etcdEndpoints, tls }: MachineConfig,
   node: EtcdNode,
-  { remove, add }: Extract<EtcdJoinPlan, { kind: 'enter' }>,
+  { nodeToRemove, mustAdd }: Extract<EtcdJoinPlan, { kind: 'join-existing' }>,
 ): Promise<void> {
-  const others = endpoints.filter(endpoint => endpoint !== node.clientUrl);
-  if (remove) await removeEtcdNode(others, tls, remove.ID);
+  const otherEndpoints = etcdEndpoints.filter(endpoint => endpoint !== node.clientUrl);
+  if (nodeToRemove) await removeEtcdNode(otherEndpoints, tls, nodeToRemove.ID);
   const isListed = (members: readonly EtcdMember[]): boolean =>
     members.some(({ peerURLs }) => peerURLs.includes(node.peerUrl));
-  if (add)
-    await applyChange(others, tls, {
+  if (mustAdd)
+    await applyMembershipChange(otherEndpoints, tls, {
       path: 'cluster/member/add',
       body: { peerURLs: [node.peerUrl] },
       isDone: isListed,
     });
-  const members = await listEtcdMembers(others, tls);
-  if (members === null) throw new UnderstudyError('store-unreachable', { why: `none of ${others.join(', ')} answers` });
+  const members = await listEtcdMembers(otherEndpoints, tls);
+  if (members === null)
+    throw new UnderstudyError('store-unreachable', { why: `none of ${otherEndpoints.join(', ')} answers` });
   const document = parseDocument(readFileSync(node.file, 'utf8'));
   document.set('initial-cluster', formatInitialCluster(node, members));
   document.set('initial-cluster-state', 'existing');
@@ -48,7 +56,7 @@ export async function joinEtcd(
 
 /** Removes the node with this etcd member ID. Throws `store-unreachable`. */
 export async function removeEtcdNode(endpoints: readonly string[], tls: EtcdTls, id: string): Promise<void> {
-  await applyChange(endpoints, tls, {
+  await applyMembershipChange(endpoints, tls, {
     path: 'cluster/member/remove',
     body: { ID: id },
     isDone: members => !members.some(({ ID }) => ID === id),
@@ -61,13 +69,17 @@ interface MembershipChange {
   readonly isDone: (members: readonly EtcdMember[]) => boolean;
 }
 
-/** Retries a membership change until it is applied or times out. An attempt whose response was lost may still have succeeded, in which case the next attempt fails with an unpredictable error. The membership is therefore checked after each failure. Throws `store-unreachable`. */
-async function applyChange(
+/**
+ * Retries a membership change until it is applied or times out. An attempt whose response was lost may still have
+ * succeeded, in which case the next attempt fails with an unpredictable error. The membership is therefore checked
+ * after each failure. Throws `store-unreachable`.
+ */
+async function applyMembershipChange(
   endpoints: readonly string[],
   tls: EtcdTls,
   { path, body, isDone }: MembershipChange,
 ): Promise<void> {
-  const end = performance.now() + CHANGE_TIMEOUT_MS;
+  const deadlineMs = performance.now() + CHANGE_TIMEOUT_MS;
   for (;;) {
     try {
       await callEtcd(endpoints, tls, path, body);
@@ -76,7 +88,7 @@ async function applyChange(
       if (!(error instanceof EtcdError)) throw error;
       const members = await listEtcdMembers(endpoints, tls);
       if (members !== null && isDone(members)) return;
-      if (performance.now() > end)
+      if (performance.now() > deadlineMs)
         throw new UnderstudyError('store-unreachable', { why: error.message }, { cause: error });
       await new Promise(resolve => setTimeout(resolve, RETRY_MS));
     }

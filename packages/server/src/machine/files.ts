@@ -17,14 +17,14 @@ export const MACHINE_COMPONENTS = ['etcd', 'member', 'proxy'] as const;
 export type MachineComponent = (typeof MACHINE_COMPONENTS)[number];
 
 /** A machine, as described by the files in its configuration directory. */
-export interface Machine {
+export interface MachineConfig {
   readonly directory: string;
   readonly components: readonly MachineComponent[];
   readonly tls: EtcdTls;
   /** Null if etcd does not run on this machine. */
-  readonly node: EtcdNode | null;
+  readonly etcdNode: EtcdNode | null;
   /** The client URLs (`https://host:2379`) of all etcd nodes named in the files. */
-  readonly endpoints: readonly string[];
+  readonly etcdEndpoints: readonly string[];
 }
 
 export interface EtcdNode extends LocalEtcdNode {
@@ -46,21 +46,21 @@ interface ServiceFile {
 }
 
 /** Reads the machine's configuration directory. Throws `no-machine-files` or `bad-config`. */
-export function readMachine(directory: string): Machine {
+export function readMachineConfig(directory: string): MachineConfig {
   const components = MACHINE_COMPONENTS.filter(component => existsSync(join(directory, `${component}.yaml`)));
   if (components.length === 0) throw new UnderstudyError('no-machine-files', { path: directory });
-  const node = components.includes('etcd') ? readEtcdNode(join(directory, 'etcd.yaml')) : null;
+  const etcdNode = components.includes('etcd') ? readEtcdNode(join(directory, 'etcd.yaml')) : null;
   const service = components.find(component => component !== 'etcd');
-  const endpoints = service
+  const etcdEndpoints = service
     ? readYaml<ServiceFile>(join(directory, `${service}.yaml`)).etcd.endpoints
-    : deriveClientUrls(node!);
-  const text = (name: string): string => readReferencedFile(join(directory, name));
+    : deriveClientUrls(etcdNode!);
+  const readText = (name: string): string => readReferencedFile(join(directory, name));
   return {
     directory,
     components,
-    node,
-    endpoints,
-    tls: { ca: text('ca.crt'), cert: text('machine.crt'), key: text('machine.key') },
+    etcdNode,
+    etcdEndpoints,
+    tls: { ca: readText('ca.crt'), cert: readText('machine.crt'), key: readText('machine.key') },
   };
 }
 
@@ -77,7 +77,10 @@ function readEtcdNode(file: string): EtcdNode {
   };
 }
 
-/** Derives the client URLs of all etcd nodes on a machine that runs only etcd. Its configuration file lists only the nodes' peer URLs, so every node is assumed to use the same client port as the local node. */
+/**
+ * Derives the client URLs of all etcd nodes on a machine that runs only etcd. Its configuration file lists only the
+ * nodes' peer URLs, so every node is assumed to use the same client port as the local node.
+ */
 function deriveClientUrls({ file, clientUrl }: EtcdNode): readonly string[] {
   const { port } = new URL(clientUrl);
   const { 'initial-cluster': nodes } = readYaml<EtcdFile>(file);

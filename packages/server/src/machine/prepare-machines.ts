@@ -5,14 +5,21 @@ import { createHash } from 'node:crypto';
 import { chmodSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
-import { type CertificateWithKey, createAuthority, issueMachineCertificate } from '../certificates/authority.ts';
+import {
+  type CertificateWithKey,
+  createCertificateAuthority,
+  issueMachineCertificate,
+} from '../certificates/authority.ts';
 import { createSecrets, rotateSecrets } from '../cluster-dir/secrets.ts';
-import { type ClusterLayout, generateConfigFiles, listAddresses } from './config-files.ts';
+import { type ClusterLayout, generateConfigFiles, listMachineAddresses } from './config-files.ts';
 
-export interface PreparedMachines {
+export interface GeneratedMachineDirectories {
   readonly addresses: readonly string[];
-  /** Files that an operator edited and that were therefore not overwritten. The generated version is next to each, with the suffix `.new`. */
-  readonly kept: readonly string[];
+  /**
+   * Files that an operator edited and that were therefore not overwritten. The generated version is next to each, with
+   * the suffix `.new`.
+   */
+  readonly editedFiles: readonly string[];
 }
 
 /**
@@ -25,48 +32,51 @@ export interface PreparedMachines {
  *
  * Throws `not-our-directory` or `no-cluster`.
  */
-export async function prepareMachines(
+export async function generateMachineDirectories(
   directory: string,
   layout: ClusterLayout,
   mode: 'new' | 'renew' | 'rotate' | 'rotate-all',
   superuserRole?: string,
-): Promise<PreparedMachines> {
-  const pair = { cert: join(directory, 'ca', 'ca.crt'), key: join(directory, 'ca', 'ca.key') };
-  const secrets = join(directory, 'ca', 'secrets.json');
-  const exists = existsSync(pair.key);
-  if (mode === 'new' && exists) throw new UnderstudyError('not-our-directory', { path: directory });
-  if (mode !== 'new' && !exists) throw new UnderstudyError('no-cluster', { path: directory });
-  makePrivate(join(directory, 'ca'));
+): Promise<GeneratedMachineDirectories> {
+  const caPaths = { cert: join(directory, 'ca', 'ca.crt'), key: join(directory, 'ca', 'ca.key') };
+  const secretsPath = join(directory, 'ca', 'secrets.json');
+  const hasAuthority = existsSync(caPaths.key);
+  if (mode === 'new' && hasAuthority) throw new UnderstudyError('not-our-directory', { path: directory });
+  if (mode !== 'new' && !hasAuthority) throw new UnderstudyError('no-cluster', { path: directory });
+  makePrivateDirectory(join(directory, 'ca'));
   // The directory contains private keys, which must not be committed to a repository.
   writeFileSync(join(directory, '.gitignore'), '*\n');
-  const authority = exists ? readPair(pair) : await createAuthority(layout.cluster, Date.now());
-  if (!exists) {
-    writeSecret(pair.key, authority.key);
-    writeFileSync(pair.cert, authority.cert);
-    createSecrets(secrets, superuserRole);
+  const authority = hasAuthority ? readKeyPair(caPaths) : await createCertificateAuthority(layout.cluster, Date.now());
+  if (!hasAuthority) {
+    writeSecret(caPaths.key, authority.key);
+    writeFileSync(caPaths.cert, authority.cert);
+    createSecrets(secretsPath, superuserRole);
   }
-  if (mode === 'rotate') rotateSecrets(secrets, 'own');
-  if (mode === 'rotate-all') rotateSecrets(secrets, 'all');
-  const addresses = listAddresses(layout);
+  if (mode === 'rotate') rotateSecrets(secretsPath, 'except-superuser');
+  if (mode === 'rotate-all') rotateSecrets(secretsPath, 'all');
+  const addresses = listMachineAddresses(layout);
   const files = new GeneratedFiles(directory);
   for (const address of addresses) {
-    const machine = join(directory, address);
-    makePrivate(machine);
+    const machineDirectory = join(directory, address);
+    makePrivateDirectory(machineDirectory);
     const { cert, key } = await issueMachineCertificate(authority, address, Date.now());
-    writeFileSync(join(machine, 'ca.crt'), authority.cert);
-    writeFileSync(join(machine, 'machine.crt'), cert);
-    writeSecret(join(machine, 'machine.key'), key);
-    writeSecret(join(machine, 'secrets.json'), readFileSync(secrets, 'utf8'));
+    writeFileSync(join(machineDirectory, 'ca.crt'), authority.cert);
+    writeFileSync(join(machineDirectory, 'machine.crt'), cert);
+    writeSecret(join(machineDirectory, 'machine.key'), key);
+    writeSecret(join(machineDirectory, 'secrets.json'), readFileSync(secretsPath, 'utf8'));
     for (const [name, text] of generateConfigFiles(layout, address)) files.write(join(address, name), text);
   }
   writeFileSync(layoutPath(directory), `${JSON.stringify(layout, null, 2)}\n`);
-  return { addresses, kept: files.finish() };
+  return { addresses, editedFiles: files.finish() };
 }
 
 const layoutPath = (directory: string): string => join(directory, 'ca', 'layout.json');
 
-/** Returns the layout that this directory was last generated for, or null. A later `init` takes its defaults from that layout, because a member whose cluster name or data directory changed by accident would start an empty cluster. */
-export function readLastLayout(directory: string): ClusterLayout | null {
+/**
+ * Returns the layout that this directory was last generated for, or null. A later `init` takes its defaults from that
+ * layout, because a member whose cluster name or data directory changed by accident would start an empty cluster.
+ */
+export function readSavedClusterLayout(directory: string): ClusterLayout | null {
   return existsSync(layoutPath(directory))
     ? (JSON.parse(readFileSync(layoutPath(directory), 'utf8')) as ClusterLayout)
     : null;
@@ -75,15 +85,15 @@ export function readLastLayout(directory: string): ClusterLayout | null {
 /** Generated files that operators may edit. Their hashes are recorded, so that only unedited files are overwritten. */
 class GeneratedFiles {
   readonly #directory: string;
-  readonly #record: string;
+  readonly #hashFilePath: string;
   readonly #hashes: Record<string, string>;
-  readonly #kept: string[] = [];
+  readonly #editedFiles: string[] = [];
 
   constructor(directory: string) {
     this.#directory = directory;
-    this.#record = join(directory, 'ca', 'written.json');
-    this.#hashes = existsSync(this.#record)
-      ? (JSON.parse(readFileSync(this.#record, 'utf8')) as Record<string, string>)
+    this.#hashFilePath = join(directory, 'ca', 'written.json');
+    this.#hashes = existsSync(this.#hashFilePath)
+      ? (JSON.parse(readFileSync(this.#hashFilePath, 'utf8')) as Record<string, string>)
       : {};
   }
 
@@ -92,14 +102,14 @@ class GeneratedFiles {
     const existing = existsSync(path) ? readFileSync(path, 'utf8') : null;
     const isEdited = existing !== null && existing !== text && sha256(existing) !== this.#hashes[name];
     writeFileSync(isEdited ? `${path}.new` : path, text);
-    if (isEdited) this.#kept.push(name);
+    if (isEdited) this.#editedFiles.push(name);
     else this.#hashes[name] = sha256(text);
   }
 
   /** Saves the hashes and returns the names of the edited files that were not overwritten. */
   finish(): readonly string[] {
-    writeFileSync(this.#record, `${JSON.stringify(this.#hashes, null, 2)}\n`);
-    return this.#kept;
+    writeFileSync(this.#hashFilePath, `${JSON.stringify(this.#hashes, null, 2)}\n`);
+    return this.#editedFiles;
   }
 }
 
@@ -107,11 +117,11 @@ function sha256(text: string): string {
   return createHash('sha256').update(text).digest('hex');
 }
 
-function readPair({ cert, key }: { cert: string; key: string }): CertificateWithKey {
+function readKeyPair({ cert, key }: { cert: string; key: string }): CertificateWithKey {
   return { cert: readFileSync(cert, 'utf8'), key: readFileSync(key, 'utf8') };
 }
 
-function makePrivate(path: string): void {
+function makePrivateDirectory(path: string): void {
   mkdirSync(path, { recursive: true });
   chmodSync(path, 0o700);
 }

@@ -7,10 +7,10 @@ import { fileURLToPath } from 'node:url';
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { MachineComponent } from './files.ts';
 
-const SYSTEM_UNITS = '/etc/systemd/system';
+const SYSTEM_UNIT_DIRECTORY = '/etc/systemd/system';
 
 /** The unit files of each component. The first one is the unit to start. */
-const UNITS: Readonly<Record<MachineComponent, readonly string[]>> = {
+const UNITS_BY_COMPONENT: Readonly<Record<MachineComponent, readonly string[]>> = {
   etcd: ['understudy-etcd.service'],
   member: ['understudy-member.service'],
   proxy: ['understudy-proxy.service', 'understudy-proxy.socket'],
@@ -28,28 +28,28 @@ export function hasSystemd(): boolean {
 }
 
 export function serviceNames(components: readonly MachineComponent[]): readonly string[] {
-  return components.map(component => UNITS[component][0]!);
+  return components.map(component => UNITS_BY_COMPONENT[component][0]!);
 }
 
-export interface UnitFiles {
+export interface UnitFileCheck {
   readonly missing: readonly string[];
   /** Installed units that differ from this release's, because they were edited or came from another release. */
-  readonly different: readonly string[];
+  readonly modified: readonly string[];
 }
 
-export function checkUnitFiles(components: readonly MachineComponent[]): UnitFiles {
-  const names = components.flatMap(component => UNITS[component]);
-  const present = names.filter(name => existsSync(join(SYSTEM_UNITS, name)));
+export function checkUnitFiles(components: readonly MachineComponent[]): UnitFileCheck {
+  const names = components.flatMap(component => UNITS_BY_COMPONENT[component]);
+  const present = names.filter(name => existsSync(join(SYSTEM_UNIT_DIRECTORY, name)));
   const read = (directory: string, name: string): string => readFileSync(join(directory, name), 'utf8');
   return {
     missing: names.filter(name => !present.includes(name)),
-    different: present.filter(name => read(SYSTEM_UNITS, name) !== read(shippedUnitsDirectory(), name)),
+    modified: present.filter(name => read(SYSTEM_UNIT_DIRECTORY, name) !== read(shippedUnitsDirectory(), name)),
   };
 }
 
 /** Copies the unit files into place and reloads systemd. File system errors propagate. */
 export function installUnits(names: readonly string[]): void {
-  for (const name of names) copyFileSync(join(shippedUnitsDirectory(), name), join(SYSTEM_UNITS, name));
+  for (const name of names) copyFileSync(join(shippedUnitsDirectory(), name), join(SYSTEM_UNIT_DIRECTORY, name));
   systemctl('daemon-reload');
 }
 
@@ -64,7 +64,7 @@ export function findInactiveServices(services: readonly string[]): readonly stri
 /** Returns the units that are running or enabled. */
 export function findActiveUnits(components: readonly MachineComponent[]): readonly string[] {
   return components
-    .flatMap(component => UNITS[component])
+    .flatMap(component => UNITS_BY_COMPONENT[component])
     .filter(unit => unitIs('is-active', unit) || unitIs('is-enabled', unit));
 }
 
@@ -76,7 +76,9 @@ export function startServices(services: readonly string[]): void {
  * Stops and disables the components' units, including the proxy's socket unit, which would otherwise restart the proxy.
  */
 export function stopServices(components: readonly MachineComponent[]): void {
-  const names = components.flatMap(component => UNITS[component]).filter(name => existsSync(join(SYSTEM_UNITS, name)));
+  const names = components
+    .flatMap(component => UNITS_BY_COMPONENT[component])
+    .filter(name => existsSync(join(SYSTEM_UNIT_DIRECTORY, name)));
   if (names.length > 0) systemctl('disable', '--now', ...names);
 }
 
@@ -84,6 +86,6 @@ export function stopServices(components: readonly MachineComponent[]): void {
 function systemctl(...args: readonly string[]): void {
   const { status, stderr, error } = spawnSync('systemctl', args, { encoding: 'utf8' });
   if (status === 0) return;
-  const why = (stderr ?? error?.message ?? '').trim().split('\n')[0] ?? '';
-  throw new UnderstudyError('systemd-refused', { command: `systemctl ${args.join(' ')}`, why });
+  const reason = (stderr ?? error?.message ?? '').trim().split('\n')[0] ?? '';
+  throw new UnderstudyError('systemd-refused', { command: `systemctl ${args.join(' ')}`, why: reason });
 }

@@ -2,12 +2,12 @@
 
 import { createSecureContext } from 'node:tls';
 import { UnderstudyError } from '@understudy/core/cluster';
-import type { ApiServer, ApiTls } from '../api/index.ts';
+import type { ApiServer, ApiTlsCredentials } from '../api/index.ts';
 import { watchFiles } from '../cluster-dir/watch-files.ts';
 import { readTlsFiles, type TlsFiles } from '../settings/service.ts';
 
 /** Reads and validates the API's certificate and key. Throws `bad-config`. */
-export function loadApiTls(files: TlsFiles): ApiTls {
+export function loadApiTls(files: TlsFiles): ApiTlsCredentials {
   const { cert, key } = readTlsFiles(files);
   try {
     createSecureContext({ cert, key });
@@ -22,14 +22,14 @@ export function loadApiTls(files: TlsFiles): ApiTls {
  * certificate is reported to `warn`. Returns a function that stops watching.
  */
 export function watchApiCertificate(
-  api: Pick<ApiServer, 'useTls'>,
+  api: Pick<ApiServer, 'replaceCertificate'>,
   files: TlsFiles,
-  current: ApiTls,
+  current: ApiTlsCredentials,
   warn: (message: string) => void,
 ): () => void {
   return watchFiles(current, {
     read: () => loadApiTls(files),
-    apply: tls => api.useTls(tls),
-    warn: why => warn(`The API goes on with its certificate as it was: ${why}`),
+    apply: tls => api.replaceCertificate(tls),
+    warn: reason => warn(`The API goes on with its certificate as it was: ${reason}`),
   });
 }

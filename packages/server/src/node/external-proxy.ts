@@ -4,23 +4,23 @@
 import { MessageChannel } from 'node:worker_threads';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { type Address, formatAddress } from '@understudy/core/routing';
-import type { ServerSource } from '@understudy/router';
+import type { ServerDiscoveryConfig } from '@understudy/router';
 import { fetchPatroniMembers } from '@understudy/router';
 import { clusterPaths } from '../cluster-dir/paths.ts';
 import { loadRouterTls } from '../cluster-dir/tls.ts';
 import type { ClientTlsOptions } from '../proxy/auth/client-tls.ts';
 import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../proxy/messages.ts';
-import { type ProxyOptions, resolveWorkerCount, type SecretSource } from '../proxy/options.ts';
+import { type ProxyOptions, resolveWorkerCount, type VerifierSource } from '../proxy/options.ts';
 import { WorkerHub, workerThreadUrl } from '../proxy/workers/hub.ts';
-import { portLink } from '../proxy/workers/port-link.ts';
-import { serveProxy } from '../proxy/workers/serve.ts';
+import { createMessagePortLink } from '../proxy/workers/port-link.ts';
+import { runProxyWorker } from '../proxy/workers/serve.ts';
 import { singleWorkerContext } from '../proxy/workers/worker-context.ts';
 import { watchForReload } from '../settings/reloads.ts';
 import { openChannel } from '../store/link.ts';
 import { sleep } from '../waiting.ts';
 import type { ServiceContext } from './member-service.ts';
 import { buildProxyOptions } from './proxy-options.ts';
-import { checkServer, evaluateServerChecks } from './server-check.ts';
+import { checkExternalServer, evaluateServerChecks } from './server-check.ts';
 
 const RETRY_MS = 500;
 /** How long after the drain timeout to wait for the proxy. If it has not stopped by then, it ends with this process. */
@@ -28,7 +28,7 @@ const STOP_TIMEOUT_MS = 5_000;
 
 /** The configuration of a proxy for external servers. */
 export interface ExternalProxyConfig {
-  readonly source: ServerSource;
+  readonly source: ServerDiscoveryConfig;
   readonly router: ProxyOptions['router'];
   /** The roles that may log in, with their passwords. Null uses the servers' own roles. */
   readonly passwords: Readonly<Record<string, string>> | null;
@@ -40,55 +40,68 @@ export interface ExternalProxyConfig {
   readonly file: string | null;
 }
 
-/** Runs the proxy until it is stopped. The proxy discovers the primary and the replicas by querying the servers. It stores no state and changes nothing on the servers. Throws UnderstudyError, with the code `router-refused`, `no-user-secrets`, `different-clusters` or `server-too-old` if the servers are unsuitable. */
-export async function runExternalProxy(
+/**
+ * Runs the proxy until it is stopped. The proxy discovers the primary and the replicas by querying the servers. It
+ * stores no state and changes nothing on the servers. Throws UnderstudyError, with the code `router-refused`,
+ * `no-user-secrets`, `different-clusters` or `server-too-old` if the servers are unsuitable.
+ */
+export async function runProxyForExternalServers(
   config: ExternalProxyConfig,
-  { stop, info }: Pick<ServiceContext, 'stop' | 'info'>,
-  reload: () => ExternalProxyConfig,
+  { stopSignal, info }: Pick<ServiceContext, 'stopSignal' | 'info'>,
+  readConfig: () => ExternalProxyConfig,
 ): Promise<void> {
   const tls = await loadTls(config);
-  const secrets = await waitForServers(config, stop, info);
+  const secrets = await waitForServers(config, stopSignal, info);
   if (secrets === null) return;
   const { port1, port2 } = new MessageChannel();
-  const control = openChannel(portLink(port1), 'control');
+  const control = openChannel(createMessagePortLink(port1), 'control');
   const send = (message: MessageToProxy): void => control.send(message);
-  const proxy = new Promise<void>((resolve, reject) => {
+  const proxyExited = new Promise<void>((resolve, reject) => {
     control.onMessage(message => handleProxyMessage(message as MessageFromProxy, info, reject));
-    const begin: ProxyStartMessage = {
+    const startMessage: ProxyStartMessage = {
       kind: 'begin-polling',
       options: toProxyOptions(config, tls, secrets),
       listenFd: config.listenFd,
       source: config.source,
     };
-    startWorkers(begin, port2, code =>
+    startWorkers(startMessage, port2, code =>
       code === 0 ? resolve() : reject(new UnderstudyError('internal-error', { why: 'the proxy has ended' })),
     );
   });
-  watchForReload(config.file, stop, () => {
-    void reloadOptions(config, reload, secrets).then(
+  watchForReload(config.file, stopSignal, () => {
+    void reloadOptions(config, readConfig, secrets).then(
       options => send({ kind: 'reload', options }),
       (error: Error) => info(`The proxy keeps its current settings: ${error.message}`),
     );
   });
-  const stopped = new Promise<void>(resolve => stop.addEventListener('abort', () => resolve(), { once: true }));
+  const stopRequested = new Promise<void>(resolve =>
+    stopSignal.addEventListener('abort', () => resolve(), { once: true }),
+  );
   try {
-    await Promise.race([proxy, stopped]);
-    if (!stop.aborted) return;
+    await Promise.race([proxyExited, stopRequested]);
+    if (!stopSignal.aborted) return;
     info('Stopping…');
     const { drainTimeoutMs: drainMs } = config.settings.proxy;
     send({ kind: 'stop', drainMs });
-    await Promise.race([proxy, new Promise<void>(resolve => setTimeout(resolve, drainMs + STOP_TIMEOUT_MS).unref())]);
+    await Promise.race([
+      proxyExited,
+      new Promise<void>(resolve => setTimeout(resolve, drainMs + STOP_TIMEOUT_MS).unref()),
+    ]);
   } finally {
     port1.close();
   }
 }
 
 /** Runs a single worker in this thread, or several in worker threads. */
-function startWorkers(begin: ProxyStartMessage, port: MessageChannel['port2'], onEnd: (code: number) => void): void {
-  const link = portLink(port);
-  const slots = resolveWorkerCount(begin.options);
-  if (slots === 1) serveProxy(begin, link, singleWorkerContext(begin.listenFd), onEnd);
-  else void new WorkerHub({ begin, link, slots, program: workerThreadUrl(), exit: onEnd }).start();
+function startWorkers(
+  startMessage: ProxyStartMessage,
+  port: MessageChannel['port2'],
+  onEnd: (code: number) => void,
+): void {
+  const link = createMessagePortLink(port);
+  const workerCount = resolveWorkerCount(startMessage.options);
+  if (workerCount === 1) runProxyWorker(startMessage, link, singleWorkerContext(startMessage.listenFd), onEnd);
+  else void new WorkerHub({ startMessage, link, workerCount, threadModuleUrl: workerThreadUrl(), exit: onEnd }).start();
 }
 
 function handleProxyMessage(
@@ -117,7 +130,7 @@ function handleProxyMessage(
 function toProxyOptions(
   { settings, router }: ExternalProxyConfig,
   tls: ClientTlsOptions | null,
-  secrets: SecretSource,
+  secrets: VerifierSource,
 ): ProxyOptions {
   return { ...buildProxyOptions(settings, settings.port, router.password, tls, null), router, secrets };
 }
@@ -127,14 +140,14 @@ function loadTls({ settings }: ExternalProxyConfig): Promise<ClientTlsOptions | 
 }
 
 async function reloadOptions(
-  before: ExternalProxyConfig,
-  reload: () => ExternalProxyConfig,
-  secrets: SecretSource,
+  initialConfig: ExternalProxyConfig,
+  readConfig: () => ExternalProxyConfig,
+  secrets: VerifierSource,
 ): Promise<ProxyOptions> {
-  const config = reload();
+  const config = readConfig();
   const { passwords } = config;
-  const nextSecrets: SecretSource =
-    passwords === null || before.passwords === null ? secrets : { kind: 'users', passwords };
+  const nextSecrets: VerifierSource =
+    passwords === null || initialConfig.passwords === null ? secrets : { kind: 'users', passwords };
   return toProxyOptions(config, await loadTls(config), nextSecrets);
 }
 
@@ -146,32 +159,32 @@ async function waitForServers(
   config: ExternalProxyConfig,
   stop: AbortSignal,
   info: (message: string) => void,
-): Promise<SecretSource | null> {
+): Promise<VerifierSource | null> {
   const options = toProxyOptions(config, null, { kind: 'function' });
   let lastMessage = '';
   while (!stop.aborted) {
     const servers = await resolveServers(config.source);
     if (typeof servers !== 'string') {
-      const checks = await Promise.all(servers.map(address => checkServer(address, options)));
+      const checks = await Promise.all(servers.map(address => checkExternalServer(address, options)));
       const result = evaluateServerChecks(checks, config.router.user, config.passwords);
       if (result.kind === 'ready') {
-        for (const why of result.unreachable) info(`No answer yet from ${why}`);
+        for (const reason of result.unreachable) info(`No answer yet from ${reason}`);
         return result.secrets;
       }
-      lastMessage = logIfChanged(`Waiting for a server (${result.why})`, lastMessage, info);
+      lastMessage = logIfChanged(`Waiting for a server (${result.reason})`, lastMessage, info);
     } else lastMessage = logIfChanged(`Waiting for Patroni (${servers})`, lastMessage, info);
     await sleep(RETRY_MS, stop);
   }
   return null;
 }
 
-function logIfChanged(message: string, before: string, info: (message: string) => void): string {
-  if (message !== before) info(message);
+function logIfChanged(message: string, previousMessage: string, info: (message: string) => void): string {
+  if (message !== previousMessage) info(message);
   return message;
 }
 
 /** Returns the servers' addresses, or an error message if Patroni cannot be queried. */
-async function resolveServers(source: ServerSource): Promise<readonly Address[] | string> {
+async function resolveServers(source: ServerDiscoveryConfig): Promise<readonly Address[] | string> {
   return source.kind === 'addresses'
     ? source.addresses
     : await fetchPatroniMembers(source.apis).catch((error: Error) => error.message);

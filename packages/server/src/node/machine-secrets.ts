@@ -1,4 +1,5 @@
-// Tracks the secrets of a running member or proxy during secret rotation. Each rotation adds a generation (a new set of passwords and a new API token) to the secrets file.
+// Tracks the secrets of a running member or proxy during secret rotation. Each rotation adds a generation (a new set of
+// passwords and a new API token) to the secrets file.
 
 import {
   type ClusterSecrets,
@@ -19,32 +20,32 @@ const POLL_INTERVAL_MS = 2000;
 export class MachineSecrets {
   readonly #path: string;
   readonly #store: EtcdStore;
-  #file: SecretGenerations;
+  #generations: SecretGenerations;
 
   /** Throws `state-corrupt` if the file cannot be read. */
   constructor(path: string, store: EtcdStore) {
     this.#path = path;
     this.#store = store;
-    this.#file = readSecretGenerations(path);
+    this.#generations = readSecretGenerations(path);
   }
 
   get current(): ClusterSecrets {
-    return selectActiveSecrets(this.#file, this.#store.current.state);
+    return selectActiveSecrets(this.#generations, this.#store.current.state);
   }
 
   /** The file's generations other than the current one, newest first. */
-  get others(): readonly ClusterSecrets[] {
-    return [this.#file.newest, ...this.#file.earlier].filter(secrets => secrets !== this.current);
+  get otherGenerations(): readonly ClusterSecrets[] {
+    return [this.#generations.newest, ...this.#generations.earlier].filter(secrets => secrets !== this.current);
   }
 
   /** The generations older than the current one. */
-  get retired(): readonly ClusterSecrets[] {
-    return this.#file.earlier.slice(this.#file.earlier.indexOf(this.current) + 1);
+  get olderGenerations(): readonly ClusterSecrets[] {
+    return this.#generations.earlier.slice(this.#generations.earlier.indexOf(this.current) + 1);
   }
 
   /** The number of the newest generation in this machine's file. */
-  get generation(): number {
-    return this.#file.generation;
+  get newestGeneration(): number {
+    return this.#generations.generation;
   }
 
   /**
@@ -52,30 +53,32 @@ export class MachineSecrets {
    * watching.
    */
   watch(log: Logger, onChange: () => void): () => void {
-    let inUse: number | null = null;
+    let activeGeneration: number | null = null;
     const unwatch = this.#store.watch({
-      state: ({ state: { secretsGeneration = 0 } }) => {
-        if (secretsGeneration === inUse) return;
-        inUse = secretsGeneration;
-        if (inUse > this.generation)
+      onState: ({ state: { secretsGeneration = 0 } }) => {
+        if (secretsGeneration === activeGeneration) return;
+        activeGeneration = secretsGeneration;
+        if (activeGeneration > this.newestGeneration)
           log.warn(`The cluster has newer secrets than ${this.#path}. Copy the current file there.`);
         onChange();
       },
-      report: () => undefined,
+      onReport: () => undefined,
     });
-    const unwatchFile = watchFiles(this.#file, {
+    const unwatchFile = watchFiles(this.#generations, {
       read: () => {
         const file = readSecretGenerations(this.#path);
-        // Reject a file that lacks the secrets in use, such as an outdated file or that of another cluster. With it, this machine could not log in to the other members. On the primary's machine, the roles would get its passwords, and no other machine could log in.
+        // Reject a file that lacks the secrets in use, such as an outdated file or that of another cluster. With it,
+        // this machine could not log in to the other members. On the primary's machine, the roles would get its
+        // passwords, and no other machine could log in.
         if (![file.newest, ...file.earlier].some(({ replication }) => replication === this.current.replication))
           throw new Error(`${this.#path} does not follow from the secrets that are in use`);
         return file;
       },
       apply: file => {
-        this.#file = file;
+        this.#generations = file;
         onChange();
       },
-      warn: why => log.warn(`The secrets stay as they were: ${why}`),
+      warn: reason => log.warn(`The secrets stay as they were: ${reason}`),
       intervalMs: POLL_INTERVAL_MS,
     });
     return () => {

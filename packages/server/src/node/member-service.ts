@@ -1,31 +1,33 @@
-// The long-running service behind `understudy member`: one member of a multi-machine cluster, with its agent, its archiver and the HTTP API. It is the counterpart of the single-machine supervisor, with the cluster state in etcd.
+// The long-running service behind `understudy member`: one member of a multi-machine cluster, with its agent, its
+// archiver and the HTTP API. It is the counterpart of the single-machine supervisor, with the cluster state in etcd.
 //
-// The service also exits when the cluster is released (`understudy release`), that is, when Understudy stops managing the servers and leaves them running.
+// The service also exits when the cluster is released (`understudy release`), that is, when Understudy stops managing
+// the servers and leaves them running.
 
 import { rmSync } from 'node:fs';
 import {
   type ClusterState,
   deriveStateChangeEvents,
-  type EventDraft,
   type Settings,
-  type SourceSpec,
+  type SourceConnectionSpec,
   type StoreListener,
+  type UnsavedEvent,
 } from '@understudy/core/cluster';
-import { findDrainingIntent } from '@understudy/core/routing';
+import { findOperationRequiringDrain } from '@understudy/core/routing';
 import type { AgentOptions } from '../agent/messages.ts';
 import { type ApiServer, createApi, serveApi } from '../api/index.ts';
 import type { StatusDocument } from '../api/types.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
 import { writeRuntimeFile } from '../cluster-dir/runtime-file.ts';
-import { keepStateCopy, readPersistedState } from '../cluster-dir/state-copy.ts';
-import { isWildcard } from '../cluster-dir/tls.ts';
+import { mirrorStateToDisk, readPersistedState } from '../cluster-dir/state-copy.ts';
+import { isWildcardAddress } from '../cluster-dir/tls.ts';
 import type { Logger } from '../log/log.ts';
-import { Operator } from '../operations/operator.ts';
+import { ClusterOperator } from '../operations/operator.ts';
 import { agentLogin } from '../postgres/client/credentials.ts';
 import { type PostgresProvider } from '../postgres/index.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
-import { buildArchiverOptions, selectArchivedServers } from '../provision/archive-config.ts';
+import { buildArchiverOptions, selectArchiveSourceServers } from '../provision/archive-config.ts';
 import { currentEtcdOptions } from '../provision/etcd-certificate.ts';
 import { buildMemberSpec, joinCluster } from '../provision/membership.ts';
 import { initialStandbyState } from '../provision/standby-source.ts';
@@ -41,7 +43,7 @@ import { loadApiTls, watchApiCertificate } from './api-certificate.ts';
 import { dashboardDirectory } from './dashboard-directory.ts';
 import { resolveListenAddress } from './listen-address.ts';
 import type { MachineSecrets } from './machine-secrets.ts';
-import { PostgresReloader } from './postgres-reloader.ts';
+import { PostgresSettingsReloader } from './postgres-reloader.ts';
 import { ArchiverProcess } from './processes/archiver-process.ts';
 import { createEventDraft, MemberProcess } from './processes/member-process.ts';
 import { EVENTS_TOPIC, ROUTERS_TOPIC, RouterRegistry } from './router-registry.ts';
@@ -53,7 +55,10 @@ const SHUTDOWN_TIMEOUT_MS = 20_000;
 /** How long the switchover at shutdown may take before the primary is stopped anyway. */
 const SWITCHOVER_TIMEOUT_MS = 15_000;
 
-/** A released member serves its API for at most this long, plus a short grace period, while it waits for the other members to be released. */
+/**
+ * A released member serves its API for at most this long, plus a short grace period, while it waits for the other
+ * members to be released.
+ */
 const RELEASE_WAIT_MS = 60_000;
 const RELEASE_POLL_MS = 50;
 const RELEASE_GRACE_MS = 200;
@@ -61,14 +66,14 @@ const RELEASE_GRACE_MS = 200;
 const monotonicMs = (): number => performance.now();
 
 /** Returns true if the cluster is being released and all the given members have completed their release. */
-export function isReleasedBy({ released }: ClusterState, members: readonly string[]): boolean {
+export function haveMembersCompletedRelease({ released }: ClusterState, members: readonly string[]): boolean {
   return released !== undefined && members.every(id => released.done.includes(id));
 }
 
 export interface ServiceContext {
   readonly version: string;
   /** Aborting this signal stops the service. */
-  readonly stop: AbortSignal;
+  readonly stopSignal: AbortSignal;
   readonly log: Logger;
   /** Writes a message to the log at info level. */
   readonly info: (message: string) => void;
@@ -83,12 +88,15 @@ export interface MemberServiceDeps {
   readonly listenHost: string;
   readonly store: EtcdStore;
   /** Reads the configuration file again. */
-  readonly load: () => ServiceSettings;
+  readonly readConfig: () => ServiceSettings;
   /** Throws if PostgreSQL would reject these settings. */
-  readonly check: (settings: Settings) => Promise<void>;
+  readonly validatePostgresSettings: (settings: Settings) => Promise<void>;
 }
 
-/** Runs one member: the agent process with its PostgreSQL server, and the HTTP API. The service learns about other machines only through the store. */
+/**
+ * Runs one member: the agent process with its PostgreSQL server, and the HTTP API. The service learns about other
+ * machines only through the store.
+ */
 export class MemberService {
   readonly #config: ServiceSettings;
   readonly #context: ServiceContext;
@@ -96,13 +104,16 @@ export class MemberService {
   readonly #events: EventLog;
   readonly #view: ClusterView;
   readonly #routers = new RouterRegistry();
-  readonly #operator: Operator;
-  readonly #postgres: PostgresReloader;
-  #member: MemberProcess | null = null;
+  readonly #operator: ClusterOperator;
+  readonly #postgresReloader: PostgresSettingsReloader;
+  #agentProcess: MemberProcess | null = null;
   /** Null if the cluster has no archive. */
   #archiver: ArchiverProcess | null = null;
-  /** The ID of the last switchover for which the agent was notified that all routers have drained (have no open transaction on the primary). */
-  #drainedIntentId: string | null = null;
+  /**
+   * The ID of the last switchover for which the agent was notified that all routers have drained (have no open
+   * transaction on the primary).
+   */
+  #lastDrainedSwitchoverId: string | null = null;
   #isReleased = false;
   /** Makes `run` shut down and return. */
   #requestStop: () => void = () => undefined;
@@ -115,12 +126,12 @@ export class MemberService {
     this.#view = new ClusterView(store, config.settings);
     this.#events = new EventLog(paths.events, event => store.broadcast(config.name, event));
     this.#events.subscribe(event => context.log.event(event));
-    this.#postgres = new PostgresReloader(config.settings.postgres, {
-      check: deps.check,
-      members: () => (this.#member ? [this.#member] : []),
+    this.#postgresReloader = new PostgresSettingsReloader(config.settings.postgres, {
+      validatePostgresSettings: deps.validatePostgresSettings,
+      members: () => (this.#agentProcess ? [this.#agentProcess] : []),
       onEvent: event => void this.#events.append(event),
     });
-    this.#operator = new Operator({
+    this.#operator = new ClusterOperator({
       store,
       events: this.#events,
       secrets: () => secrets.current,
@@ -128,15 +139,15 @@ export class MemberService {
       major: deps.provider.version.major,
       directory: clusterPaths(config.settings.data).root,
       machineTls: config.machineTls,
-      dependencies: {
+      infrastructureProbes: {
         certificates: () =>
           [config.machineTls, config.etcdTls]
             .flatMap(files => (files === null ? [] : [files.ca, files.cert]))
             .filter(file => file !== null),
         etcd: () => fetchEtcdNodeStatus(config.etcd.endpoints, currentEtcdOptions(config).tls),
       },
-      router: () => this.#routers.address ?? config.settings,
-      newMembers: { where: 'elsewhere' },
+      routerAddress: () => this.#routers.address ?? config.settings,
+      memberPlacement: { where: 'elsewhere' },
       status: () => this.#status(),
       reports: () => this.#view.recentReports(),
       topology: () => this.#view.topology(),
@@ -148,56 +159,63 @@ export class MemberService {
   async run(): Promise<void> {
     const { store, paths } = this.#deps;
     const { name } = this.#config;
-    const { stop, log } = this.#context;
-    const ended = new Promise<void>(resolve => {
+    const { stopSignal, log } = this.#context;
+    const stopRequested = new Promise<void>(resolve => {
       this.#requestStop = resolve;
-      if (stop.aborted) resolve();
-      else stop.addEventListener('abort', () => resolve(), { once: true });
+      if (stopSignal.aborted) resolve();
+      else stopSignal.addEventListener('abort', () => resolve(), { once: true });
     });
-    const change = await joinCluster(
+    const joinChange = await joinCluster(
       store,
       this.#config,
-      this.#configuredSource,
+      this.#configuredStandbySource,
       readPersistedState(paths, name),
-      stop,
+      stopSignal,
     );
     this.#warnIfSourceIgnored(store.current.state);
-    if (change) this.#emitJoinEvents(change.before, change.after);
-    const unwatch = [
+    if (joinChange) this.#emitJoinEvents(joinChange.before, joinChange.after);
+    const stopWatchers = [
       store.watch(this.#createStoreListener()),
       store.watchNotices(notice => this.#onNotice(notice.topic, notice.from, notice)),
     ];
     const api = await this.#startApi();
-    this.#member = this.#startMember();
+    this.#agentProcess = this.#startAgent();
     this.#updateArchiver();
-    unwatch.push(this.#watchSecrets(api.port), keepStateCopy(paths, store, log));
-    watchForReload(this.#config.file, stop, () => void this.#postgres.reload(() => this.#deps.load().settings));
-    const endTraces = await this.#startTracing();
+    stopWatchers.push(this.#watchSecrets(api.port), mirrorStateToDisk(paths, store, log));
+    watchForReload(
+      this.#config.configPath,
+      stopSignal,
+      () => void this.#postgresReloader.reload(() => this.#deps.readConfig().settings),
+    );
+    const stopTracing = await this.#startTracing();
     this.#context.info(`Member ${name} runs; its API listens on port ${api.port}.`);
-    await ended;
+    await stopRequested;
     if (this.#isReleased) {
       this.#context.info('The cluster was released: PostgreSQL keeps running, and this service exits.');
-      await this.#member.abandon();
+      await this.#agentProcess.killAgentOnly();
     } else {
       this.#context.info('Stopping…');
       await this.#switchOverIfPrimary();
       this.#events.append(createEventDraft('cluster-stopping', name, `The service of ${name} is stopped.`));
-      await this.#member.stop(SHUTDOWN_TIMEOUT_MS);
+      await this.#agentProcess.stop(SHUTDOWN_TIMEOUT_MS);
     }
     await this.#archiver?.stop();
-    for (const end of unwatch) end();
+    for (const stopWatcher of stopWatchers) stopWatcher();
     await api.close();
-    await endTraces();
-    if (this.#hasLeft) rmSync(memberDirectory(this.#deps.paths, name), { recursive: true, force: true });
+    await stopTracing();
+    if (this.#isRemovedFromCluster) rmSync(memberDirectory(this.#deps.paths, name), { recursive: true, force: true });
   }
 
-  get #configuredSource(): SourceSpec | null {
+  get #configuredStandbySource(): SourceConnectionSpec | null {
     return initialStandbyState(this.#config.settings).standby?.source ?? null;
   }
 
-  /** The configuration file of a former standby cluster may still name the server that it replicated from (`standby.of`). After the promotion that setting is ignored, and this method logs a message about it. */
+  /**
+   * The configuration file of a former standby cluster may still name the server that it replicated from
+   * (`standby.of`). After the promotion that setting is ignored, and this method logs a message about it.
+   */
   #warnIfSourceIgnored({ standby, rule }: ClusterState): void {
-    if (this.#configuredSource === null || standby || rule === null) return;
+    if (this.#configuredStandbySource === null || standby || rule === null) return;
     this.#context.info(
       'The file names a source (standby.of), but this cluster takes writes itself, so the setting is ignored. See `understudy demote`.',
     );
@@ -209,34 +227,41 @@ export class MemberService {
    */
   async #waitUntilAllReleased(): Promise<void> {
     const { store } = this.#deps;
-    const end = monotonicMs() + RELEASE_WAIT_MS;
-    while (monotonicMs() < end && !isReleasedBy(store.current.state, Object.keys(store.current.state.members)))
-      await sleep(RELEASE_POLL_MS, this.#context.stop);
-    await sleep(RELEASE_GRACE_MS, this.#context.stop);
+    const deadlineMs = monotonicMs() + RELEASE_WAIT_MS;
+    while (
+      monotonicMs() < deadlineMs &&
+      !haveMembersCompletedRelease(store.current.state, Object.keys(store.current.state.members))
+    )
+      await sleep(RELEASE_POLL_MS, this.#context.stopSignal);
+    await sleep(RELEASE_GRACE_MS, this.#context.stopSignal);
   }
 
-  /** If this member is the primary, switches over before the shutdown, so that clients see a short pause instead of a failover. Any running replica is reason enough to try, because with async durability none is a synchronous standby; the agents decide whether one is eligible. If none is, the primary just stops. */
+  /**
+   * If this member is the primary, switches over before the shutdown, so that clients see a short pause instead of a
+   * failover. Any running replica is reason enough to try, because with async durability none is a synchronous standby;
+   * the agents decide whether one is eligible. If none is, the primary just stops.
+   */
   async #switchOverIfPrimary(): Promise<void> {
     const { primary, members } = this.#status();
-    const hasSuccessor = members.some(({ role, state }) => role === 'replica' && state === 'running');
-    if (primary !== this.#config.name || !hasSuccessor) return;
+    const hasRunningReplica = members.some(({ role, state }) => role === 'replica' && state === 'running');
+    if (primary !== this.#config.name || !hasRunningReplica) return;
     await this.#operator
       .perform({ kind: 'switchover', to: null }, SWITCHOVER_TIMEOUT_MS)
       .catch((error: Error) => this.#context.info(`No other member could take over: ${error.message}`));
   }
 
-  get #hasLeft(): boolean {
+  get #isRemovedFromCluster(): boolean {
     return !this.#deps.store.current.state.members[this.#config.name];
   }
 
   #createStoreListener(): StoreListener {
     return {
-      state: ({ state }) => {
-        if (this.#hasLeft) this.#requestStop();
-        this.#forwardDrained(state);
+      onState: ({ state }) => {
+        if (this.#isRemovedFromCluster) this.#requestStop();
+        this.#notifyAgentIfRoutersDrained(state);
         this.#updateArchiver();
       },
-      report: report => {
+      onReport: report => {
         this.#view.recordReport(report);
         this.#updateArchiver();
       },
@@ -246,17 +271,20 @@ export class MemberService {
   #onNotice(topic: string, from: string, notice: Parameters<RouterRegistry['onNotice']>[0]): void {
     if (topic === ROUTERS_TOPIC) {
       this.#routers.onNotice(notice);
-      this.#forwardDrained(this.#deps.store.current.state);
+      this.#notifyAgentIfRoutersDrained(this.#deps.store.current.state);
     } else if (topic === EVENTS_TOPIC && from !== this.#config.name)
-      this.#events.appendRemote(notice.content as EventDraft);
+      this.#events.appendRemote(notice.content as UnsavedEvent);
   }
 
-  /** Notifies the agent once every router has drained for the current switchover (the intent in the cluster state), or at once if there are no routers. */
-  #forwardDrained(state: ClusterState): void {
-    const intent = findDrainingIntent(state);
-    if (intent === null || intent.id === this.#drainedIntentId || !this.#routers.haveDrained(intent.id)) return;
-    this.#drainedIntentId = intent.id;
-    this.#member?.notifyDrained(intent.id);
+  /**
+   * Notifies the agent once every router has drained for the current switchover (the intent in the cluster state), or
+   * at once if there are no routers.
+   */
+  #notifyAgentIfRoutersDrained(state: ClusterState): void {
+    const intent = findOperationRequiringDrain(state);
+    if (intent === null || intent.id === this.#lastDrainedSwitchoverId || !this.#routers.haveDrained(intent.id)) return;
+    this.#lastDrainedSwitchoverId = intent.id;
+    this.#agentProcess?.notifyDrained(intent.id);
   }
 
   #emitJoinEvents(before: ClusterState, after: ClusterState): void {
@@ -275,42 +303,45 @@ export class MemberService {
    */
   #watchSecrets(apiPort: number): () => void {
     const { store, secrets } = this.#deps;
-    const end = new AbortController();
-    const onEvent = (event: EventDraft): void => void this.#events.append(event);
-    void runSecretRotation({ self: this.#config.name, store, secrets, routers: this.#routers, onEvent }, end.signal);
+    const abortController = new AbortController();
+    const onEvent = (event: UnsavedEvent): void => void this.#events.append(event);
+    void runSecretRotation(
+      { memberId: this.#config.name, store, secrets, routers: this.#routers, onEvent },
+      abortController.signal,
+    );
     const stopWatching = secrets.watch(this.#context.log, () => {
       const { credentials } = this.#agentOptions;
-      this.#member?.setCredentials(credentials);
+      this.#agentProcess?.setCredentials(credentials);
       this.#archiver?.setCredentials(credentials);
-      this.#writeRuntime(apiPort);
+      this.#writeRuntimeFile(apiPort);
     });
     return () => {
-      end.abort();
+      abortController.abort();
       stopWatching();
     };
   }
 
   get #agentOptions(): AgentOptions {
-    const { current, others, retired } = this.#deps.secrets;
+    const { current, otherGenerations, olderGenerations } = this.#deps.secrets;
     const options = buildAgentOptions(this.#config, { ...this.#deps, secrets: current });
     const credentials = {
       ...options.credentials,
-      otherAgentPasswords: others.map(other => agentLogin(other).password),
-      agentPasswordsBeforeSuperuser: retired
+      otherAgentPasswords: otherGenerations.map(other => agentLogin(other).password),
+      agentPasswordsBeforeSuperuser: olderGenerations
         .filter(old => old.superuser !== current.superuser)
         .map(old => agentLogin(old).password),
     };
     return { ...options, credentials };
   }
 
-  #startMember(): MemberProcess {
+  #startAgent(): MemberProcess {
     const { store, paths } = this.#deps;
     const { name } = this.#config;
     return new MemberProcess({
       spec: buildMemberSpec(this.#config),
       store,
       logDirectory: paths.log,
-      agent: { ...this.#agentOptions, postgres: this.#postgres.current },
+      agent: { ...this.#agentOptions, postgres: this.#postgresReloader.current },
       onEvent: event => void this.#events.append(event),
       onReleased: () => {
         this.#isReleased = true;
@@ -337,21 +368,30 @@ export class MemberService {
     });
   }
 
-  /** Starts the archiver once the cluster state names an archive, and sends the archiver the current servers. The archive may appear at any time, because any member's configuration file can add it. */
+  /**
+   * Starts the archiver once the cluster state names an archive, and sends the archiver the current servers. The
+   * archive may appear at any time, because any member's configuration file can add it.
+   */
   #updateArchiver(): void {
-    if (this.#member !== null) this.#archiver ??= this.#startArchiver();
+    if (this.#agentProcess !== null) this.#archiver ??= this.#startArchiver();
     const { state } = this.#deps.store.current;
-    this.#archiver?.setServers({ ...selectArchivedServers(state, this.#view.reports(), this.#config.name), state });
+    this.#archiver?.setServers({
+      ...selectArchiveSourceServers(state, this.#view.reports(), this.#config.name),
+      state,
+    });
   }
 
-  /** The host name under which clients reach the API. If the API listens on a wildcard address, the member's host name is used, because the wildcard would not match the API's certificate. */
+  /**
+   * The host name under which clients reach the API. If the API listens on a wildcard address, the member's host name
+   * is used, because the wildcard would not match the API's certificate.
+   */
   get #apiHost(): string {
     const { host, httpHost } = this.#config.settings;
-    return isWildcard(httpHost) ? host : httpHost;
+    return isWildcardAddress(httpHost) ? host : httpHost;
   }
 
   /** The API's certificate files, or null for plain HTTP. */
-  get #apiFiles(): TlsFiles | null {
+  get #apiTlsFiles(): TlsFiles | null {
     return this.#config.httpTls === 'machine' ? this.#config.machineTls : null;
   }
 
@@ -365,7 +405,7 @@ export class MemberService {
       member: this.#config.name,
     };
     const app = createApi(this.#operator, options);
-    const files = this.#apiFiles;
+    const files = this.#apiTlsFiles;
     const tls = files && loadApiTls(files);
     const api = await serveApi(
       app,
@@ -374,16 +414,16 @@ export class MemberService {
     );
     if (files && tls) {
       const stopWatching = watchApiCertificate(api, files, tls, message => this.#context.log.warn(message));
-      this.#context.stop.addEventListener('abort', stopWatching, { once: true });
+      this.#context.stopSignal.addEventListener('abort', stopWatching, { once: true });
     }
     return api;
   }
 
-  #writeRuntime(port: number): void {
+  #writeRuntimeFile(port: number): void {
     const { paths, secrets } = this.#deps;
     const { settings } = this.#config;
-    const files = this.#apiFiles;
-    writeRuntimeFile(paths.runtime, {
+    const files = this.#apiTlsFiles;
+    writeRuntimeFile(paths.runtimeFile, {
       pid: process.pid,
       http: { host: this.#apiHost, port, ...(files ? { ca: files.ca } : {}) },
       router: { host: settings.host, port: settings.port },
@@ -392,7 +432,10 @@ export class MemberService {
     });
   }
 
-  /** Starts tracing if the environment configures it, and returns a function that stops it. A member traces only changes of the primary, because statements are routed by the proxies. */
+  /**
+   * Starts tracing if the environment configures it, and returns a function that stops it. A member traces only changes
+   * of the primary, because statements are routed by the proxies.
+   */
   async #startTracing(): Promise<() => Promise<void>> {
     const settings = readTraceSettings(process.env);
     if (settings === null) return async () => undefined;
@@ -409,8 +452,8 @@ export class MemberService {
   #status(): StatusDocument {
     const { store, paths } = this.#deps;
     const { settings, name } = this.#config;
-    const pid = this.#member?.pid ?? null;
-    const scheme = this.#apiFiles ? 'https' : 'http';
+    const pid = this.#agentProcess?.pid ?? null;
+    const scheme = this.#apiTlsFiles ? 'https' : 'http';
     return this.#view.status({
       agentPids: new Map(pid === null ? [] : [[name, pid]]),
       router: this.#routers.status,

@@ -1,22 +1,22 @@
 // Applies reloaded PostgreSQL settings to the agents on this machine.
 
-import type { EventDraft, PostgresSettings, Settings } from '@understudy/core/cluster';
+import type { PostgresSettings, Settings, UnsavedEvent } from '@understudy/core/cluster';
 import { createEventDraft, type MemberProcess } from './processes/member-process.ts';
 
-export interface PostgresReloaderDeps {
+export interface PostgresSettingsReloaderDeps {
   /** Throws if PostgreSQL would reject the settings. */
-  readonly check: (settings: Settings) => Promise<void>;
+  readonly validatePostgresSettings: (settings: Settings) => Promise<void>;
   readonly members: () => readonly MemberProcess[];
-  readonly onEvent: (event: EventDraft) => void;
+  readonly onEvent: (event: UnsavedEvent) => void;
 }
 
 /** Tracks the PostgreSQL settings of this machine's servers and reloads them. */
-export class PostgresReloader {
-  readonly #deps: PostgresReloaderDeps;
+export class PostgresSettingsReloader {
+  readonly #deps: PostgresSettingsReloaderDeps;
   #current: PostgresSettings;
-  #queue: Promise<void> = Promise.resolve();
+  #reloadQueue: Promise<void> = Promise.resolve();
 
-  constructor(current: PostgresSettings, deps: PostgresReloaderDeps) {
+  constructor(current: PostgresSettings, deps: PostgresSettingsReloaderDeps) {
     this.#current = current;
     this.#deps = deps;
   }
@@ -26,21 +26,21 @@ export class PostgresReloader {
   }
 
   /** Sends changed settings to the agents. Reloads run one at a time, and invalid settings are reported as an event. */
-  reload(load: () => Settings): Promise<void> {
-    this.#queue = this.#queue
-      .then(() => this.#reload(load()))
+  reload(readSettings: () => Settings): Promise<void> {
+    this.#reloadQueue = this.#reloadQueue
+      .then(() => this.#reload(readSettings()))
       .catch((error: Error) =>
         this.#deps.onEvent(
           createEventDraft('decision', null, `PostgreSQL keeps its previous settings: ${error.message}`),
         ),
       );
-    return this.#queue;
+    return this.#reloadQueue;
   }
 
   async #reload(settings: Settings): Promise<void> {
-    const names = changedNames(this.#current, settings.postgres);
+    const names = changedSettingNames(this.#current, settings.postgres);
     if (names.length === 0) return;
-    await this.#deps.check(settings);
+    await this.#deps.validatePostgresSettings(settings);
     this.#current = settings.postgres;
     for (const member of this.#deps.members()) member.setSettings(settings.postgres);
     const message = `PostgreSQL gets changed settings: ${names.join(', ')}. \`understudy status\` shows which of them need a restart.`;
@@ -48,7 +48,7 @@ export class PostgresReloader {
   }
 }
 
-function changedNames(before: PostgresSettings, after: PostgresSettings): readonly string[] {
+function changedSettingNames(before: PostgresSettings, after: PostgresSettings): readonly string[] {
   return [...new Set([...Object.keys(before), ...Object.keys(after)])]
     .filter(name => before[name] !== after[name])
     .sort();

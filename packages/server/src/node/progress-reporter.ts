@@ -6,7 +6,7 @@ import type { ProgressEvent, ProgressListener, ProgressStep } from '../cluster-d
 /** Tracks each member's current startup step, and emits an event when it begins, advances or ends. */
 export class ProgressReporter {
   readonly #listener: ProgressListener;
-  readonly #steps = new Map<MemberId, ProgressStep>();
+  readonly #activeSteps = new Map<MemberId, ProgressStep>();
 
   constructor(listener: ProgressListener) {
     this.#listener = listener;
@@ -16,18 +16,18 @@ export class ProgressReporter {
     this.#listener(event);
   }
 
-  report(report: MemberReport): void {
+  onMemberReport(report: MemberReport): void {
     const { id, operation, server } = report;
-    const before = this.#steps.get(id);
+    const previousStep = this.#activeSteps.get(id);
     const activeStep = currentStep(report);
-    if (before && before !== activeStep) {
-      const failed = hasStepFailed(before, report);
-      const message = `${id}: ${failed ? `${RUNNING_TEXT[before]} failed` : DONE_TEXT[before]}`;
-      this.#listener({ kind: 'step', member: id, step: before, state: failed ? 'failed' : 'done', message });
-      this.#steps.delete(id);
+    if (previousStep && previousStep !== activeStep) {
+      const failed = hasStepFailed(previousStep, report);
+      const message = `${id}: ${failed ? `${RUNNING_TEXT[previousStep]} failed` : DONE_TEXT[previousStep]}`;
+      this.#listener({ kind: 'step', member: id, step: previousStep, state: failed ? 'failed' : 'done', message });
+      this.#activeSteps.delete(id);
     }
     if (!activeStep) return;
-    if (before !== activeStep)
+    if (previousStep !== activeStep)
       this.#listener({
         kind: 'step',
         member: id,
@@ -35,7 +35,7 @@ export class ProgressReporter {
         state: 'begin',
         message: `${id}: ${RUNNING_TEXT[activeStep]}`,
       });
-    this.#steps.set(id, activeStep);
+    this.#activeSteps.set(id, activeStep);
     if (server.kind === 'starting' && server.replaying !== undefined) {
       const message = `${id}: ${RUNNING_TEXT.start}, replaying WAL file ${server.replaying}`;
       this.#listener({ kind: 'step', member: id, step: activeStep, state: 'progress', message });
@@ -62,7 +62,10 @@ function currentStep({ operation, server }: MemberReport): ProgressStep | null {
   return null;
 }
 
-/** Returns true if the step ended without its result: no operation is running, and the member has no data directory or, after the `start` step, no running server. */
+/**
+ * Returns true if the step ended without its result: no operation is running, and the member has no data directory or,
+ * after the `start` step, no running server.
+ */
 function hasStepFailed(step: ProgressStep, { operation, server }: MemberReport): boolean {
   return operation === null && (server.kind === 'absent' || (server.kind === 'stopped' && step === 'start'));
 }

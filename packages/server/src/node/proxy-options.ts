@@ -1,7 +1,7 @@
 // Maps the cluster's settings to the options of the proxy.
 
 import type { Settings } from '@understudy/core/cluster';
-import type { ServerTls } from '@understudy/router';
+import type { BackendTlsCredentials } from '@understudy/router';
 import { AGENT_DATABASE, ROUTER_ROLE } from '../postgres/client/credentials.ts';
 import type { ClientTlsOptions } from '../proxy/auth/client-tls.ts';
 import { DEFAULT_PROXY_OPTIONS, type ProxyOptions } from '../proxy/options.ts';
@@ -14,7 +14,7 @@ export function buildProxyOptions(
   port: number,
   routerPassword: string,
   tls: ClientTlsOptions | null,
-  serverTls: ServerTls | null,
+  serverTls: BackendTlsCredentials | null,
 ): ProxyOptions {
   return {
     ...DEFAULT_PROXY_OPTIONS,

@@ -1,15 +1,15 @@
 // The long-running service behind `understudy proxy` for a multi-machine cluster. It supervises the proxy process and
 // publishes the router's status through etcd.
 
-import type { EventDraft } from '@understudy/core/cluster';
-import type { ServerTls } from '@understudy/router';
+import type { UnsavedEvent } from '@understudy/core/cluster';
+import type { BackendTlsCredentials } from '@understudy/router';
 import { ensureDirectory } from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
 import { type ClusterPaths, clusterPaths } from '../cluster-dir/paths.ts';
 import { readSecrets } from '../cluster-dir/secrets.ts';
 import { loadRouterTls } from '../cluster-dir/tls.ts';
 import { watchEtcdCertificate } from '../provision/etcd-certificate.ts';
-import { formatWaitingMessage, waitForStore } from '../provision/open-store.ts';
+import { formatStoreWaitMessage, waitForStore } from '../provision/open-store.ts';
 import { watchForReload } from '../settings/reloads.ts';
 import { readTlsFiles, type ServiceSettings } from '../settings/service.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
@@ -20,10 +20,13 @@ import type { ServiceContext } from './member-service.ts';
 import { ProxyProcess } from './processes/proxy-process.ts';
 import { buildProxyOptions } from './proxy-options.ts';
 import { ROUTERS_TOPIC, type RouterReport } from './router-registry.ts';
-import { RouterReloader } from './router-reloader.ts';
+import { RouterSettingsReloader } from './router-reloader.ts';
 import { type ActivatedSocket, withSocketAddress } from './socket-activation.ts';
 
-/** How often the router publishes its report. Each response from the store also confirms that the router's copy of the cluster state is current. */
+/**
+ * How often the router publishes its report. Each response from the store also confirms that the router's copy of the
+ * cluster state is current.
+ */
 const REPORT_INTERVAL_MS = 250;
 
 export interface ProxyServiceContext extends ServiceContext {
@@ -35,24 +38,24 @@ export interface ProxyServiceContext extends ServiceContext {
 export async function runProxy(
   config: ServiceSettings,
   context: ProxyServiceContext,
-  reload: () => ServiceSettings,
+  readConfig: () => ServiceSettings,
 ): Promise<void> {
   const paths = clusterPaths(config.settings.data);
   // Fail on unreadable secrets before creating directories or waiting for the store.
-  readSecrets(config.secrets);
+  readSecrets(config.secretsPath);
   for (const folder of [paths.root, paths.run, paths.log]) ensureDirectory(folder);
   const lock = lockDirectory(paths.lock);
   try {
     const store = await waitForStore(
       config,
-      { kind: 'wait', why: 'there is no cluster in it yet' },
-      context.stop,
-      why => context.info(formatWaitingMessage(config, why)),
+      { kind: 'wait', reason: 'there is no cluster in it yet' },
+      context.stopSignal,
+      reason => context.info(formatStoreWaitMessage(config, reason)),
     );
     if (!store) return;
     const stopWatching = watchEtcdCertificate(store, config, message => context.log.warn(message));
     try {
-      await serve(config, context, store, new MachineSecrets(config.secrets, store), paths, reload);
+      await superviseProxy(config, context, store, new MachineSecrets(config.secretsPath, store), paths, readConfig);
     } finally {
       stopWatching();
       await store.close();
@@ -62,20 +65,20 @@ export async function runProxy(
   }
 }
 
-async function serve(
-  { name, file, settings: configured, viewTtlMs, machineTls }: ServiceSettings,
-  { stop, info, log, socket }: ProxyServiceContext,
+async function superviseProxy(
+  { name, configPath, settings: configuredSettings, viewTtlMs, machineTls }: ServiceSettings,
+  { stopSignal, info, log, socket }: ProxyServiceContext,
   store: EtcdStore,
   secrets: MachineSecrets,
   paths: ClusterPaths,
-  reload: () => ServiceSettings,
+  readConfig: () => ServiceSettings,
 ): Promise<void> {
-  const settings = withSocketAddress(configured, socket);
+  const settings = withSocketAddress(configuredSettings, socket);
   const tls = await loadRouterTls(settings, paths.tls, Date.now());
-  const serverTls = (): ServerTls | null => (machineTls ? readTlsFiles(machineTls) : null);
+  const serverTls = (): BackendTlsCredentials | null => (machineTls ? readTlsFiles(machineTls) : null);
   const routerPassword = secrets.current.router;
-  let drained: string | null = null;
-  const onEvent = (event: EventDraft): void => {
+  let drainedSwitchoverId: string | null = null;
+  const onEvent = (event: UnsavedEvent): void => {
     log.event(event);
     store.broadcast(name, event);
   };
@@ -92,7 +95,7 @@ async function serve(
     logDirectory: paths.log,
     onEvent,
     onDrained: intentId => {
-      drained = intentId;
+      drainedSwitchoverId = intentId;
       void publishReport();
     },
   });
@@ -100,14 +103,14 @@ async function serve(
     const report: RouterReport = {
       host: settings.host,
       port: settings.port,
-      drained,
+      drained: drainedSwitchoverId,
       status: proxy.status(),
-      secretsGeneration: secrets.generation,
+      secretsGeneration: secrets.newestGeneration,
     };
-    await store.notify(ROUTERS_TOPIC, name, report).catch(() => undefined);
-    proxy.confirmView(performance.now() - store.contactAtMs);
+    await store.publishNotice(ROUTERS_TOPIC, name, report).catch(() => undefined);
+    proxy.confirmClusterView(performance.now() - store.syncedAtMs);
   };
-  const routerSettings = new RouterReloader({
+  const routerReloader = new RouterSettingsReloader({
     settings,
     port: settings.port,
     routerPassword,
@@ -116,27 +119,28 @@ async function serve(
     onEvent,
   });
   watchForReload(
-    file,
-    stop,
-    cause => void routerSettings.reload(proxy, () => withSocketAddress(reload().settings, socket), cause),
+    configPath,
+    stopSignal,
+    cause => void routerReloader.reload(proxy, () => withSocketAddress(readConfig().settings, socket), cause),
   );
   const stopWatching = secrets.watch(log, () =>
     proxy.setPasswords(
       secrets.current.router,
-      secrets.others.map(({ router }) => router),
+      secrets.otherGenerations.map(({ router }) => router),
     ),
   );
   try {
     await proxy.listening;
     info(`Proxy ${name} listens on port ${settings.port}${socket === null ? '' : ', which systemd holds open'}.`);
-    while (!stop.aborted) {
+    while (!stopSignal.aborted) {
       await publishReport();
-      await sleep(REPORT_INTERVAL_MS, stop);
+      await sleep(REPORT_INTERVAL_MS, stopSignal);
     }
     info('Stopping…');
   } finally {
     stopWatching();
-    // Publishing continues while clients drain. Otherwise the router's copy of the cluster state would expire, and the clients could not finish their work.
+    // Publishing continues while clients drain. Otherwise the router's copy of the cluster state would expire, and the
+    // clients could not finish their work.
     const reportTimer = setInterval(() => void publishReport(), REPORT_INTERVAL_MS);
     await proxy.stop(settings.proxy.drainTimeoutMs).finally(() => clearInterval(reportTimer));
   }

@@ -1,6 +1,7 @@
-// Tracks the routers of a multi-machine cluster from the reports that they publish as notices (short-lived messages that the store delivers to all machines).
+// Tracks the routers of a multi-machine cluster from the reports that they publish as notices (short-lived messages
+// that the store delivers to all machines).
 
-import { addTraffic, type RouterTraffic } from '@understudy/core/routing';
+import { type RouterTraffic, sumTrafficMetrics } from '@understudy/core/routing';
 import type { RouterStatus } from '../api/types.ts';
 import type { StoreNotice } from '../store/etcd/key-cache.ts';
 
@@ -13,10 +14,16 @@ export const EVENTS_TOPIC = 'news';
 export interface RouterReport {
   readonly host: string;
   readonly port: number;
-  /** The ID of the last switchover for which this router has drained, meaning that none of its clients had an open transaction on the primary any more. Null if there was none. */
+  /**
+   * The ID of the last switchover for which this router has drained, meaning that none of its clients had an open
+   * transaction on the primary any more. Null if there was none.
+   */
   readonly drained: string | null;
   readonly status: RouterStatus;
-  /** The number of the newest generation of secrets in the router's secrets file. Absent in reports from earlier versions of Understudy. */
+  /**
+   * The number of the newest generation of secrets in the router's secrets file. Absent in reports from earlier
+   * versions of Understudy.
+   */
   readonly secretsGeneration?: number;
 }
 
@@ -54,7 +61,7 @@ export class RouterRegistry {
       sum.clients += status.clients;
       sum.writes += status.writes;
       sum.held += status.held;
-      if (status.traffic) traffic = traffic === undefined ? status.traffic : addTraffic(traffic, status.traffic);
+      if (status.traffic) traffic = traffic === undefined ? status.traffic : sumTrafficMetrics(traffic, status.traffic);
     }
     return { ...sum, reads, pid: null, ...(traffic ? { traffic } : {}) };
   }

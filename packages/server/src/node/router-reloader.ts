@@ -1,7 +1,7 @@
 // Applies reloaded settings and certificates to a running proxy.
 
-import type { EventDraft, Settings } from '@understudy/core/cluster';
-import type { ServerTls } from '@understudy/router';
+import type { Settings, UnsavedEvent } from '@understudy/core/cluster';
+import type { BackendTlsCredentials } from '@understudy/router';
 import { loadRouterTls } from '../cluster-dir/tls.ts';
 import { describeSettingsDiff, diffSettings } from '../settings/changes.ts';
 import type { ReloadCause } from '../settings/reloads.ts';
@@ -9,7 +9,7 @@ import { createEventDraft } from './processes/member-process.ts';
 import type { ProxyProcess } from './processes/proxy-process.ts';
 import { buildProxyOptions } from './proxy-options.ts';
 
-export interface RouterReloaderOptions {
+export interface RouterSettingsReloaderOptions {
   /** The settings currently in effect. */
   readonly settings: Settings;
   readonly port: number;
@@ -19,17 +19,17 @@ export interface RouterReloaderOptions {
    * Reads the certificates for connecting to the servers; called at every reload. Returns null for unencrypted
    * connections.
    */
-  readonly serverTls: () => ServerTls | null;
-  readonly onEvent: (event: EventDraft) => void;
+  readonly serverTls: () => BackendTlsCredentials | null;
+  readonly onEvent: (event: UnsavedEvent) => void;
 }
 
 /** Tracks the settings of a running router and reloads them. */
-export class RouterReloader {
-  readonly #options: RouterReloaderOptions;
+export class RouterSettingsReloader {
+  readonly #options: RouterSettingsReloaderOptions;
   #settings: Settings;
-  #queue: Promise<void> = Promise.resolve();
+  #reloadQueue: Promise<void> = Promise.resolve();
 
-  constructor(options: RouterReloaderOptions) {
+  constructor(options: RouterSettingsReloaderOptions) {
     this.#options = options;
     this.#settings = options.settings;
   }
@@ -38,15 +38,15 @@ export class RouterReloader {
    * Applies the settings that can change at runtime. Reloads run one at a time, and invalid settings are reported as an
    * event.
    */
-  reload(proxy: ProxyProcess, load: () => Settings, cause: ReloadCause): Promise<void> {
-    this.#queue = this.#queue
-      .then(() => this.#reload(proxy, load(), cause))
+  reload(proxy: ProxyProcess, readSettings: () => Settings, cause: ReloadCause): Promise<void> {
+    this.#reloadQueue = this.#reloadQueue
+      .then(() => this.#reload(proxy, readSettings(), cause))
       .catch((error: Error) =>
         this.#options.onEvent(
           createEventDraft('router-warning', null, `The router keeps its previous settings: ${error.message}`),
         ),
       );
-    return this.#queue;
+    return this.#reloadQueue;
   }
 
   async #reload(proxy: ProxyProcess, settings: Settings, cause: ReloadCause): Promise<void> {

@@ -4,8 +4,13 @@
 import { existsSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
-import { createMemberMarker, ensureDirectory, requireMajorVersion, writeMarker } from '../cluster-dir/directory.ts';
-import { ensureTraversable } from '../cluster-dir/directory-access.ts';
+import {
+  createMemberDirectoryMarker,
+  ensureDirectory,
+  requireMajorVersion,
+  writeDirectoryMarker,
+} from '../cluster-dir/directory.ts';
+import { ensureDirectoryTraversable } from '../cluster-dir/directory-access.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import { isPortFree } from '../cluster-dir/ports.ts';
@@ -13,70 +18,70 @@ import { removeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import { readSecrets } from '../cluster-dir/secrets.ts';
 import { readAdoptionRecord } from '../postgres/index.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
-import { findInstallation } from '../provision/binaries.ts';
+import { findPostgresInstallation } from '../provision/binaries.ts';
 import { planBootstrap } from '../provision/bootstrap.ts';
 import { watchEtcdCertificate } from '../provision/etcd-certificate.ts';
-import { type BootstrapPlan, formatWaitingMessage, waitForStore } from '../provision/open-store.ts';
+import { type BootstrapPlan, formatStoreWaitMessage, waitForStore } from '../provision/open-store.ts';
 import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
 import { loadApiTls } from './api-certificate.ts';
 import { resolveListenAddress } from './listen-address.ts';
 import { MachineSecrets } from './machine-secrets.ts';
-import { isReleasedBy, MemberService, type ServiceContext } from './member-service.ts';
+import { haveMembersCompletedRelease, MemberService, type ServiceContext } from './member-service.ts';
 import { serveStartupApi } from './startup-api.ts';
 
 /** Runs one member until it is stopped or removed from the cluster. Throws UnderstudyError. */
-export async function runMember(
+export async function runMemberService(
   config: ServiceSettings,
   context: ServiceContext,
-  load: () => ServiceSettings,
+  readConfig: () => ServiceSettings,
 ): Promise<void> {
   const paths = clusterPaths(config.settings.data);
-  const secrets = readSecrets(config.secrets);
+  const secrets = readSecrets(config.secretsPath);
   // Validate the API's certificate before changing anything, so that a misconfigured member does not join.
   if (config.httpTls === 'machine' && config.machineTls) loadApiTls(config.machineTls);
-  const programs = await findInstallation(config.settings);
-  const { provider, account } = programs;
-  await requireValidPostgresSettings(programs, config.settings, config.file);
+  const installation = await findPostgresInstallation(config.settings);
+  const { provider, account } = installation;
+  await requireValidPostgresSettings(installation, config.settings, config.configPath);
   requireMajorVersion(paths, provider.version.major, provider.version.text);
   for (const folder of [paths.root, paths.run, paths.log, paths.members]) ensureDirectory(folder);
-  for (const opened of await ensureTraversable(account, paths.root))
+  for (const changedDirectory of await ensureDirectoryTraversable(account, paths.root))
     context.info(
-      `${opened} was closed to the account ${account?.name}, which runs PostgreSQL: that account can now traverse it.`,
+      `${changedDirectory} was closed to the account ${account?.name}, which runs PostgreSQL: that account can now traverse it.`,
     );
   const lock = lockDirectory(paths.lock);
   try {
-    writeMarker(paths, createMemberMarker(config.settings, provider));
+    writeDirectoryMarker(paths, createMemberDirectoryMarker(config.settings, provider));
     const listenHost = await resolveListenAddress(config.settings.host);
     const agent = buildAgentOptions(config, { paths, secrets, provider, listenHost });
     const store = await connectToStore(
       config,
-      onProgress => planBootstrap(config, { ...programs, paths, agent }, onProgress, context.stop),
+      onProgress => planBootstrap(config, { ...installation, paths, agent }, onProgress, context.stopSignal),
       context,
     );
     if (!store) return;
     const stopWatching = watchEtcdCertificate(store, config, message => context.log.warn(message));
     try {
       rmSync(paths.copyMarker, { force: true });
-      if (isReleasedBy(store.current.state, [config.name]))
+      if (haveMembersCompletedRelease(store.current.state, [config.name]))
         throw new UnderstudyError('cluster-released', { cluster: config.settings.cluster });
       await requireFreePort(paths, config);
       await new MemberService(config, context, {
         paths,
-        secrets: new MachineSecrets(config.secrets, store),
+        secrets: new MachineSecrets(config.secretsPath, store),
         provider,
         listenHost,
         store,
-        load,
-        check: settings => requireValidPostgresSettings(programs, settings, config.file),
+        readConfig,
+        validatePostgresSettings: settings => requireValidPostgresSettings(installation, settings, config.configPath),
       }).run();
     } finally {
       stopWatching();
       await store.close();
     }
   } finally {
-    removeRuntimeFile(paths.runtime);
+    removeRuntimeFile(paths.runtimeFile);
     lock.release();
   }
 }
@@ -87,25 +92,28 @@ export async function runMember(
  */
 async function connectToStore(
   config: ServiceSettings,
-  bootstrap: (onProgress: (what: string) => void) => BootstrapPlan,
-  { stop, info }: ServiceContext,
+  bootstrap: (onProgress: (activity: string) => void) => BootstrapPlan,
+  { stopSignal, info }: ServiceContext,
 ): Promise<EtcdStore | null> {
   const api = await serveStartupApi(config);
-  const onProgress = (what: string): void => {
-    api.setReason(what);
-    info(`${config.name}: ${what}.`);
+  const onProgress = (activity: string): void => {
+    api.setReason(activity);
+    info(`${config.name}: ${activity}.`);
   };
   try {
-    return await waitForStore(config, bootstrap(onProgress), stop, why => {
-      api.setReason(why);
-      info(formatWaitingMessage(config, why));
+    return await waitForStore(config, bootstrap(onProgress), stopSignal, reason => {
+      api.setReason(reason);
+      info(formatStoreWaitMessage(config, reason));
     });
   } finally {
     await api.close();
   }
 }
 
-/** Throws `port-taken` if the member has no data yet and its port is in use. Such a member would clone the primary, but the user may have meant it to adopt the server that already runs on that port. */
+/**
+ * Throws `port-taken` if the member has no data yet and its port is in use. Such a member would clone the primary, but
+ * the user may have meant it to adopt the server that already runs on that port.
+ */
 async function requireFreePort(
   paths: ClusterPaths,
   { name, settings: { host, memberPort: port } }: ServiceSettings,

@@ -1,6 +1,9 @@
-// Coordinates the rotation of secrets. Each rotation creates a generation: a numbered set of passwords and an API token. The operator copies the new secrets file to every machine, and each machine announces its newest generation number through the store. Once all machines have the new generation, the primary's service activates it for the cluster. The secrets themselves never pass through the store.
+// Coordinates the rotation of secrets. Each rotation creates a generation: a numbered set of passwords and an API
+// token. The operator copies the new secrets file to every machine, and each machine announces its newest generation
+// number through the store. Once all machines have the new generation, the primary's service activates it for the
+// cluster. The secrets themselves never pass through the store.
 
-import type { ClusterState, EventDraft, MemberId } from '@understudy/core/cluster';
+import type { ClusterState, MemberId, UnsavedEvent } from '@understudy/core/cluster';
 import type { EtcdStore } from '../store/etcd/store.ts';
 import { sleep } from '../waiting.ts';
 import type { MachineSecrets } from './machine-secrets.ts';
@@ -9,66 +12,85 @@ import type { RouterRegistry } from './router-registry.ts';
 
 /** The notice topic under which a member announces its newest generation of secrets. */
 const SECRETS_TOPIC = 'secrets';
-const ROUND_MS = 1000;
+const POLL_INTERVAL_MS = 1000;
 
 /** The newest generation of secrets that each member or router has. */
 type GenerationsByName = ReadonlyMap<string, number>;
 
-/** Returns the newest generation that any machine has, and the names of the machines that do not have it yet. Returns null if that generation is already in use. Unreachable members must have it too, because they would otherwise be unable to log in when they return. */
+/**
+ * Returns the newest generation that any machine has, and the names of the machines that do not have it yet. Returns
+ * null if that generation is already in use. Unreachable members must have it too, because they would otherwise be
+ * unable to log in when they return.
+ */
 export function findPendingRotation(
   { members, secretsGeneration = 0 }: Pick<ClusterState, 'members' | 'secretsGeneration'>,
   memberGenerations: GenerationsByName,
   routerGenerations: GenerationsByName,
-): { readonly generation: number; readonly lacking: readonly string[] } | null {
-  const all = [...Object.keys(members).map(id => [id, memberGenerations.get(id) ?? 0] as const), ...routerGenerations];
-  const generation = Math.max(...all.map(([, held]) => held));
+): { readonly generation: number; readonly machinesWithoutSecrets: readonly string[] } | null {
+  const machineGenerations = [
+    ...Object.keys(members).map(id => [id, memberGenerations.get(id) ?? 0] as const),
+    ...routerGenerations,
+  ];
+  const generation = Math.max(...machineGenerations.map(([, machineGeneration]) => machineGeneration));
   if (generation <= secretsGeneration) return null;
-  return { generation, lacking: all.flatMap(([name, held]) => (held < generation ? [name] : [])).sort() };
+  return {
+    generation,
+    machinesWithoutSecrets: machineGenerations
+      .flatMap(([name, machineGeneration]) => (machineGeneration < generation ? [name] : []))
+      .sort(),
+  };
 }
 
 interface RotationDeps {
-  readonly self: MemberId;
+  readonly memberId: MemberId;
   readonly store: EtcdStore;
   readonly secrets: MachineSecrets;
   readonly routers: RouterRegistry;
-  readonly onEvent: (event: EventDraft) => void;
+  readonly onEvent: (event: UnsavedEvent) => void;
 }
 
-/** Runs until `signal` is aborted. Announces this member's newest generation and, on the primary, activates it once all machines have it. */
+/**
+ * Runs until `signal` is aborted. Announces this member's newest generation and, on the primary, activates it once all
+ * machines have it.
+ */
 export async function runSecretRotation(
-  { self, store, secrets, routers, onEvent }: RotationDeps,
-  end: AbortSignal,
+  { memberId, store, secrets, routers, onEvent }: RotationDeps,
+  signal: AbortSignal,
 ): Promise<void> {
-  const held = new Map<string, number>();
+  const memberGenerations = new Map<string, number>();
   const unwatch = store.watchNotices(({ topic, from, content }) => {
-    if (topic === SECRETS_TOPIC) held.set(from, Number(content));
+    if (topic === SECRETS_TOPIC) memberGenerations.set(from, Number(content));
   });
   let lastMessage = '';
-  const round = async (): Promise<void> => {
+  const pollOnce = async (): Promise<void> => {
     // Repeat the announcement at every poll, because it is deleted when its etcd lease expires.
-    if (secrets.generation > (store.current.state.secretsGeneration ?? 0))
-      await store.notify(SECRETS_TOPIC, self, secrets.generation);
+    if (secrets.newestGeneration > (store.current.state.secretsGeneration ?? 0))
+      await store.publishNotice(SECRETS_TOPIC, memberId, secrets.newestGeneration);
     const { revision, state } = store.current;
-    const next = findPendingRotation(state, held, routers.secretsGenerations);
-    // Only the primary's service activates a generation. It does not do so while the cluster is paused, because a paused agent would not set the roles' new passwords.
-    if (next === null || state.rule?.primary !== self || state.paused) return;
-    if (next.lacking.length > 0) {
-      const message = `New secrets (generation ${next.generation}) are waiting: copy secrets.json to the machines of ${next.lacking.join(', ')}.`;
-      if (message !== lastMessage) onEvent(createEventDraft('secrets-waiting', self, message));
+    const pendingRotation = findPendingRotation(state, memberGenerations, routers.secretsGenerations);
+    // Only the primary's service activates a generation. It does not do so while the cluster is paused, because a
+    // paused agent would not set the roles' new passwords.
+    if (pendingRotation === null || state.rule?.primary !== memberId || state.paused) return;
+    if (pendingRotation.machinesWithoutSecrets.length > 0) {
+      const message = `New secrets (generation ${pendingRotation.generation}) are waiting: copy secrets.json to the machines of ${pendingRotation.machinesWithoutSecrets.join(', ')}.`;
+      if (message !== lastMessage) onEvent(createEventDraft('secrets-waiting', memberId, message));
       lastMessage = message;
-    } else if ((await store.change(revision, { ...state, secretsGeneration: next.generation })).kind === 'done')
+    } else if (
+      (await store.compareAndSwap(revision, { ...state, secretsGeneration: pendingRotation.generation })).kind ===
+      'done'
+    )
       onEvent(
         createEventDraft(
           'secrets-rotated',
-          self,
-          `All machines have the new secrets (generation ${next.generation}), and use them from now on.`,
+          memberId,
+          `All machines have the new secrets (generation ${pendingRotation.generation}), and use them from now on.`,
         ),
       );
   };
-  while (!end.aborted) {
+  while (!signal.aborted) {
     // An unreachable store is reported elsewhere.
-    await round().catch(() => undefined);
-    await sleep(ROUND_MS, end);
+    await pollOnce().catch(() => undefined);
+    await sleep(POLL_INTERVAL_MS, signal);
   }
   unwatch();
 }

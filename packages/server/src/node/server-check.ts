@@ -4,11 +4,11 @@
 import { UnderstudyError } from '@understudy/core/cluster';
 import { type Address, formatAddress, SYSTEM_IDENTIFIER_QUERY } from '@understudy/core/routing';
 import type { BackendConnection } from '@understudy/router';
-import { connectAsRouter, LoginRefused, StatementRefused } from '@understudy/router';
+import { connectAsRouterRole, LoginRefused, StatementRefused } from '@understudy/router';
 import { ProtocolError } from '@understudy/wire';
-import type { ProxyOptions, SecretSource } from '../proxy/options.ts';
+import type { ProxyOptions, VerifierSource } from '../proxy/options.ts';
 
-const OLDEST_VERSION = 14;
+const MIN_MAJOR_VERSION = 14;
 /** SQLSTATEs of a server that is starting, stopping or out of resources, and may accept the login soon. */
 const TRANSIENT_SQLSTATE = /^(?:57P0\d|53\w{3})$/;
 
@@ -21,9 +21,9 @@ const SECRET_PRIVILEGES_SQL = `SELECT
 /**
  * The result of the router role's first connection to a server: no response, a rejected login, or the server's details.
  */
-export type ServerCheck =
-  | { readonly server: string; readonly kind: 'unreachable'; readonly why: string }
-  | { readonly server: string; readonly kind: 'rejected'; readonly why: string }
+export type ExternalServerCheck =
+  | { readonly server: string; readonly kind: 'unreachable'; readonly reason: string }
+  | { readonly server: string; readonly kind: 'rejected'; readonly reason: string }
   | {
       readonly server: string;
       readonly kind: 'connected';
@@ -31,26 +31,26 @@ export type ServerCheck =
       /** Null if the server refused the query. */
       readonly systemIdentifier: string | null;
       /** How the role can look up password verifiers; null if it cannot. */
-      readonly secrets: 'function' | 'catalog' | null;
+      readonly verifierSource: 'function' | 'catalog' | null;
     };
 
 /** Connects to one server as the router's role and checks it. Never rejects. */
-export async function checkServer(
+export async function checkExternalServer(
   address: Address,
   { router, serverTls, connectTimeoutMs }: Pick<ProxyOptions, 'router' | 'serverTls' | 'connectTimeoutMs'>,
-): Promise<ServerCheck> {
+): Promise<ExternalServerCheck> {
   const server = formatAddress(address);
   try {
-    const connection = await connectAsRouter(address, { router, serverTls, connectTimeoutMs }, { member: server });
+    const connection = await connectAsRouterRole(address, { router, serverTls, connectTimeoutMs }, { member: server });
     const timer = setTimeout(() => connection.destroy(new Error('it did not answer in time')), connectTimeoutMs);
     try {
-      const [secrets] = await connection.query(SECRET_PRIVILEGES_SQL);
+      const [privileges] = await connection.query(SECRET_PRIVILEGES_SQL);
       return {
         server,
         kind: 'connected',
         version: connection.parameters.get('server_version') ?? '',
         systemIdentifier: await querySystemIdentifier(connection),
-        secrets: secrets?.[0] === 't' ? 'function' : secrets?.[1] === 't' ? 'catalog' : null,
+        verifierSource: privileges?.[0] === 't' ? 'function' : privileges?.[1] === 't' ? 'catalog' : null,
       };
     } finally {
       clearTimeout(timer);
@@ -62,7 +62,7 @@ export async function checkServer(
     return {
       server,
       kind: refused ? 'rejected' : 'unreachable',
-      why: (error as Error).message || String((error as NodeJS.ErrnoException).code),
+      reason: (error as Error).message || String((error as NodeJS.ErrnoException).code),
     };
   }
 }
@@ -78,26 +78,27 @@ async function querySystemIdentifier(connection: BackendConnection): Promise<str
 
 /** Either the proxy can start, with this source of password verifiers, or it must wait. */
 export type ProxyReadiness =
-  | { readonly kind: 'ready'; readonly secrets: SecretSource; readonly unreachable: readonly string[] }
-  | { readonly kind: 'wait'; readonly why: string };
+  | { readonly kind: 'ready'; readonly secrets: VerifierSource; readonly unreachable: readonly string[] }
+  | { readonly kind: 'wait'; readonly reason: string };
 
 /**
  * Decides from the checks whether the proxy can start. One responding server is enough. `passwords` is the content of
  * the --users file, or null. Throws `router-refused`, `no-user-secrets`, `different-clusters` or `server-too-old`.
  */
 export function evaluateServerChecks(
-  checks: readonly ServerCheck[],
+  checks: readonly ExternalServerCheck[],
   role: string,
   passwords: Readonly<Record<string, string>> | null,
 ): ProxyReadiness {
-  const why = (kind: 'unreachable' | 'rejected'): string[] =>
-    checks.flatMap(check => (check.kind === kind ? [`${check.server}: ${check.why}`] : []));
+  const describeFailures = (kind: 'unreachable' | 'rejected'): string[] =>
+    checks.flatMap(check => (check.kind === kind ? [`${check.server}: ${check.reason}`] : []));
   const responding = checks.filter(check => check.kind === 'connected');
-  const refusals = why('rejected');
+  const refusals = describeFailures('rejected');
   if (refusals.length > 0) throw new UnderstudyError('router-refused', { role, why: refusals.join('; ') });
-  if (responding.length === 0) return { kind: 'wait', why: why('unreachable').join('; ') };
+  if (responding.length === 0) return { kind: 'wait', reason: describeFailures('unreachable').join('; ') };
   for (const { server, version } of responding) {
-    if (Number.parseInt(version, 10) < OLDEST_VERSION) throw new UnderstudyError('server-too-old', { server, version });
+    if (Number.parseInt(version, 10) < MIN_MAJOR_VERSION)
+      throw new UnderstudyError('server-too-old', { server, version });
   }
   const identified = responding.filter(({ systemIdentifier }) => systemIdentifier !== null);
   if (new Set(identified.map(({ systemIdentifier }) => systemIdentifier)).size > 1) {
@@ -105,11 +106,13 @@ export function evaluateServerChecks(
       servers: identified.map(check => `${check.server} ${check.systemIdentifier}`).join(', '),
     });
   }
-  const unreachable = why('unreachable');
+  const unreachable = describeFailures('unreachable');
   if (passwords !== null) return { kind: 'ready', secrets: { kind: 'users', passwords }, unreachable };
-  const kinds = responding.map(({ secrets }) => secrets);
-  // The function needs to exist on only one server, because a replica that does not have it yet will soon replay its creation.
-  const kind = kinds.find(secrets => secrets === 'function') ?? kinds.find(secrets => secrets === 'catalog');
+  const verifierSources = responding.map(({ verifierSource }) => verifierSource);
+  // The function needs to exist on only one server, because a replica that does not have it yet will soon replay its
+  // creation.
+  const kind =
+    verifierSources.find(secrets => secrets === 'function') ?? verifierSources.find(secrets => secrets === 'catalog');
   if (!kind) throw new UnderstudyError('no-user-secrets', { role });
   return { kind: 'ready', secrets: { kind }, unreachable };
 }

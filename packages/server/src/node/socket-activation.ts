@@ -3,10 +3,10 @@
 
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { isLoopback } from '../cluster-dir/tls.ts';
-import { openHandle } from '../proxy/workers/bound-handle.ts';
+import { openInheritedSocketHandle } from '../proxy/workers/bound-handle.ts';
 
 /** The environment variables of socket activation; see sd_listen_fds(3). */
-const VARIABLES = ['LISTEN_PID', 'LISTEN_FDS', 'LISTEN_FDNAMES', 'LISTEN_PIDFDID'] as const;
+const ACTIVATION_VARIABLES = ['LISTEN_PID', 'LISTEN_FDS', 'LISTEN_FDNAMES', 'LISTEN_PIDFDID'] as const;
 const FIRST_FD = 3;
 
 /** A listening socket that systemd holds open whether or not the proxy is running. */
@@ -30,19 +30,23 @@ export function countActivatedSockets(env: Environment, pid: number): number {
  */
 export function takeActivatedSocket(env: Record<string, string | undefined>, pid: number): ActivatedSocket | null {
   const count = countActivatedSockets(env, pid);
-  for (const name of VARIABLES) delete env[name];
+  for (const name of ACTIVATION_VARIABLES) delete env[name];
   if (count === 0) return null;
   if (count > 1)
     throw new UnderstudyError('bad-socket', { why: `it passes ${count} of them, and a proxy listens on one` });
   try {
-    const { address } = openHandle(FIRST_FD);
+    const { address } = openInheritedSocketHandle(FIRST_FD);
     return { fd: FIRST_FD, host: address.address, port: address.port };
   } catch (error) {
     throw new UnderstudyError('bad-socket', { why: (error as Error).message }, { cause: error });
   }
 }
 
-/** Returns the settings with the socket's port. The configured host is normally left unchanged, because other machines use it to reach this one. If it is a loopback address but the socket accepts remote clients, the socket's address replaces it, since TLS is by default enabled only for non-loopback hosts. */
+/**
+ * Returns the settings with the socket's port. The configured host is normally left unchanged, because other machines
+ * use it to reach this one. If it is a loopback address but the socket accepts remote clients, the socket's address
+ * replaces it, since TLS is by default enabled only for non-loopback hosts.
+ */
 export function withSocketAddress(settings: Settings, socket: ActivatedSocket | null): Settings {
   if (socket === null) return settings;
   const host = isLoopback(settings.host) && !isLoopback(socket.host) ? socket.host : settings.host;

@@ -9,10 +9,13 @@ export const STALL_TIMEOUT_MS = 120_000;
 /** A member's startup stage and its progress within that stage. For both numbers, higher means further along. */
 type MemberProgress = readonly [stage: number, done: number];
 
-/** Detects that a starting cluster has stalled. A clone or a recovery may take any time as long as it advances. Only an advance beyond a member's previous maximum counts, so a server in a crash loop does not reset the timeout. */
+/**
+ * Detects that a starting cluster has stalled. A clone or a recovery may take any time as long as it advances. Only an
+ * advance beyond a member's previous maximum counts, so a server in a crash loop does not reset the timeout.
+ */
 export class StallTimeout {
   readonly #timeoutMs: number;
-  readonly #furthest = new Map<MemberId, MemberProgress>();
+  readonly #maxProgress = new Map<MemberId, MemberProgress>();
   #lastProgressAtMs: number;
 
   constructor(nowMs: number, timeoutMs: number = STALL_TIMEOUT_MS) {
@@ -24,16 +27,19 @@ export class StallTimeout {
   hasStalled({ members }: Pick<StatusDocument, 'members'>, nowMs: number): boolean {
     for (const member of members) {
       const progress = measureProgress(member);
-      const [stage, done] = this.#furthest.get(member.id) ?? [-1, 0];
-      if (progress[0] < stage || (progress[0] === stage && progress[1] <= done)) continue;
-      this.#furthest.set(member.id, progress);
+      const [stage, amount] = this.#maxProgress.get(member.id) ?? [-1, 0];
+      if (progress[0] < stage || (progress[0] === stage && progress[1] <= amount)) continue;
+      this.#maxProgress.set(member.id, progress);
       this.#lastProgressAtMs = nowMs;
     }
     return nowMs - this.#lastProgressAtMs > this.#timeoutMs;
   }
 }
 
-/** Creates the error that reports a stalled cluster. The cluster itself keeps running. `status` is null if the supervisor did not respond. */
+/**
+ * Creates the error that reports a stalled cluster. The cluster itself keeps running. `status` is null if the
+ * supervisor did not respond.
+ */
 export function createNotHealthyError(status: StatusDocument | null, waitedMs: number): UnderstudyError {
   const summary = status?.summary ?? 'its supervisor does not answer.';
   return new UnderstudyError('not-healthy-yet', { waited: formatDuration(waitedMs), summary });
@@ -50,7 +56,8 @@ function measureProgress({ state, role, inCohort, copied, replaying, lagBytes }:
     case 'rewinding':
       return [2, 0];
     case 'starting':
-      // Progress is the segment number of the WAL file being replayed. The first eight digits of the file name are the timeline and are skipped.
+      // Progress is the segment number of the WAL file being replayed. The first eight digits of the file name are the
+      // timeline and are skipped.
       return [3, Number.parseInt(replaying?.slice(8) ?? '0', 16)];
     case 'running':
       return role === 'primary' || inCohort ? [5, 0] : [4, -(lagBytes ?? Number.MAX_SAFE_INTEGER)];

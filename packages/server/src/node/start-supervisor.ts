@@ -1,6 +1,6 @@
 // Starts a single-machine cluster in this process. `understudy up` calls it.
 
-import { type PrepareOptions, prepareCluster } from '../provision/prepare-cluster.ts';
+import { type PrepareClusterOptions, prepareCluster } from '../provision/prepare-cluster.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 import { dashboardDirectory } from './dashboard-directory.ts';
 import { Supervisor } from './supervisor.ts';
@@ -10,15 +10,15 @@ import { Supervisor } from './supervisor.ts';
  * `whenHealthy` to wait for the members. Throws UnderstudyError; invalid input changes nothing on disk.
  */
 export async function startSupervisor(
-  loaded: LoadedSettings,
+  loadedSettings: LoadedSettings,
   directory: string,
   version: string,
-  options: PrepareOptions,
+  options: PrepareClusterOptions,
 ): Promise<Supervisor> {
-  const cluster = await prepareCluster(loaded, directory, options);
+  const cluster = await prepareCluster(loadedSettings, directory, options);
   const supervisor = new Supervisor(
     cluster,
-    { settings: loaded.settings, version, dashboardDirectory: dashboardDirectory() },
+    { settings: loadedSettings.settings, version, dashboardDirectory: dashboardDirectory() },
     options.progress,
   );
   try {

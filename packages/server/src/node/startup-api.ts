@@ -9,7 +9,7 @@ import { resolveListenAddress } from './listen-address.ts';
 
 export interface StartupApi {
   /** Sets the reason for waiting that responses report. */
-  setReason(why: string): void;
+  setReason(waitReason: string): void;
   close(): Promise<void>;
 }
 
@@ -18,7 +18,7 @@ export interface StartupApi {
  * would keep restarting the member while etcd is down. Throws `port-taken`.
  */
 export async function serveStartupApi({ settings, httpTls, machineTls, etcd }: ServiceSettings): Promise<StartupApi> {
-  let why = `no response yet from ${etcd.endpoints.join(', ')}`;
+  let waitReason = `no response yet from ${etcd.endpoints.join(', ')}`;
   const app = new Hono();
   app.get('/liveness', c =>
     c.json({
@@ -30,7 +30,7 @@ export async function serveStartupApi({ settings, httpTls, machineTls, etcd }: S
       message: 'the member is waiting for the store',
     }),
   );
-  app.all('*', c => c.json(toErrorResponse(new UnderstudyError('store-unreachable', { why })), 503));
+  app.all('*', c => c.json(toErrorResponse(new UnderstudyError('store-unreachable', { why: waitReason })), 503));
   const tls = httpTls === 'machine' && machineTls ? loadApiTls(machineTls) : null;
   const api: ApiServer = await serveApi(
     app,
@@ -39,7 +39,7 @@ export async function serveStartupApi({ settings, httpTls, machineTls, etcd }: S
   );
   return {
     setReason: message => {
-      why = message;
+      waitReason = message;
     },
     close: () => api.close(),
   };

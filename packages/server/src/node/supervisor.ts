@@ -4,52 +4,63 @@
 import { rm } from 'node:fs/promises';
 import {
   type ClusterState,
-  type EventDraft,
   type MemberId,
   type MemberSpec,
   type Settings,
   type StoreListener,
   UnderstudyError,
+  type UnsavedEvent,
 } from '@understudy/core/cluster';
 import { type ApiServer, createApi, serveApi } from '../api/index.ts';
 import type { StatusDocument } from '../api/types.ts';
 import { type AdoptedServer, readAdoptedServer } from '../cluster-dir/adopted-server.ts';
-import { stopOrphans, stopServers } from '../cluster-dir/orphans.ts';
+import { stopOrphanedServers, stopServersInDirectories } from '../cluster-dir/orphans.ts';
 import { BINARY_COPY_DIRECTORY, memberDirectory } from '../cluster-dir/paths.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { removeRuntimeFile, writeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import { listRouterCertificates, loadRouterTls } from '../cluster-dir/tls.ts';
-import { Operator } from '../operations/operator.ts';
-import { buildArchiverOptions, selectArchivedServers } from '../provision/archive-config.ts';
+import { ClusterOperator } from '../operations/operator.ts';
+import { buildArchiverOptions, selectArchiveSourceServers } from '../provision/archive-config.ts';
 import { describeRecoveredData } from '../provision/origin.ts';
 import { type PreparedCluster, requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
-import { readSourcePassword } from '../provision/standby-source.ts';
+import { readStandbySourcePassword } from '../provision/standby-source.ts';
 import type { ReloadCause } from '../settings/reloads.ts';
 import { ClusterView } from '../status/cluster-view.ts';
 import { EventLog } from '../status/event-log.ts';
-import { isStandbyWithoutSource } from '../status/standby-status.ts';
+import { isStandbyMissingOnlyItsSource } from '../status/standby-status.ts';
 import { sleep } from '../waiting.ts';
-import { PostgresReloader } from './postgres-reloader.ts';
+import { PostgresSettingsReloader } from './postgres-reloader.ts';
 import { ArchiverProcess } from './processes/archiver-process.ts';
 import { createEventDraft, MemberProcess } from './processes/member-process.ts';
 import { ProxyProcess } from './processes/proxy-process.ts';
 import { ProgressReporter } from './progress-reporter.ts';
 import { buildProxyOptions } from './proxy-options.ts';
-import { RouterReloader } from './router-reloader.ts';
+import { RouterSettingsReloader } from './router-reloader.ts';
 import { createNotHealthyError, STALL_TIMEOUT_MS, StallTimeout } from './stall-timeout.ts';
 
 /** How long PostgreSQL gets to shut down cleanly when the cluster stops. */
 const SHUTDOWN_TIMEOUT_MS = 20_000;
-/** In a new cluster the first member starts alone, because the others have nothing to do until it is up. They start when it has published a report, or after this time. */
+/**
+ * In a new cluster the first member starts alone, because the others have nothing to do until it is up. They start when
+ * it has published a report, or after this time.
+ */
 const FIRST_MEMBER_HEAD_START_MS = 2000;
 
 /** How often the command that waits for a healthy cluster is sent a progress event with the current status. */
 const WAIT_REPORT_INTERVAL_MS = 5000;
-/** The agents' polling intervals while the cluster is idle. They can be long, because the supervisor notices an agent's exit directly, without waiting for missed heartbeats. With these values a primary that hangs while idle is still replaced within three seconds (guarantee G5). A replica's interval does not delay a failover, because its agent wakes early when an election begins or the primary's report is overdue. */
+/**
+ * The agents' polling intervals while the cluster is idle. They can be long, because the supervisor notices an agent's
+ * exit directly, without waiting for missed heartbeats. With these values a primary that hangs while idle is still
+ * replaced within three seconds (guarantee G5). A replica's interval does not delay a failover, because its agent wakes
+ * early when an election begins or the primary's report is overdue.
+ */
 const IDLE_INTERVAL_MS = { primary: 1000, replica: 2000 };
 
-/** After a release (`understudy release`, which hands an adopted server back to the user), the API stays up this long so that it can respond to the request. */
+/**
+ * After a release (`understudy release`, which hands an adopted server back to the user), the API stays up this long so
+ * that it can respond to the request.
+ */
 const RELEASE_GRACE_MS = 1000;
 
 const monotonicMs = (): number => performance.now();
@@ -64,35 +75,35 @@ export interface SupervisorOptions {
 export class Supervisor {
   /** Resolves with an exit code when everything has stopped. */
   readonly whenStopped: Promise<number>;
-  readonly facade: Operator;
+  readonly operator: ClusterOperator;
   readonly #cluster: PreparedCluster;
   readonly #options: SupervisorOptions;
-  readonly #adopted: AdoptedServer | null;
+  readonly #adoptedServer: AdoptedServer | null;
   readonly #events: EventLog;
   readonly #view: ClusterView;
   readonly #members = new Map<MemberId, MemberProcess>();
   /** Members that are being removed. Their IDs must not be reused until the removal completes. */
-  readonly #removals = new Map<MemberId, Promise<void>>();
+  readonly #pendingRemovals = new Map<MemberId, Promise<void>>();
   readonly #progress: ProgressReporter;
   #proxy: ProxyProcess | null = null;
   /** Null if the cluster has no archive. */
   #archiver: ArchiverProcess | null = null;
-  readonly #routerReloader: RouterReloader;
-  readonly #postgres: PostgresReloader;
+  readonly #routerReloader: RouterSettingsReloader;
+  readonly #postgresReloader: PostgresSettingsReloader;
   #api: ApiServer | null = null;
   #unwatch: (() => void) | null = null;
   #stopping: Promise<void> | null = null;
-  #othersTimer: NodeJS.Timeout | null = null;
-  #markStopped: (code: number) => void = () => undefined;
+  #remainingMembersTimer: NodeJS.Timeout | null = null;
+  #resolveStopped: (code: number) => void = () => undefined;
 
   constructor(cluster: PreparedCluster, options: SupervisorOptions, progress: ProgressListener) {
     this.#cluster = cluster;
     this.#options = options;
-    this.#adopted = readAdoptedServer(cluster.paths);
+    this.#adoptedServer = readAdoptedServer(cluster.paths);
     this.#events = new EventLog(cluster.paths.events);
     this.#view = new ClusterView(cluster.store, options.settings);
     this.#progress = new ProgressReporter(progress);
-    this.#routerReloader = new RouterReloader({
+    this.#routerReloader = new RouterSettingsReloader({
       settings: options.settings,
       port: cluster.ports.router,
       routerPassword: cluster.secrets.router,
@@ -100,15 +111,15 @@ export class Supervisor {
       serverTls: () => null,
       onEvent: event => this.#emit(event),
     });
-    this.#postgres = new PostgresReloader(options.settings.postgres, {
-      check: settings => requireValidPostgresSettings(cluster, settings, null),
+    this.#postgresReloader = new PostgresSettingsReloader(options.settings.postgres, {
+      validatePostgresSettings: settings => requireValidPostgresSettings(cluster, settings, null),
       members: () => [...this.#members.values()],
       onEvent: event => this.#emit(event),
     });
     this.whenStopped = new Promise(resolve => {
-      this.#markStopped = resolve;
+      this.#resolveStopped = resolve;
     });
-    this.facade = new Operator({
+    this.operator = new ClusterOperator({
       store: cluster.store,
       events: this.#events,
       secrets: () => cluster.secrets,
@@ -116,12 +127,12 @@ export class Supervisor {
       major: cluster.provider.version.major,
       directory: cluster.paths.root,
       machineTls: null,
-      dependencies: {
+      infrastructureProbes: {
         certificates: () => listRouterCertificates(options.settings, cluster.paths.tls),
         etcd: async () => [],
       },
-      router: () => ({ host: options.settings.host, port: cluster.ports.router }),
-      newMembers: { where: 'here', takenPorts: () => [cluster.ports.router, cluster.ports.http] },
+      routerAddress: () => ({ host: options.settings.host, port: cluster.ports.router }),
+      memberPlacement: { where: 'here', reservedPorts: () => [cluster.ports.router, cluster.ports.http] },
       status: () => this.status(),
       reports: () => this.#view.recentReports(),
       topology: () => this.#view.topology(),
@@ -132,25 +143,25 @@ export class Supervisor {
 
   /** Starts all processes and resolves when the API and the proxy listen. The members start in the background. */
   async start(): Promise<void> {
-    const { store, created, restored } = this.#cluster;
+    const { store, isNewCluster, recoveryOutcome } = this.#cluster;
     this.#emit(
       createEventDraft(
-        created ? 'decision' : 'cluster-resumed',
+        isNewCluster ? 'decision' : 'cluster-resumed',
         null,
-        created ? 'A new cluster is being created.' : 'An existing cluster is starting.',
+        isNewCluster ? 'A new cluster is being created.' : 'An existing cluster is starting.',
       ),
     );
-    if (restored)
+    if (recoveryOutcome)
       this.#emit(
         createEventDraft(
           'cluster-restored',
           null,
-          `The cluster starts with data from an archive: ${describeRecoveredData(restored)}.`,
+          `The cluster starts with data from an archive: ${describeRecoveredData(recoveryOutcome)}.`,
         ),
       );
-    if (created) {
-      this.#othersTimer = setTimeout(() => {
-        this.#othersTimer = null;
+    if (isNewCluster) {
+      this.#remainingMembersTimer = setTimeout(() => {
+        this.#remainingMembersTimer = null;
         this.#reconcileMembers(store.current.state);
       }, FIRST_MEMBER_HEAD_START_MS);
     }
@@ -173,7 +184,7 @@ export class Supervisor {
       router: this.#proxy?.status() ?? { clients: 0, reads: {}, writes: 0, held: 0, pid: null },
       isRouterDown: this.#proxy?.isListening !== true,
       endpoints: {
-        router: this.facade.url('router'),
+        router: this.operator.url('router'),
         http: `http://${formatHostPort(this.#options.settings.httpHost, this.#cluster.ports.http)}`,
       },
       dataDirectory: this.#cluster.paths.root,
@@ -186,9 +197,9 @@ export class Supervisor {
    * Applies the settings that the router and the servers can change without a restart, and reports the result as
    * events. No client is disconnected.
    */
-  async reload(load: () => Settings, cause: ReloadCause): Promise<void> {
-    await this.#postgres.reload(load);
-    if (this.#proxy !== null) await this.#routerReloader.reload(this.#proxy, load, cause);
+  async reload(readSettings: () => Settings, cause: ReloadCause): Promise<void> {
+    await this.#postgresReloader.reload(readSettings);
+    if (this.#proxy !== null) await this.#routerReloader.reload(this.#proxy, readSettings, cause);
   }
 
   /** Waits until the cluster is healthy, for as long as it makes progress. Throws `not-healthy-yet`. */
@@ -198,7 +209,7 @@ export class Supervisor {
     for (;;) {
       const status = this.status();
       const nowMs = monotonicMs();
-      if (status.verdict === 'healthy' || isStandbyWithoutSource(status)) {
+      if (status.verdict === 'healthy' || isStandbyMissingOnlyItsSource(status)) {
         this.#progress.emit({ kind: 'step', step: 'ready', state: 'done', message: status.summary });
         return status;
       }
@@ -224,10 +235,10 @@ export class Supervisor {
    */
   stop(): Promise<void> {
     this.#stopping ??= this.#stop().then(
-      () => this.#markStopped(0),
+      () => this.#resolveStopped(0),
       (error: Error) => {
         process.stderr.write(`the cluster was not stopped cleanly: ${error.stack ?? error.message}\n`);
-        this.#markStopped(1);
+        this.#resolveStopped(1);
       },
     );
     return this.#stopping;
@@ -236,18 +247,18 @@ export class Supervisor {
   async #stop(): Promise<void> {
     const { store, paths, lock } = this.#cluster;
     this.#emit(createEventDraft('cluster-stopping', null, 'The cluster is stopped.'));
-    if (this.#othersTimer !== null) clearTimeout(this.#othersTimer);
+    if (this.#remainingMembersTimer !== null) clearTimeout(this.#remainingMembersTimer);
     try {
       await this.#proxy?.stop();
       await this.#stopMembers();
       // By now the archiver has been sent all of the primary's WAL.
       await this.#archiver?.stop();
       this.#unwatch?.();
-      this.facade.close();
+      this.operator.close();
       await this.#api?.close();
       await store.close();
     } finally {
-      removeRuntimeFile(paths.runtime);
+      removeRuntimeFile(paths.runtimeFile);
       lock.release();
     }
   }
@@ -256,44 +267,48 @@ export class Supervisor {
     const { store, paths } = this.#cluster;
     if (store.current.state.released?.done.length) {
       // The adopted server was released to the user and must keep running, so only the agents are killed.
-      await Promise.all([...[...this.#members.values()].map(member => member.abandon()), ...this.#removals.values()]);
+      await Promise.all([
+        ...[...this.#members.values()].map(member => member.killAgentOnly()),
+        ...this.#pendingRemovals.values(),
+      ]);
       return;
     }
     const primary = store.current.state.rule?.primary;
     const primaryProcess = primary === undefined ? undefined : this.#members.get(primary);
     // Stop the agents' decisions first. Otherwise they would start a failover if the primary is slow to stop.
-    for (const member of this.#members.values()) member.retire();
+    for (const member of this.#members.values()) member.stopDecisions();
     await primaryProcess?.stop(SHUTDOWN_TIMEOUT_MS);
     await Promise.all(
       [...this.#members.values()]
         .filter(member => member !== primaryProcess)
         .map(member => member.stop(SHUTDOWN_TIMEOUT_MS)),
     );
-    await Promise.all(this.#removals.values());
-    // Stop any server that is still running because its agent was down during the shutdown or was killed after the timeout.
-    await stopOrphans(paths.root, SHUTDOWN_TIMEOUT_MS);
+    await Promise.all(this.#pendingRemovals.values());
+    // Stop any server that is still running because its agent was down during the shutdown or was killed after the
+    // timeout.
+    await stopOrphanedServers(paths.root, SHUTDOWN_TIMEOUT_MS);
   }
 
   #createStoreListener(): StoreListener {
     return {
-      state: ({ state }) => {
+      onState: ({ state }) => {
         this.#reconcileMembers(state);
         this.#updateArchiver();
       },
-      report: report => {
+      onReport: report => {
         this.#view.recordReport(report);
-        this.#startOthers();
-        this.#progress.report(report);
+        this.#startRemainingMembers();
+        this.#progress.onMemberReport(report);
         this.#updateArchiver();
       },
     };
   }
 
   /** Starts the remaining members of a new cluster, once the first one has reported. */
-  #startOthers(): void {
-    if (this.#othersTimer === null) return;
-    clearTimeout(this.#othersTimer);
-    this.#othersTimer = null;
+  #startRemainingMembers(): void {
+    if (this.#remainingMembersTimer === null) return;
+    clearTimeout(this.#remainingMembersTimer);
+    this.#remainingMembersTimer = null;
     this.#reconcileMembers(this.#cluster.store.current.state);
   }
 
@@ -305,8 +320,8 @@ export class Supervisor {
     for (const id of this.#members.keys()) if (!state.members[id]) this.#removeMember(id);
     if (this.#stopping) return;
     for (const spec of Object.values(state.members).sort((a, b) => (a.id < b.id ? -1 : 1))) {
-      if (this.#othersTimer !== null && this.#members.size > 0) break;
-      if (!this.#members.has(spec.id) && !this.#removals.has(spec.id)) this.#startMember(spec);
+      if (this.#remainingMembersTimer !== null && this.#members.size > 0) break;
+      if (!this.#members.has(spec.id) && !this.#pendingRemovals.has(spec.id)) this.#startMember(spec);
     }
   }
 
@@ -319,7 +334,7 @@ export class Supervisor {
         spec,
         store,
         logDirectory: paths.log,
-        inherited: spec.id === this.#adopted?.member ? undefined : this.#adopted?.settings,
+        inheritedSettings: spec.id === this.#adoptedServer?.member ? undefined : this.#adoptedServer?.settings,
         agent: {
           member: spec.id,
           host: spec.host,
@@ -329,11 +344,17 @@ export class Supervisor {
             provider.kind === 'embedded'
               ? { kind: 'embedded' }
               : { kind: 'system', binDirectory: provider.binDirectory },
-          binaryCopies: BINARY_COPY_DIRECTORY,
-          credentials: { superuser, superuserRole, replication, router, ...readSourcePassword(this.#options.settings) },
+          binaryCopyDirectory: BINARY_COPY_DIRECTORY,
+          credentials: {
+            superuser,
+            superuserRole,
+            replication,
+            router,
+            ...readStandbySourcePassword(this.#options.settings),
+          },
           failover: this.#options.settings.failover,
-          idleDelayMs: IDLE_INTERVAL_MS,
-          postgres: this.#postgres.current,
+          extraIdleIntervalMs: IDLE_INTERVAL_MS,
+          postgres: this.#postgresReloader.current,
           repository: this.#options.settings.repository,
           applyDelayMs: spec.applyDelayMs,
           tls: null,
@@ -353,17 +374,17 @@ export class Supervisor {
         this.#emit(createEventDraft('decision', id, `${id} could not be removed: ${error.message}`)),
       )
       .finally(() => {
-        this.#removals.delete(id);
+        this.#pendingRemovals.delete(id);
         this.#reconcileMembers(this.#cluster.store.current.state);
       });
-    this.#removals.set(id, removal);
+    this.#pendingRemovals.set(id, removal);
   }
 
   /** Stops the processes and deletes the directory of a member that the agents have removed from the state. */
   async #stopAndDelete(id: MemberId, member: MemberProcess | undefined): Promise<void> {
     const directory = memberDirectory(this.#cluster.paths, id);
     await member?.stop(SHUTDOWN_TIMEOUT_MS);
-    await stopServers([directory], SHUTDOWN_TIMEOUT_MS);
+    await stopServersInDirectories([directory], SHUTDOWN_TIMEOUT_MS);
     this.#view.removeMember(id);
     await rm(directory, { recursive: true, force: true });
   }
@@ -376,8 +397,9 @@ export class Supervisor {
       proxy: buildProxyOptions(settings, ports.router, secrets.router, tls, null),
       failover: settings.failover,
       viewTtlMs: null,
-      // With an adopted server the router connects by TCP. The user's pg_hba.conf usually requires `peer` authentication on Unix sockets, which would reject the connections that the router opens for its clients.
-      membersDirectory: this.#adopted === null ? paths.members : null,
+      // With an adopted server the router connects by TCP. The user's pg_hba.conf usually requires `peer`
+      // authentication on Unix sockets, which would reject the connections that the router opens for its clients.
+      membersDirectory: this.#adoptedServer === null ? paths.members : null,
       listenFd: null,
       store,
       logDirectory: paths.log,
@@ -402,15 +424,17 @@ export class Supervisor {
   }
 
   #updateArchiver(): void {
-    this.#archiver?.setServers(selectArchivedServers(this.#cluster.store.current.state, this.#view.reports(), null));
+    this.#archiver?.setServers(
+      selectArchiveSourceServers(this.#cluster.store.current.state, this.#view.reports(), null),
+    );
   }
 
   async #startApi(): Promise<void> {
     const { paths, ports, secrets } = this.#cluster;
     const { settings, version, dashboardDirectory } = this.#options;
-    const app = createApi(this.facade, { host: settings.httpHost, dashboardDirectory, version });
+    const app = createApi(this.operator, { host: settings.httpHost, dashboardDirectory, version });
     this.#api = await serveApi(app, { host: settings.httpHost, port: ports.http });
-    writeRuntimeFile(paths.runtime, {
+    writeRuntimeFile(paths.runtimeFile, {
       pid: process.pid,
       http: { host: settings.httpHost, port: this.#api.port },
       router: { host: settings.host, port: ports.router },
@@ -425,7 +449,7 @@ export class Supervisor {
     });
   }
 
-  #emit(event: EventDraft): void {
+  #emit(event: UnsavedEvent): void {
     this.#events.append(event);
   }
 }

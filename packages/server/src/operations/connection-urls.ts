@@ -1,14 +1,14 @@
 // Builds the connection strings of a running cluster for users, and the superuser endpoints for this process.
 
 import { UnderstudyError } from '@understudy/core/cluster';
-import type { UrlRole } from '../api/facade.ts';
+import type { ConnectionUrlRole } from '../api/facade.ts';
 import type { MemberStatus, StatusDocument } from '../api/types.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
 import { AGENT_DATABASE, agentLogin, superuserLogin } from '../postgres/client/credentials.ts';
 import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
-import { matchesVerifier } from '../postgres/instance/managed-roles.ts';
+import { passwordMatchesVerifier } from '../postgres/instance/managed-roles.ts';
 
 const QUERY_TIMEOUT_MS = 2000;
 
@@ -17,7 +17,7 @@ interface ConnectionUrlsDeps {
   /** This machine's certificate, for servers on other machines. Null if those connections are not encrypted. */
   readonly machineTls: TlsFilePaths | null;
   /** Returns the address that clients connect to. */
-  readonly router: () => { readonly host: string; readonly port: number };
+  readonly routerAddress: () => { readonly host: string; readonly port: number };
   readonly status: () => StatusDocument;
 }
 
@@ -30,20 +30,23 @@ export class ConnectionUrls {
   }
 
   /** Returns the superuser's URL with the generated password. Throws `no-such-role` if no member has this role. */
-  url(role: 'router' | 'primary' | 'replica'): string {
+  superuserUrl(role: 'router' | 'primary' | 'replica'): string {
     const secrets = this.#deps.secrets();
-    const address = role === 'router' ? this.#deps.router() : this.#findMember(role);
+    const address = role === 'router' ? this.#deps.routerAddress() : this.#findMember(role);
     return `postgres://${secrets.superuserRole}:${encodeURIComponent(secrets.superuser)}@${formatHostPort(address.host, address.port)}/postgres`;
   }
 
-  /** Like `superuserUrl`, but omits the password if a DBA has changed it. For the role `agent`, returns the URL with which the agent logs in to the primary. Throws `no-such-role`. */
-  async currentUrl(role: UrlRole): Promise<string> {
+  /**
+   * Like `superuserUrl`, but omits the password if a DBA has changed it. For the role `agent`, returns the URL with
+   * which the agent logs in to the primary. Throws `no-such-role`.
+   */
+  async verifiedUrl(role: ConnectionUrlRole): Promise<string> {
     if (role === 'agent') {
       const { user, password } = agentLogin(this.#deps.secrets());
       const { host, port } = this.#findMember('primary');
       return `postgres://${user}:${password}@${formatHostPort(host, port)}/${AGENT_DATABASE}`;
     }
-    const url = this.url(role);
+    const url = this.superuserUrl(role);
     return (await this.#isSuperuserPasswordUnchanged()) ? url : url.replace(/^(postgres:\/\/[^:]*):[^@]*@/, '$1@');
   }
 
@@ -74,7 +77,7 @@ export class ConnectionUrls {
     if (primary === null) return true;
     const sql = `SELECT rolpassword AS secret FROM pg_catalog.pg_authid WHERE rolname = '${superuserRole}'`;
     return await withConnection(primary, { timeoutMs: QUERY_TIMEOUT_MS }, connection => connection.query(sql)).then(
-      ([rows]) => matchesVerifier(rows?.[0]?.['secret'] ?? '', superuser),
+      ([rows]) => passwordMatchesVerifier(rows?.[0]?.['secret'] ?? '', superuser),
       () => true,
     );
   }

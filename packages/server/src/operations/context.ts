@@ -2,23 +2,23 @@
 // state; the agents act on the change, and the operation waits for the result.
 
 import { type ClusterState, type MemberId, type MemberSpec, UnderstudyError } from '@understudy/core/cluster';
-import type { LiveReports } from '@understudy/core/failover';
+import type { LiveMemberReports } from '@understudy/core/failover';
 import type { OperationResult } from '../api/facade.ts';
 import type { StatusDocument } from '../api/types.ts';
 import type { EventLog } from '../status/event-log.ts';
-import type { CachedStore } from '../store/cached-store.ts';
+import type { StoreWithCurrentState } from '../store/cached-store.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
 
 /** The maximum number of attempts at a state update whose compare-and-swap conflicts with other writers. */
-export const MAX_UPDATE_ATTEMPTS = 20;
+export const MAX_STATE_UPDATE_ATTEMPTS = 20;
 const POLL_MS = 20;
 
 export interface OperationContextDeps {
-  readonly store: CachedStore;
+  readonly store: StoreWithCurrentState;
   readonly events: EventLog;
   readonly status: () => StatusDocument;
   /** The latest report of each member that has reported recently. */
-  readonly reports: () => LiveReports;
+  readonly reports: () => LiveMemberReports;
 }
 
 /**
@@ -36,7 +36,7 @@ export class OperationContext {
     return this.#deps.store.current.state;
   }
 
-  get reports(): LiveReports {
+  get reports(): LiveMemberReports {
     return this.#deps.reports();
   }
 
@@ -44,44 +44,50 @@ export class OperationContext {
     return this.#deps.status();
   }
 
-  /** Applies `update` to the current state and stores the result, retrying on conflict. Does nothing if `update` returns its argument. Throws `store-unreachable`, `timed-out` after too many conflicts, and any error from `update`. */
-  async updateState(next: (state: ClusterState) => ClusterState, reason: string): Promise<void> {
+  /**
+   * Applies `update` to the current state and stores the result, retrying on conflict. Does nothing if `update` returns
+   * its argument. Throws `store-unreachable`, `timed-out` after too many conflicts, and any error from `update`.
+   */
+  async updateState(update: (state: ClusterState) => ClusterState, reason: string): Promise<void> {
     const { store, events } = this.#deps;
-    for (let attempt = 0; attempt < MAX_UPDATE_ATTEMPTS; attempt++) {
+    for (let attempt = 0; attempt < MAX_STATE_UPDATE_ATTEMPTS; attempt++) {
       const before = store.current;
-      const after = next(before.state);
+      const after = update(before.state);
       if (after === before.state) return;
-      const result = await store.change(before.revision, after).catch((error: unknown) => {
+      const result = await store.compareAndSwap(before.revision, after).catch((error: unknown) => {
         throw error instanceof EtcdError
           ? new UnderstudyError('store-unreachable', { why: error.message }, { cause: error })
           : error;
       });
       if (result.kind === 'conflict') continue;
-      events.appendChange(before.state, after, reason);
+      events.appendStateChange(before.state, after, reason);
       return;
     }
     throw new UnderstudyError('timed-out', { what: 'A change of the state', limitMs: 0 });
   }
 
-  /** Polls until the condition is true. After `timeoutMs`, calls `onTimeout` and throws `timed-out`, with `description` in the message. */
+  /**
+   * Polls until the condition is true. After `timeoutMs`, calls `onTimeout` and throws `timed-out`, with `description`
+   * in the message.
+   */
   async waitUntil(
     condition: () => boolean,
-    what: string,
-    limitMs: number,
+    description: string,
+    timeoutMs: number,
     onTimeout?: () => Promise<void>,
   ): Promise<void> {
-    const end = performance.now() + limitMs;
+    const deadlineMs = performance.now() + timeoutMs;
     while (!condition()) {
-      if (performance.now() > end) {
+      if (performance.now() > deadlineMs) {
         await onTimeout?.();
-        throw new UnderstudyError('timed-out', { what, limitMs });
+        throw new UnderstudyError('timed-out', { what: description, limitMs: timeoutMs });
       }
       // The timer is unref'd, so that a pending wait does not keep a stopped supervisor's process alive.
       await new Promise(resolve => setTimeout(resolve, POLL_MS).unref());
     }
   }
 
-  result(message: string): OperationResult {
+  buildResult(message: string): OperationResult {
     return { message, member: null, term: this.state.rule?.term ?? null };
   }
 }

@@ -1,42 +1,47 @@
 // Demotes a stopped single-machine cluster by editing its state file.
 
-import { formatSourceHosts, standbySlotName, UnderstudyError } from '@understudy/core/cluster';
+import { formatSourceHosts, standbyClusterSlotName, UnderstudyError } from '@understudy/core/cluster';
 import { createDemotedState } from '@understudy/core/failover';
-import { protectAdoptedServer } from '../cluster-dir/adopted-server.ts';
-import { inspectDirectory } from '../cluster-dir/directory.ts';
+import { requireNoAdoptedServer } from '../cluster-dir/adopted-server.ts';
+import { inspectClusterDirectory } from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
 import { clusterPaths } from '../cluster-dir/paths.ts';
 import { readSecrets } from '../cluster-dir/secrets.ts';
-import { checkSourceCluster, parseSourceOption } from '../provision/standby-source.ts';
+import { checkSourceCluster, parseStandbyOfOption } from '../provision/standby-source.ts';
 import { EventLog } from '../status/event-log.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
 import { findDemotionBlocker } from './standby-operations.ts';
 
-/** Makes a stopped cluster a standby of the source (the cluster that it will replicate from). Because the cluster need not be started for this, its former primary has no chance to accept another write. The source must be reachable, as when a running cluster is demoted. Returns a message for the user. Throws `demotion-refused`, `source-unusable`, `already-running` or `no-cluster`. */
-export async function demoteDirectory(directory: string, standbyOf: string): Promise<string> {
-  const source = parseSourceOption(standbyOf);
+/**
+ * Makes a stopped cluster a standby of the source (the cluster that it will replicate from). Because the cluster need
+ * not be started for this, its former primary has no chance to accept another write. The source must be reachable, as
+ * when a running cluster is demoted. Returns a message for the user. Throws `demotion-refused`, `source-unusable`,
+ * `already-running` or `no-cluster`.
+ */
+export async function demoteStoppedCluster(directory: string, standbyOf: string): Promise<string> {
+  const source = parseStandbyOfOption(standbyOf);
   const paths = clusterPaths(directory);
-  const content = inspectDirectory(paths);
+  const content = inspectClusterDirectory(paths);
   if (content.kind === 'new') throw new UnderstudyError('no-cluster', { path: directory });
-  protectAdoptedServer(paths, 'demote');
+  requireNoAdoptedServer(paths, 'demote');
   const lock = lockDirectory(paths.lock);
   try {
     const store = EmbeddedStore.open(paths.state);
     const { revision, state } = store.current;
-    const why = findDemotionBlocker(state, source);
-    if (why !== null) throw new UnderstudyError('demotion-refused', { why });
+    const blocker = findDemotionBlocker(state, source);
+    if (blocker !== null) throw new UnderstudyError('demotion-refused', { why: blocker });
     const password = readSecrets(paths.secrets).replication;
-    const needs = {
+    const requirements = {
       systemId: state.systemId,
       major: content.marker.major,
-      limits: null,
-      slot: standbySlotName(state.name),
+      standbyLimits: null,
+      slotName: standbyClusterSlotName(state.name),
     };
-    await checkSourceCluster(source, { password, tls: null, needs });
-    const next = createDemotedState(state, source, Date.now());
-    await store.change(revision, next);
+    await checkSourceCluster(source, { password, tls: null, requirements });
+    const demotedState = createDemotedState(state, source, Date.now());
+    await store.compareAndSwap(revision, demotedState);
     const message = `The cluster in ${directory} is now a standby of ${formatSourceHosts(source)}.`;
-    new EventLog(paths.events).appendChange(state, next, message);
+    new EventLog(paths.events).appendStateChange(state, demotedState, message);
     await store.close();
     return `${message} Start it with \`understudy up\`.`;
   } finally {

@@ -1,37 +1,37 @@
 // Implements `understudy move`: replaces a member with one on another machine, with a switchover first if needed.
 
 import { UnderstudyError } from '@understudy/core/cluster';
-import { type MemberMoveRequest, type MoveStep, nextMoveStep } from '@understudy/core/failover';
+import { type MemberMoveRequest, type MemberMoveStep, nextMemberMoveStep } from '@understudy/core/failover';
 import type { OperationResult } from '../api/facade.ts';
 import type { OperationContext } from './context.ts';
 import type { PrimaryChanger } from './primary-change.ts';
 import { removeReplica } from './replica-operations.ts';
 
 /**
- * Runs the move. Each step is computed from the current state by `nextMoveStep`, so an interrupted move resumes where
- * it stopped. Throws `move-refused`, `timed-out`, and the errors of a switchover or a removal.
+ * Runs the move. Each step is computed from the current state by `nextMemberMoveStep`, so an interrupted move resumes
+ * where it stopped. Throws `move-refused`, `timed-out`, and the errors of a switchover or a removal.
  */
 export async function moveMember(
   context: OperationContext,
-  primaryChange: PrimaryChanger,
+  primaryChanger: PrimaryChanger,
   move: MemberMoveRequest,
   timeoutMs: number,
 ): Promise<OperationResult> {
-  const endMs = performance.now() + timeoutMs;
+  const deadlineMs = performance.now() + timeoutMs;
   for (;;) {
-    const step = await waitForNextStep(context, move, endMs);
-    const remainingMs = Math.max(1, endMs - performance.now());
+    const step = await waitForNextStep(context, move, deadlineMs);
+    const remainingMs = Math.max(1, deadlineMs - performance.now());
     switch (step.kind) {
       case 'switchover':
-        await primaryChange.run({ kind: 'switchover', to: step.to }, remainingMs);
+        await primaryChanger.run({ kind: 'switchover', to: step.to }, remainingMs);
         break;
       case 'remove':
         await removeReplica(context, step.member, move.to, remainingMs);
         break;
       case 'refused':
-        throw new UnderstudyError('move-refused', { why: step.why });
+        throw new UnderstudyError('move-refused', { why: step.reason });
       case 'wait':
-        throw new UnderstudyError('timed-out', { what: `The move (${step.why})`, limitMs: timeoutMs });
+        throw new UnderstudyError('timed-out', { what: `The move (${step.reason})`, limitMs: timeoutMs });
       case 'done': {
         const term = context.state.rule?.term ?? null;
         return { message: `${move.to} has replaced ${move.from}.`, member: move.to, term };
@@ -43,9 +43,13 @@ export async function moveMember(
 }
 
 /** Waits for a step that can be executed. Returns a `wait` step only when the deadline has passed. */
-async function waitForNextStep(context: OperationContext, move: MemberMoveRequest, endMs: number): Promise<MoveStep> {
-  let step = nextMoveStep(context.state, context.reports, move);
-  const isReady = (): boolean => (step = nextMoveStep(context.state, context.reports, move)).kind !== 'wait';
-  await context.waitUntil(isReady, '', Math.max(1, endMs - performance.now())).catch(() => undefined);
+async function waitForNextStep(
+  context: OperationContext,
+  move: MemberMoveRequest,
+  deadlineMs: number,
+): Promise<MemberMoveStep> {
+  let step = nextMemberMoveStep(context.state, context.reports, move);
+  const isReady = (): boolean => (step = nextMemberMoveStep(context.state, context.reports, move)).kind !== 'wait';
+  await context.waitUntil(isReady, '', Math.max(1, deadlineMs - performance.now())).catch(() => undefined);
   return step;
 }

@@ -6,45 +6,50 @@ import {
   type ClusterState,
   formatSourceHosts,
   type Settings,
-  type SourceSpec,
+  type SourceConnectionSpec,
   UnderstudyError,
 } from '@understudy/core/cluster';
 import {
+  type ClusterPromotionCheck,
+  type ClusterPromotionOptions,
   type MemberMoveRequest,
-  type PromotionCheck,
-  type PromotionOptions,
   type RestartStep,
 } from '@understudy/core/failover';
 import type { StatementSample, Topology } from '@understudy/core/routing';
 import type {
   ClusterFacade,
-  ClusterLoad,
+  ClusterResourceUsage,
+  ConnectionUrlRole,
   OperationRequest,
   OperationResult,
   RestartRequest,
-  UrlRole,
 } from '../api/facade.ts';
 import { OPERATIONS_REQUIRING_PRIMARY } from '../api/plan.ts';
 import { StatusSampler } from '../api/status-samples.ts';
 import type { StatusDocument, StatusSample } from '../api/types.ts';
-import { type AdoptedServer, protectAdoptedServer, readAdoptedServer } from '../cluster-dir/adopted-server.ts';
+import { type AdoptedServer, readAdoptedServer, requireNoAdoptedServer } from '../cluster-dir/adopted-server.ts';
 import { type ClusterPaths, clusterPaths } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
 import { listSwitchoverWarnings } from '../postgres/instance/unlogged.ts';
-import { checkSourceCluster, parseSourceOption, readSourcePassword } from '../provision/standby-source.ts';
+import { checkSourceCluster, parseStandbyOfOption, readStandbySourcePassword } from '../provision/standby-source.ts';
 import { ClusterLoadCache, type InfrastructureProbes } from '../status/load-cache.ts';
 import { Tour } from '../tour/tour.ts';
 import { ConnectionUrls } from './connection-urls.ts';
 import { OperationContext, type OperationContextDeps } from './context.ts';
 import { moveMember } from './member-move.ts';
 import { PrimaryChanger } from './primary-change.ts';
-import { findReleaseError, releaseAdoptedServer, releaseMembers } from './release.ts';
+import { findClusterReleaseError, releaseAdoptedServer, releaseAllMembers } from './release.ts';
 import { addReplica, type MemberPlacement, removeReplica } from './replica-operations.ts';
 import { RollingRestart } from './rolling-restart.ts';
-import { demote, findDemotionBlocker, promote, requirePromotion } from './standby-operations.ts';
+import {
+  demoteToStandbyCluster,
+  findDemotionBlocker,
+  promoteStandbyCluster,
+  requirePromotable,
+} from './standby-operations.ts';
 
-export interface OperatorDeps extends OperationContextDeps {
+export interface ClusterOperatorDeps extends OperationContextDeps {
   readonly secrets: () => ClusterSecrets;
   readonly settings: Settings;
   /** The major version of the PostgreSQL binaries. */
@@ -54,51 +59,54 @@ export interface OperatorDeps extends OperationContextDeps {
   /** This machine's certificate, for servers on other machines. Null if those connections are not encrypted. */
   readonly machineTls: TlsFilePaths | null;
   /** Access to the certificate files and to etcd's status, which are reported together with the servers' load. */
-  readonly dependencies: InfrastructureProbes;
+  readonly infrastructureProbes: InfrastructureProbes;
   /** Returns the address that clients connect to. */
-  readonly router: () => { readonly host: string; readonly port: number };
-  readonly newMembers: MemberPlacement;
+  readonly routerAddress: () => { readonly host: string; readonly port: number };
+  readonly memberPlacement: MemberPlacement;
   readonly topology: () => Topology;
   readonly stop: () => void;
   readonly watchStatements: (listener: (sample: StatementSample) => void) => () => void;
 }
 
-/** Executes an administrator's requests. A request is typically written to the cluster state, and this class then waits for the agents to carry it out. */
-export class Operator implements ClusterFacade {
+/**
+ * Executes an administrator's requests. A request is typically written to the cluster state, and this class then waits
+ * for the agents to carry it out.
+ */
+export class ClusterOperator implements ClusterFacade {
   readonly tour: Tour;
-  readonly adopted: AdoptedServer | null;
+  readonly adoptedServer: AdoptedServer | null;
   readonly #paths: ClusterPaths;
-  readonly #deps: OperatorDeps;
+  readonly #deps: ClusterOperatorDeps;
   readonly #context: OperationContext;
   readonly #urls: ConnectionUrls;
-  readonly #primaryChange: PrimaryChanger;
-  readonly #samples: StatusSampler;
-  readonly #restarts: RollingRestart;
-  readonly #loads: ClusterLoadCache;
+  readonly #primaryChanger: PrimaryChanger;
+  readonly #statusSampler: StatusSampler;
+  readonly #rollingRestart: RollingRestart;
+  readonly #loadCache: ClusterLoadCache;
 
-  constructor(deps: OperatorDeps) {
+  constructor(deps: ClusterOperatorDeps) {
     this.#deps = deps;
     this.#paths = clusterPaths(deps.directory);
-    this.adopted = readAdoptedServer(this.#paths);
-    this.#samples = new StatusSampler(deps.status);
+    this.adoptedServer = readAdoptedServer(this.#paths);
+    this.#statusSampler = new StatusSampler(deps.status);
     this.#context = new OperationContext(deps);
     this.#urls = new ConnectionUrls(deps);
-    this.#primaryChange = new PrimaryChanger(this.#context, deps.events, () => this.#urls.primaryEndpoint());
-    this.#restarts = new RollingRestart(this.#context, this.#primaryChange);
-    this.#loads = new ClusterLoadCache({
+    this.#primaryChanger = new PrimaryChanger(this.#context, deps.events, () => this.#urls.primaryEndpoint());
+    this.#rollingRestart = new RollingRestart(this.#context, this.#primaryChanger);
+    this.#loadCache = new ClusterLoadCache({
       servers: () =>
         this.status().members.flatMap(member =>
           member.state === 'running' ? [[member.id, this.#urls.memberEndpoint(member)] as const] : [],
         ),
       major: deps.major,
       directory: deps.directory,
-      ...deps.dependencies,
+      ...deps.infrastructureProbes,
     });
-    this.tour = new Tour(this, deps.newMembers.where);
+    this.tour = new Tour(this, deps.memberPlacement.where);
   }
 
-  get newMembers(): 'here' | 'elsewhere' {
-    return this.#deps.newMembers.where;
+  get newMemberLocation(): 'here' | 'elsewhere' {
+    return this.#deps.memberPlacement.where;
   }
 
   get token(): string {
@@ -109,13 +117,13 @@ export class Operator implements ClusterFacade {
     return this.#deps.status();
   }
 
-  samples(): readonly StatusSample[] {
-    return this.#samples.all;
+  statusSamples(): readonly StatusSample[] {
+    return this.#statusSampler.samples;
   }
 
   /** Stops sampling the status. */
   close(): void {
-    this.#samples.stop();
+    this.#statusSampler.stop();
   }
 
   state(): ClusterState {
@@ -127,7 +135,7 @@ export class Operator implements ClusterFacade {
   }
 
   eventsAfter(afterId: number, limit: number): readonly ClusterEvent[] {
-    return this.#deps.events.after(afterId, limit);
+    return this.#deps.events.eventsAfter(afterId, limit);
   }
 
   subscribe(listener: (event: ClusterEvent) => void): () => void {
@@ -139,18 +147,18 @@ export class Operator implements ClusterFacade {
   }
 
   url(role: 'router' | 'primary' | 'replica'): string {
-    return this.#urls.url(role);
+    return this.#urls.superuserUrl(role);
   }
 
-  currentUrl(role: UrlRole): Promise<string> {
-    return this.#urls.currentUrl(role);
+  verifiedUrl(role: ConnectionUrlRole): Promise<string> {
+    return this.#urls.verifiedUrl(role);
   }
 
-  load(): Promise<ClusterLoad> {
-    return this.#loads.read(performance.now());
+  resourceUsage(): Promise<ClusterResourceUsage> {
+    return this.#loadCache.read(performance.now());
   }
 
-  async losses(): Promise<readonly string[]> {
+  async describeUnreplicatedData(): Promise<readonly string[]> {
     const primary = this.#urls.primaryEndpoint();
     return primary === null
       ? []
@@ -160,106 +168,118 @@ export class Operator implements ClusterFacade {
   }
 
   async perform(request: OperationRequest, timeoutMs: number): Promise<OperationResult> {
-    this.#refuseInStandby(request);
+    this.#requirePrimaryIfNeeded(request);
     switch (request.kind) {
       case 'switchover':
       case 'failover':
-        return this.#primaryChange.run(request, timeoutMs);
+        return this.#primaryChanger.run(request, timeoutMs);
       case 'pause':
         await this.#context.updateState(
           state => ({ ...state, paused: state.paused ?? { atMs: Date.now() } }),
           'An operator paused the cluster.',
         );
-        return this.#context.result('The cluster is paused: there are no automatic actions.');
+        return this.#context.buildResult('The cluster is paused: there are no automatic actions.');
       case 'resume':
-        await this.#context.updateState(resumed, 'An operator resumed the cluster.');
-        return this.#context.result('Automatic actions are on again.');
+        await this.#context.updateState(withoutPause, 'An operator resumed the cluster.');
+        return this.#context.buildResult('Automatic actions are on again.');
       case 'add-replica':
         return addReplica(
           this.#context,
-          this.#deps.newMembers,
+          this.#deps.memberPlacement,
           this.#deps.settings,
           { applyDelayMs: request.applyDelayMs ?? 0, follows: request.follows ?? null },
           timeoutMs,
         );
       case 'remove-replica':
-        if (request.id === this.adopted?.member) protectAdoptedServer(this.#paths, 'replica remove');
+        if (request.id === this.adoptedServer?.member) requireNoAdoptedServer(this.#paths, 'replica remove');
         return removeReplica(this.#context, request.id, null, timeoutMs);
       case 'restart':
       case 'upgrade':
-        return this.#restarts.run(request, timeoutMs);
+        return this.#rollingRestart.run(request, timeoutMs);
       case 'move':
         return this.#move(request, timeoutMs);
       case 'release':
         return this.#release(timeoutMs);
       case 'promote':
-        return promote(this.#context, request, timeoutMs);
+        return promoteStandbyCluster(this.#context, request, timeoutMs);
       case 'demote':
-        protectAdoptedServer(this.#paths, 'demote');
-        return demote(
+        requireNoAdoptedServer(this.#paths, 'demote');
+        return demoteToStandbyCluster(
           this.#context,
-          parseSourceOption(request.standbyOf),
+          parseStandbyOfOption(request.standbyOf),
           (source, slot) => this.#checkSource(source, slot),
           timeoutMs,
         );
       case 'shutdown':
         setImmediate(() => this.#deps.stop());
-        return this.#context.result('The cluster is stopping.');
+        return this.#context.buildResult('The cluster is stopping.');
       default:
         return request satisfies never;
     }
   }
 
-  restartSteps(request: RestartRequest): readonly RestartStep[] {
-    return this.#restarts.plan(request);
+  planRestart(request: RestartRequest): readonly RestartStep[] {
+    return this.#rollingRestart.plan(request);
   }
 
-  promotion(options: PromotionOptions): Extract<PromotionCheck, { kind: 'ready' }> {
-    return requirePromotion(this.state(), this.#context.reports, options);
+  checkPromotion(options: ClusterPromotionOptions): Extract<ClusterPromotionCheck, { kind: 'ready' }> {
+    return requirePromotable(this.state(), this.#context.reports, options);
   }
 
   checkDemotion(standbyOf: string): void {
-    protectAdoptedServer(this.#paths, 'demote');
+    requireNoAdoptedServer(this.#paths, 'demote');
     if (this.state().paused) throw new UnderstudyError('cluster-paused');
-    const why = findDemotionBlocker(this.state(), parseSourceOption(standbyOf));
-    if (why !== null) throw new UnderstudyError('demotion-refused', { why });
+    const blocker = findDemotionBlocker(this.state(), parseStandbyOfOption(standbyOf));
+    if (blocker !== null) throw new UnderstudyError('demotion-refused', { why: blocker });
   }
 
-  /** Checks from this machine that the source (the cluster to replicate from) is reachable and compatible. The standby leader, which is the member that will connect to the source, may be able to reach more of its servers, but any reachable server reveals an incompatibility. */
-  async #checkSource(source: SourceSpec, slot: string): Promise<void> {
+  /**
+   * Checks from this machine that the source (the cluster to replicate from) is reachable and compatible. The standby
+   * leader, which is the member that will connect to the source, may be able to reach more of its servers, but any
+   * reachable server reveals an incompatibility.
+   */
+  async #checkSource(source: SourceConnectionSpec, slotName: string): Promise<void> {
     const { secrets, settings, machineTls, major } = this.#deps;
     const { systemId } = this.state();
-    const password = readSourcePassword(settings).source ?? secrets().replication;
-    await checkSourceCluster(source, { password, tls: machineTls, needs: { systemId, major, limits: null, slot } });
+    const password = readStandbySourcePassword(settings).source ?? secrets().replication;
+    await checkSourceCluster(source, {
+      password,
+      tls: machineTls,
+      requirements: { systemId, major, standbyLimits: null, slotName },
+    });
   }
 
   /** Throws `standby-cluster` if the operation needs a primary but this is a standby cluster, which has none. */
-  #refuseInStandby({ kind }: OperationRequest): void {
+  #requirePrimaryIfNeeded({ kind }: OperationRequest): void {
     const { standby } = this.state();
     if (standby && OPERATIONS_REQUIRING_PRIMARY.has(kind))
       throw new UnderstudyError('standby-cluster', { source: formatSourceHosts(standby.source), what: kind });
   }
 
   async #move({ from, to }: MemberMoveRequest, timeoutMs: number): Promise<OperationResult> {
-    if (this.newMembers === 'here') throw new UnderstudyError('no-other-machine', { id: from });
+    if (this.newMemberLocation === 'here') throw new UnderstudyError('no-other-machine', { id: from });
     if (this.state().paused) throw new UnderstudyError('cluster-paused');
     if (from === to) throw new UnderstudyError('bad-request', { why: 'a member cannot replace itself' });
-    return await moveMember(this.#context, this.#primaryChange, { from, to }, timeoutMs);
+    return await moveMember(this.#context, this.#primaryChanger, { from, to }, timeoutMs);
   }
 
   async #release(timeoutMs: number): Promise<OperationResult> {
-    if (this.adopted) return await releaseAdoptedServer(this.#context, this.#paths, this.adopted, timeoutMs);
-    if (this.newMembers === 'here') throw new UnderstudyError('release-here');
-    return await releaseMembers(this.#context, timeoutMs);
+    if (this.adoptedServer)
+      return await releaseAdoptedServer(this.#context, this.#paths, this.adoptedServer, timeoutMs);
+    if (this.newMemberLocation === 'here') throw new UnderstudyError('release-here');
+    return await releaseAllMembers(this.#context, timeoutMs);
   }
 
-  releaseRefusal(): UnderstudyError | null {
-    if (this.newMembers === 'here' && !this.adopted) return new UnderstudyError('release-here');
-    return findReleaseError(this.#context, this.state(), this.adopted?.member ?? null);
+  findReleaseRefusal(): UnderstudyError | null {
+    if (this.newMemberLocation === 'here' && !this.adoptedServer) return new UnderstudyError('release-here');
+    return findClusterReleaseError(this.#context, this.state(), this.adoptedServer?.member ?? null);
   }
 }
 
-/** Returns the state with the pause lifted. Also cancels a pending `understudy release`, provided that no member has been released yet. */
-function resumed(state: ClusterState): ClusterState {
+/**
+ * Returns the state with the pause lifted. Also cancels a pending `understudy release`, provided that no member has
+ * been released yet.
+ */
+function withoutPause(state: ClusterState): ClusterState {
   return { ...state, paused: null, released: state.released?.done.length === 0 ? undefined : state.released };
 }

@@ -1,39 +1,47 @@
-// Implements `switchover` and `failover`: writes an intent (the operator's pending request) into the cluster state and waits for the agents to carry it out. Each new primary is elected in a new, higher-numbered term.
+// Implements `switchover` and `failover`: writes an intent (the operator's pending request) into the cluster state and
+// waits for the agents to carry it out. Each new primary is elected in a new, higher-numbered term.
 
 import { randomUUID } from 'node:crypto';
-import { type ClusterEvent, type ClusterState, type OperatorIntent, UnderstudyError } from '@understudy/core/cluster';
+import {
+  type ClusterEvent,
+  type ClusterState,
+  type PendingOperatorRequest,
+  UnderstudyError,
+} from '@understudy/core/cluster';
 import type { OperationRequest, OperationResult } from '../api/facade.ts';
 import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
 import type { EventLog } from '../status/event-log.ts';
 import { type OperationContext, requireMember } from './context.ts';
-import { UnloggedTableKeeper } from './unlogged-tables.ts';
+import { UnloggedTablePreserver } from './unlogged-tables.ts';
 
 const CHECKPOINT_TIMEOUT_MS = 60_000;
 
-type ChangeRequest = Extract<OperationRequest, { kind: 'switchover' | 'failover' }>;
+type PrimaryChangeRequest = Extract<OperationRequest, { kind: 'switchover' | 'failover' }>;
 
 /** Requests a change of the primary and waits for its outcome. */
 export class PrimaryChanger {
   readonly #context: OperationContext;
   readonly #events: EventLog;
-  readonly #primary: () => Endpoint | null;
-  readonly #unlogged: UnloggedTableKeeper;
+  readonly #primaryEndpoint: () => Endpoint | null;
+  readonly #unloggedTables: UnloggedTablePreserver;
 
   /** `primaryEndpoint` returns the superuser endpoint of the running primary, or null if there is none. */
-  constructor(context: OperationContext, events: EventLog, primary: () => Endpoint | null) {
+  constructor(context: OperationContext, events: EventLog, primaryEndpoint: () => Endpoint | null) {
     this.#context = context;
     this.#events = events;
-    this.#primary = primary;
-    this.#unlogged = new UnloggedTableKeeper(context, events, primary);
+    this.#primaryEndpoint = primaryEndpoint;
+    this.#unloggedTables = new UnloggedTablePreserver(context, events, primaryEndpoint);
   }
 
   /** Makes another member the primary. Throws `intent-refused`, `intent-pending`, `cluster-paused` or `timed-out`. */
-  async run(request: ChangeRequest, timeoutMs: number): Promise<OperationResult> {
+  async run(request: PrimaryChangeRequest, timeoutMs: number): Promise<OperationResult> {
     const submit = (): Promise<OperationResult> => this.#submitAndWait(request, timeoutMs);
-    return request.kind === 'switchover' ? await this.#unlogged.preserveDuring(request.to, submit) : await submit();
+    return request.kind === 'switchover'
+      ? await this.#unloggedTables.preserveDuring(request.to, submit)
+      : await submit();
   }
 
-  async #submitAndWait(request: ChangeRequest, timeoutMs: number): Promise<OperationResult> {
+  async #submitAndWait(request: PrimaryChangeRequest, timeoutMs: number): Promise<OperationResult> {
     const context = this.#context;
     const id = randomUUID();
     let fromTerm = 0;
@@ -48,20 +56,21 @@ export class PrimaryChanger {
         if (request.to === rule.primary)
           throw new UnderstudyError('intent-refused', { why: `${request.to} is the primary already.` });
         fromTerm = rule.term;
-        const base = { id, to: request.to, fromTerm, atMs: Date.now() };
-        const intent: OperatorIntent =
+        const commonFields = { id, to: request.to, fromTerm, atMs: Date.now() };
+        const intent: PendingOperatorRequest =
           request.kind === 'switchover'
-            ? { kind: 'switchover', ...base }
-            : { kind: 'failover', acceptDataLoss: request.acceptDataLoss, ...base };
+            ? { kind: 'switchover', ...commonFields }
+            : { kind: 'failover', acceptDataLoss: request.acceptDataLoss, ...commonFields };
         return { ...state, intent };
       },
       `An operator asked for a ${request.kind}${request.to ? ` to ${request.to}` : ''}.`,
     );
-    // The intent is removed from the state whether it succeeded or was refused. The outcome is reported in an event, which the agent that handled the intent sends a moment later.
+    // The intent is removed from the state whether it succeeded or was refused. The outcome is reported in an event,
+    // which the agent that handled the intent sends a moment later.
     let outcome: ClusterEvent | undefined;
     const hasNewTerm = ({ intent, rule }: ClusterState): boolean => intent?.id !== id && (rule?.term ?? 0) > fromTerm;
     await context.waitUntil(
-      () => (outcome = this.findOutcome(id)) !== undefined || hasNewTerm(context.state),
+      () => (outcome = this.findIntentOutcome(id)) !== undefined || hasNewTerm(context.state),
       `The ${request.kind}`,
       timeoutMs,
       () => this.withdrawIntent(id),
@@ -77,16 +86,20 @@ export class PrimaryChanger {
   }
 
   /** Returns the event that reports the intent as done or refused, if there is one yet. */
-  findOutcome(intentId: string): ClusterEvent | undefined {
+  findIntentOutcome(intentId: string): ClusterEvent | undefined {
     const isOutcome = ({ kind }: ClusterEvent): boolean => kind === 'intent-done' || kind === 'intent-refused';
     return this.#events
-      .after(0, Number.MAX_SAFE_INTEGER)
+      .eventsAfter(0, Number.MAX_SAFE_INTEGER)
       .findLast(event => isOutcome(event) && event.inputs['intent'] === intentId);
   }
 
-  /** Runs a checkpoint while the primary still serves clients. This shortens the shutdown checkpoint, during which clients must wait. Errors are ignored, because the checkpoint is only an optimization and the switchover reports any real problem. */
+  /**
+   * Runs a checkpoint while the primary still serves clients. This shortens the shutdown checkpoint, during which
+   * clients must wait. Errors are ignored, because the checkpoint is only an optimization and the switchover reports
+   * any real problem.
+   */
   async checkpointPrimary(): Promise<void> {
-    const endpoint = this.#primary();
+    const endpoint = this.#primaryEndpoint();
     if (endpoint === null || this.#context.state.paused) return;
     await withConnection(endpoint, { timeoutMs: CHECKPOINT_TIMEOUT_MS }, c => c.query('CHECKPOINT')).catch(
       () => undefined,
@@ -96,8 +109,8 @@ export class PrimaryChanger {
   /** Removes an intent that has timed out from the state, unless the election of a new primary has already begun. */
   async withdrawIntent(id: string): Promise<void> {
     await this.#context.updateState(state => {
-      const begun = state.proposal !== null && state.proposal.term > (state.rule?.term ?? 0);
-      return state.intent?.id === id && !begun ? { ...state, intent: null } : state;
+      const hasElectionBegun = state.proposal !== null && state.proposal.term > (state.rule?.term ?? 0);
+      return state.intent?.id === id && !hasElectionBegun ? { ...state, intent: null } : state;
     }, 'The request was not completed in time, and was withdrawn.');
   }
 }

@@ -1,49 +1,59 @@
 // Implements `understudy release`: stops managing the servers and leaves them running as plain PostgreSQL.
 
 import { type ClusterState, type MemberId, UnderstudyError } from '@understudy/core/cluster';
-import { findReleaseBlocker } from '@understudy/core/failover';
+import { findClusterReleaseBlocker } from '@understudy/core/failover';
 import type { OperationResult } from '../api/facade.ts';
-import { type AdoptedServer, isServerManaged } from '../cluster-dir/adopted-server.ts';
+import { type AdoptedServer, isAdoptedServerStillManaged } from '../cluster-dir/adopted-server.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import type { OperationContext } from './context.ts';
 import { removeReplica } from './replica-operations.ts';
 
-/** Returns the error that prevents a release in this state, or null. `remainingMember` is the adopted server if all other members will be removed, and null if all members will remain. */
-export function findReleaseError(
+/**
+ * Returns the error that prevents a release in this state, or null. `remainingMember` is the adopted server if all
+ * other members will be removed, and null if all members will remain.
+ */
+export function findClusterReleaseError(
   context: OperationContext,
   state: ClusterState,
-  keptMember: MemberId | null,
+  remainingMember: MemberId | null,
 ): UnderstudyError | null {
   if (state.paused) return new UnderstudyError('cluster-paused');
   if (state.intent) return new UnderstudyError('intent-pending', { kind: state.intent.kind });
-  const why =
-    keptMember !== null && state.rule?.primary !== keptMember
-      ? `your own server, ${keptMember}, is not the primary. Run \`understudy switchover --to ${keptMember}\` first`
-      : findReleaseBlocker(state, context.reports);
-  return why === null ? null : new UnderstudyError('release-refused', { why });
+  const blocker =
+    remainingMember !== null && state.rule?.primary !== remainingMember
+      ? `your own server, ${remainingMember}, is not the primary. Run \`understudy switchover --to ${remainingMember}\` first`
+      : findClusterReleaseBlocker(state, context.reports);
+  return blocker === null ? null : new UnderstudyError('release-refused', { why: blocker });
 }
 
-/** Turns every member into a plain PostgreSQL server. If a release is already in progress, waits for the remaining members. Throws the error from `findClusterReleaseError`, or `timed-out`. */
-export async function releaseMembers(context: OperationContext, timeoutMs: number): Promise<OperationResult> {
+/**
+ * Turns every member into a plain PostgreSQL server. If a release is already in progress, waits for the remaining
+ * members. Throws the error from `findClusterReleaseError`, or `timed-out`.
+ */
+export async function releaseAllMembers(context: OperationContext, timeoutMs: number): Promise<OperationResult> {
   await context.updateState(state => {
     if (state.released) return state;
-    const refusal = findReleaseError(context, state, null);
+    const refusal = findClusterReleaseError(context, state, null);
     if (refusal) throw refusal;
     return { ...state, released: { atMs: Date.now(), done: [] } };
   }, 'An operator asked to release the cluster.');
-  const pending = (): readonly MemberId[] =>
+  const unreleasedMembers = (): readonly MemberId[] =>
     Object.keys(context.state.members).filter(id => !context.state.released?.done.includes(id));
   await context.waitUntil(
-    () => pending().length === 0,
-    `The release of all members (${pending().join(', ')})`,
+    () => unreleasedMembers().length === 0,
+    `The release of all members (${unreleasedMembers().join(', ')})`,
     timeoutMs,
   );
-  return context.result(
+  return context.buildResult(
     'The cluster was released. Its servers continue as a plain primary and plain replicas, and the services of its members end.',
   );
 }
 
-/** Hands an adopted server (one that the user ran before the cluster was built around it) back to the user. The replicas are removed first. Without Understudy they would not be restarted, and their replication slots would retain WAL until the server's disk is full. Throws like `releaseAllMembers`. */
+/**
+ * Hands an adopted server (one that the user ran before the cluster was built around it) back to the user. The replicas
+ * are removed first. Without Understudy they would not be restarted, and their replication slots would retain WAL until
+ * the server's disk is full. Throws like `releaseAllMembers`.
+ */
 export async function releaseAdoptedServer(
   context: OperationContext,
   paths: ClusterPaths,
@@ -52,15 +62,19 @@ export async function releaseAdoptedServer(
 ): Promise<OperationResult> {
   await context.updateState(state => {
     if (state.released) return state;
-    const refusal = findReleaseError(context, state, server.member);
+    const refusal = findClusterReleaseError(context, state, server.member);
     if (refusal) throw refusal;
     return { ...state, durability: { ...state.durability, whenAlone: 'continue' } };
   }, 'An operator asked to release the cluster: writes must continue without replicas.');
   for (const id of Object.keys(context.state.members))
     if (id !== server.member) await removeReplica(context, id, null, timeoutMs);
-  await releaseMembers(context, timeoutMs);
-  await context.waitUntil(() => !isServerManaged(paths, server), `The release of ${server.member}`, timeoutMs);
-  return context.result(
+  await releaseAllMembers(context, timeoutMs);
+  await context.waitUntil(
+    () => !isAdoptedServerStillManaged(paths, server),
+    `The release of ${server.member}`,
+    timeoutMs,
+  );
+  return context.buildResult(
     `Your server in ${server.dataDirectory} keeps running without Understudy. \`understudy destroy\` deletes what is left of the cluster.`,
   );
 }

@@ -2,24 +2,24 @@
 
 import {
   type ClusterState,
+  MAX_REPLICAS,
   type MemberId,
   type MemberSpec,
-  REPLICAS_MAX,
   type Settings,
   UnderstudyError,
 } from '@understudy/core/cluster';
-import { reassignFollowers } from '@understudy/core/failover';
+import { reassignCascadingReplicas } from '@understudy/core/failover';
 import type { OperationResult } from '../api/facade.ts';
 import { createMemberSpec, type NewMemberOptions, nextMemberId } from '../cluster-dir/members.ts';
 import { choosePort } from '../cluster-dir/ports.ts';
-import { MAX_UPDATE_ATTEMPTS, type OperationContext, requireMember } from './context.ts';
+import { MAX_STATE_UPDATE_ATTEMPTS, type OperationContext, requireMember } from './context.ts';
 
 /**
  * Where new members run: on this machine, avoiding the ports in use, or on other machines, where an operator must start
  * them.
  */
 export type MemberPlacement =
-  | { readonly where: 'here'; readonly takenPorts: () => readonly number[] }
+  | { readonly where: 'here'; readonly reservedPorts: () => readonly number[] }
   | { readonly where: 'elsewhere' };
 
 /**
@@ -28,13 +28,13 @@ export type MemberPlacement =
  */
 export async function addReplica(
   context: OperationContext,
-  newMembers: MemberPlacement,
+  placement: MemberPlacement,
   settings: Settings,
   options: NewMemberOptions,
   timeoutMs: number,
 ): Promise<OperationResult> {
-  if (newMembers.where === 'elsewhere') throw new UnderstudyError('member-elsewhere');
-  const { id, port } = await addMemberToState(context, newMembers.takenPorts, settings, options);
+  if (placement.where === 'elsewhere') throw new UnderstudyError('member-elsewhere');
+  const { id, port } = await addMemberToState(context, placement.reservedPorts, settings, options);
   const isReady = (): boolean =>
     context.status.members.some(m => m.id === id && m.role === 'replica' && m.state === 'running' && m.detail === null);
   await context.waitUntil(isReady, `A running ${id}`, timeoutMs);
@@ -48,29 +48,29 @@ export async function addReplica(
 /** Adds a new member to the state. If a concurrent addition takes the chosen port, retries with another one. */
 async function addMemberToState(
   context: OperationContext,
-  takenPorts: () => readonly number[],
+  reservedPorts: () => readonly number[],
   settings: Settings,
   options: NewMemberOptions,
 ): Promise<MemberSpec> {
   const usedPorts = (state: ClusterState): readonly number[] => Object.values(state.members).map(m => m.port);
-  for (let attempt = 0; attempt < MAX_UPDATE_ATTEMPTS; attempt++) {
-    const taken = new Set([...takenPorts(), ...usedPorts(context.state)]);
+  for (let attempt = 0; attempt < MAX_STATE_UPDATE_ATTEMPTS; attempt++) {
+    const unavailablePorts = new Set([...reservedPorts(), ...usedPorts(context.state)]);
     const port = await choosePort(
       settings.host,
       { port: settings.memberPort, explicit: false, flag: 'memberPort' },
-      taken,
+      unavailablePorts,
     );
-    let added: MemberSpec | null = null;
+    let addedMember: MemberSpec | null = null;
     await context.updateState(state => {
       if (state.paused) throw new UnderstudyError('cluster-paused');
-      if (Object.keys(state.members).length > REPLICAS_MAX)
-        throw new UnderstudyError('too-many-members', { limit: REPLICAS_MAX + 1 });
-      added = usedPorts(state).includes(port)
+      if (Object.keys(state.members).length > MAX_REPLICAS)
+        throw new UnderstudyError('too-many-members', { limit: MAX_REPLICAS + 1 });
+      addedMember = usedPorts(state).includes(port)
         ? null
         : createMemberSpec(nextMemberId(state), settings.host, port, options);
-      return added ? { ...state, members: { ...state.members, [added.id]: added } } : state;
+      return addedMember ? { ...state, members: { ...state.members, [addedMember.id]: addedMember } } : state;
     }, 'An operator asked for another replica.');
-    if (added) return added;
+    if (addedMember) return addedMember;
   }
   throw new UnderstudyError('timed-out', { what: 'A change of the state', limitMs: 0 });
 }
@@ -87,15 +87,16 @@ export async function removeReplica(
 ): Promise<OperationResult> {
   await context.updateState(state => {
     const spec = requireMember(state, id);
-    // The primary cannot be removed, but the leader of a standby cluster (the member that replicates from the other cluster) can. Another member takes over as leader, and the old leader then leaves like any replica.
-    const hasSuccessor =
+    // The primary cannot be removed, but the leader of a standby cluster (the member that replicates from the other
+    // cluster) can. Another member takes over as leader, and the old leader then leaves like any replica.
+    const canReplaceStandbyLeader =
       state.standby && Object.values(state.members).some(each => each.id !== id && each.lifecycle === 'member');
-    if (state.rule?.primary === id && !hasSuccessor) throw new UnderstudyError('remove-primary', { id });
+    if (state.rule?.primary === id && !canReplaceStandbyLeader) throw new UnderstudyError('remove-primary', { id });
     if (state.paused) throw new UnderstudyError('cluster-paused');
     const members: ClusterState['members'] = { ...state.members, [id]: { ...spec, lifecycle: 'leaving' } };
     return {
       ...state,
-      members: successor === null ? members : reassignFollowers(members, { from: id, to: successor }),
+      members: successor === null ? members : reassignCascadingReplicas(members, { from: id, to: successor }),
     };
   }, `An operator asked to remove ${id}.`);
   await context.waitUntil(() => !context.state.members[id], `The removal of ${id}`, timeoutMs);

@@ -1,12 +1,13 @@
-// Implements `restart` and `upgrade`: restarts the servers one at a time. The primary goes last, and is restarted by a switchover where possible. The scope of a restart is the set of servers that it covers.
+// Implements `restart` and `upgrade`: restarts the servers one at a time. The primary goes last, and is restarted by a
+// switchover where possible. The scope of a restart is the set of servers that it covers.
 
 import { randomUUID } from 'node:crypto';
 import { setTimeout } from 'node:timers/promises';
 import { type ClusterState, type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import {
-  buildRestartView,
+  buildRollingRestartView,
   findMajorVersionMismatch,
-  type LiveReports,
+  type LiveMemberReports,
   nextRestartStep,
   planRestartSteps,
   type RestartScope,
@@ -23,20 +24,24 @@ import type { PrimaryChanger } from './primary-change.ts';
  */
 export class RollingRestart {
   readonly #context: OperationContext;
-  readonly #primaryChange: PrimaryChanger;
+  readonly #primaryChanger: PrimaryChanger;
   #isRunning = false;
 
-  constructor(context: OperationContext, primaryChange: PrimaryChanger) {
+  constructor(context: OperationContext, primaryChanger: PrimaryChanger) {
     this.#context = context;
-    this.#primaryChange = primaryChange;
+    this.#primaryChanger = primaryChanger;
   }
 
   /** Returns the steps that `run` would take now. Throws `different-major` or `cluster-paused`. */
   plan(request: RestartRequest): readonly RestartStep[] {
     const context = this.#context;
-    this.#requirePossible(request);
+    this.#requireRestartAllowed(request);
     return planRestartSteps(
-      buildRestartView(context.state, context.reports, resolveScope(request, context.state, context.reports)),
+      buildRollingRestartView(
+        context.state,
+        context.reports,
+        resolveRestartScope(request, context.state, context.reports),
+      ),
     );
   }
 
@@ -48,36 +53,43 @@ export class RollingRestart {
     if (this.#isRunning) throw new UnderstudyError('intent-pending', { kind: 'restart' });
     this.#isRunning = true;
     try {
-      this.#requirePossible(request);
+      this.#requireRestartAllowed(request);
       if (request.kind === 'upgrade') await this.#waitForVersionReports(request);
-      return this.#buildResult(await this.#runSteps(await this.#beginScope(request), timeoutMs));
+      return this.#buildResult(await this.#runSteps(await this.#resolveAndPersistScope(request), timeoutMs));
     } finally {
       this.#isRunning = false;
     }
   }
 
-  #requirePossible(request: RestartRequest): void {
+  #requireRestartAllowed(request: RestartRequest): void {
     const context = this.#context;
     if (context.state.paused) throw new UnderstudyError('cluster-paused');
-    const other = request.kind === 'upgrade' ? findMajorVersionMismatch(context.reports) : null;
-    if (other)
+    const mismatch = request.kind === 'upgrade' ? findMajorVersionMismatch(context.reports) : null;
+    if (mismatch)
       throw new UnderstudyError('different-major', {
-        member: other.id,
-        running: other.running,
-        installed: other.installed,
+        member: mismatch.id,
+        running: mismatch.running,
+        installed: mismatch.installed,
       });
   }
 
-  /** Gives all agents time to report newly installed binaries. Without those reports, the upgrade could restart the primary before replicas that also need the upgrade, or could find nothing to restart. */
+  /**
+   * Gives all agents time to report newly installed binaries. Without those reports, the upgrade could restart the
+   * primary before replicas that also need the upgrade, or could find nothing to restart.
+   */
   async #waitForVersionReports(request: RestartRequest): Promise<void> {
     await setTimeout(INSTALLED_VERSION_REPORT_DELAY_MS);
-    this.#requirePossible(request);
+    this.#requireRestartAllowed(request);
   }
 
-  /** Returns the restart's scope. For a restart of all servers, also stores each server's current start time in the cluster state. After an interruption, a server that still has its stored start time is known not to have been restarted yet. */
-  async #beginScope(request: RestartRequest): Promise<RestartScope> {
+  /**
+   * Returns the restart's scope. For a restart of all servers, also stores each server's current start time in the
+   * cluster state. After an interruption, a server that still has its stored start time is known not to have been
+   * restarted yet.
+   */
+  async #resolveAndPersistScope(request: RestartRequest): Promise<RestartScope> {
     const context = this.#context;
-    const scope = resolveScope(request, context.state, context.reports);
+    const scope = resolveRestartScope(request, context.state, context.reports);
     if (request.kind !== 'restart' || request.which.kind !== 'all' || scope.kind !== 'postmasters') return scope;
     const { startedAtMs } = scope;
     await context.updateState(
@@ -88,31 +100,31 @@ export class RollingRestart {
   }
 
   async #runSteps(scope: RestartScope, timeoutMs: number): Promise<readonly MemberId[]> {
-    const endMs = performance.now() + timeoutMs;
+    const deadlineMs = performance.now() + timeoutMs;
     const context = this.#context;
     const restarted: MemberId[] = [];
     for (;;) {
-      const step = await this.#waitForNextStep(scope, endMs);
-      const remainingMs = Math.max(1, endMs - performance.now());
+      const step = await this.#waitForNextStep(scope, deadlineMs);
+      const remainingMs = Math.max(1, deadlineMs - performance.now());
       switch (step.kind) {
         case 'restart':
         case 'switchover': {
           const id = step.kind === 'restart' ? step.member : step.from;
           if (restarted.includes(id))
             throw new UnderstudyError('restart-refused', { why: `${id} was restarted, but it still needs a restart.` });
-          const before = context.reports.get(id)?.startedAtMs ?? null;
-          if (step.kind === 'restart') await this.#restart(id, remainingMs);
-          else await this.#primaryChange.run({ kind: 'switchover', to: step.to }, remainingMs);
-          if (context.reports.get(id)?.startedAtMs !== before) restarted.push(id);
+          const previousStartedAtMs = context.reports.get(id)?.startedAtMs ?? null;
+          if (step.kind === 'restart') await this.#restartMember(id, remainingMs);
+          else await this.#primaryChanger.run({ kind: 'switchover', to: step.to }, remainingMs);
+          if (context.reports.get(id)?.startedAtMs !== previousStartedAtMs) restarted.push(id);
           break;
         }
         case 'refused':
-          throw new UnderstudyError('restart-refused', { why: step.why });
+          throw new UnderstudyError('restart-refused', { why: step.reason });
         case 'done':
-          if (context.state.restarting && scope.kind === 'postmasters') await this.#clearRestarting(scope);
+          if (context.state.restarting && scope.kind === 'postmasters') await this.#clearPersistedScope(scope);
           return restarted;
         case 'wait':
-          throw new UnderstudyError('timed-out', { what: `The restart (${step.why})`, limitMs: timeoutMs });
+          throw new UnderstudyError('timed-out', { what: `The restart (${step.reason})`, limitMs: timeoutMs });
         default:
           step satisfies never;
       }
@@ -120,16 +132,17 @@ export class RollingRestart {
   }
 
   /** Waits for a step that can be executed. Returns a `wait` step only when the deadline has passed. */
-  async #waitForNextStep(scope: RestartScope, endMs: number): Promise<RestartStep> {
+  async #waitForNextStep(scope: RestartScope, deadlineMs: number): Promise<RestartStep> {
     const context = this.#context;
-    const computeStep = (): RestartStep => nextRestartStep(buildRestartView(context.state, context.reports, scope));
+    const computeStep = (): RestartStep =>
+      nextRestartStep(buildRollingRestartView(context.state, context.reports, scope));
     let step = computeStep();
     const isReady = (): boolean => (step = computeStep()).kind !== 'wait';
-    await context.waitUntil(isReady, '', Math.max(1, endMs - performance.now())).catch(() => undefined);
+    await context.waitUntil(isReady, '', Math.max(1, deadlineMs - performance.now())).catch(() => undefined);
     return step;
   }
 
-  async #clearRestarting(scope: Extract<RestartScope, { kind: 'postmasters' }>): Promise<void> {
+  async #clearPersistedScope(scope: Extract<RestartScope, { kind: 'postmasters' }>): Promise<void> {
     const isSameScope = ({ restarting }: ClusterState): boolean =>
       JSON.stringify(restarting) === JSON.stringify(scope.startedAtMs);
     await this.#context.updateState(
@@ -138,15 +151,19 @@ export class RollingRestart {
     );
   }
 
-  /** Writes a restart intent (a pending request) for the member's agent into the cluster state, and waits for the outcome. A refusal is ignored if a new primary was elected in the meantime, because the next step is computed from the new state. */
-  async #restart(member: MemberId, limitMs: number): Promise<void> {
+  /**
+   * Writes a restart intent (a pending request) for the member's agent into the cluster state, and waits for the
+   * outcome. A refusal is ignored if a new primary was elected in the meantime, because the next step is computed from
+   * the new state.
+   */
+  async #restartMember(member: MemberId, timeoutMs: number): Promise<void> {
     const context = this.#context;
     const startedAtMs = context.reports.get(member)?.startedAtMs ?? null;
     if (startedAtMs === null)
       throw new UnderstudyError('restart-refused', {
         why: `The agent of ${member} does not report when its server started.`,
       });
-    if (context.state.rule?.primary === member) await this.#primaryChange.checkpointPrimary();
+    if (context.state.rule?.primary === member) await this.#primaryChanger.checkpointPrimary();
     const id = randomUUID();
     let fromTerm = 0;
     await context.updateState(current => {
@@ -158,11 +175,11 @@ export class RollingRestart {
     }, `An operator asked for the restart of ${member}.`);
     const hasRestarted = (): boolean => context.reports.get(member)?.startedAtMs !== startedAtMs;
     const isFinished = (): boolean =>
-      this.#primaryChange.findOutcome(id) !== undefined || (context.state.intent?.id !== id && hasRestarted());
-    await context.waitUntil(isFinished, `The restart of ${member}`, limitMs, () =>
-      this.#primaryChange.withdrawIntent(id),
+      this.#primaryChanger.findIntentOutcome(id) !== undefined || (context.state.intent?.id !== id && hasRestarted());
+    await context.waitUntil(isFinished, `The restart of ${member}`, timeoutMs, () =>
+      this.#primaryChanger.withdrawIntent(id),
     );
-    const outcome = this.#primaryChange.findOutcome(id);
+    const outcome = this.#primaryChanger.findIntentOutcome(id);
     if (outcome?.kind === 'intent-refused' && context.state.rule?.term === fromTerm)
       throw new UnderstudyError('restart-refused', { why: outcome.message });
   }
@@ -178,7 +195,7 @@ export class RollingRestart {
 }
 
 /** Determines which servers the request covers. A restart of all servers that is already in progress is continued. */
-function resolveScope(request: RestartRequest, state: ClusterState, reports: LiveReports): RestartScope {
+function resolveRestartScope(request: RestartRequest, state: ClusterState, reports: LiveMemberReports): RestartScope {
   if (request.kind === 'upgrade') return { kind: 'upgrade' };
   const { which } = request;
   const scopeFor = (ids: readonly MemberId[]): RestartScope => ({

@@ -7,13 +7,16 @@ import type { Endpoint } from '../postgres/client/connection.ts';
 import {
   formatRelationNames,
   listUnloggedRelations,
-  setPersistence,
+  setRelationPersistence,
   type UnloggedRelation,
 } from '../postgres/instance/unlogged.ts';
 import type { EventLog } from '../status/event-log.ts';
 import type { OperationContext } from './context.ts';
 
-/** Making the tables LOGGED writes them to the WAL. The switchover is delayed (up to a timeout) until a replica's lag is below this value, because it would refuse a replica that is far behind. */
+/**
+ * Making the tables LOGGED writes them to the WAL. The switchover is delayed (up to a timeout) until a replica's lag is
+ * below this value, because it would refuse a replica that is far behind.
+ */
 const CAUGHT_UP_BYTES = 1024 ** 2;
 const CATCH_UP_TIMEOUT_MS = 30_000;
 
@@ -21,24 +24,24 @@ const CATCH_UP_TIMEOUT_MS = 30_000;
  * Replicates unlogged tables before a planned change of the primary, where possible, and makes them unlogged again
  * afterwards.
  */
-export class UnloggedTableKeeper {
+export class UnloggedTablePreserver {
   readonly #context: OperationContext;
   readonly #events: EventLog;
-  readonly #primary: () => Endpoint | null;
+  readonly #primaryEndpoint: () => Endpoint | null;
 
   /** `primaryEndpoint` returns the superuser endpoint of the running primary, or null if there is none. */
-  constructor(context: OperationContext, events: EventLog, primary: () => Endpoint | null) {
+  constructor(context: OperationContext, events: EventLog, primaryEndpoint: () => Endpoint | null) {
     this.#context = context;
     this.#events = events;
-    this.#primary = primary;
+    this.#primaryEndpoint = primaryEndpoint;
   }
 
   /**
    * Runs `change` with the unlogged tables temporarily logged. Tables that cannot be converted lose their rows and are
    * named in an event; the change runs regardless.
    */
-  async preserveDuring<T>(to: MemberId | null, change: () => Promise<T>): Promise<T> {
-    const logged = await this.#makeLogged(to);
+  async preserveDuring<T>(targetMember: MemberId | null, change: () => Promise<T>): Promise<T> {
+    const logged = await this.#makeLogged(targetMember);
     try {
       return await change();
     } finally {
@@ -46,29 +49,32 @@ export class UnloggedTableKeeper {
     }
   }
 
-  async #makeLogged(to: MemberId | null): Promise<readonly UnloggedRelation[]> {
-    const endpoint = this.#primary();
+  async #makeLogged(targetMember: MemberId | null): Promise<readonly UnloggedRelation[]> {
+    const endpoint = this.#primaryEndpoint();
     const { paused, intent } = this.#context.state;
     if (endpoint === null || paused !== null || intent !== null) return [];
-    const { kept, lost } = await listUnloggedRelations(endpoint).catch(() => ({ kept: [], lost: [] }));
-    if (kept.length + lost.length === 0) return [];
-    const logged = await setPersistence(endpoint, kept, 'LOGGED');
-    const remaining = [...kept, ...lost].filter(each => !logged.includes(each));
+    const { preserved, lost } = await listUnloggedRelations(endpoint).catch(() => ({ preserved: [], lost: [] }));
+    if (preserved.length + lost.length === 0) return [];
+    const logged = await setRelationPersistence(endpoint, preserved, 'LOGGED');
+    const remaining = [...preserved, ...lost].filter(each => !logged.includes(each));
     if (remaining.length > 0)
       this.#emit(
         `The next primary will not have the rows of ${formatRelationNames(remaining)}: unlogged, and too large or locked.`,
       );
     const isCaughtUp = ({ id, role, lagBytes }: MemberStatus): boolean =>
-      role === 'replica' && (to === null || id === to) && lagBytes !== null && lagBytes < CAUGHT_UP_BYTES;
+      role === 'replica' &&
+      (targetMember === null || id === targetMember) &&
+      lagBytes !== null &&
+      lagBytes < CAUGHT_UP_BYTES;
     const isReady = (): boolean => this.#context.status.members.some(isCaughtUp);
     await this.#context.waitUntil(isReady, 'A replica that has the tables', CATCH_UP_TIMEOUT_MS).catch(() => undefined);
     return logged;
   }
 
   async #makeUnlogged(logged: readonly UnloggedRelation[]): Promise<void> {
-    const endpoint = this.#primary();
-    const done = endpoint === null ? [] : await setPersistence(endpoint, logged, 'UNLOGGED');
-    const remaining = logged.filter(each => !done.includes(each));
+    const endpoint = this.#primaryEndpoint();
+    const restored = endpoint === null ? [] : await setRelationPersistence(endpoint, logged, 'UNLOGGED');
+    const remaining = logged.filter(each => !restored.includes(each));
     if (remaining.length > 0)
       this.#emit(
         `${formatRelationNames(remaining)}: unlogged before, and logged now. ALTER … SET UNLOGGED changes that.`,

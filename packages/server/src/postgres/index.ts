@@ -5,9 +5,9 @@ export { getAdoptedSettings, getServerLocation } from './adoption/take-over.ts';
 export { type Connection, withConnection } from './client/connection.ts';
 export { ConnectionCache } from './client/connection-cache.ts';
 export type { Credentials } from './client/credentials.ts';
-export { installTls, type TlsFilePaths } from './client/tls-files.ts';
+export { installTlsFiles, type TlsFilePaths } from './client/tls-files.ts';
 export { type AdoptionRecord, readAdoptionRecord } from './config/adoption-record.ts';
-export type { PendingSettings } from './config/pending-restart.ts';
+export type { PendingRestartSettings } from './config/pending-restart.ts';
 export {
   computeWalLimits,
   DEFAULT_SETTINGS,
@@ -16,21 +16,21 @@ export {
   type Upstream,
 } from './config/settings.ts';
 export type { ServerSpec } from './config/spec.ts';
-export type { SynchronousNames } from './config/synchronous-names.ts';
+export type { SynchronousStandbyNames } from './config/synchronous-names.ts';
 export { type BackupInfo, readBackupInfo, takeBackup, verifyBackup } from './datadir/backup.ts';
 export { cloneServer } from './datadir/clone.ts';
 export { cloneFromRepository } from './datadir/clone-from-repository.ts';
 export { archiveDivergedWal } from './datadir/diverged-wal.ts';
 export { initializeDataDirectory } from './datadir/initdb.ts';
-export { readWalFork } from './datadir/wal-fork.ts';
+export { findDivergedWalRange } from './datadir/wal-fork.ts';
 export { memberPaths } from './formats/layout.ts';
 export {
-  detectVersion,
+  detectPostgresVersion,
   embeddedPackageJsonPath,
   embeddedProvider,
   type PostgresProvider,
   systemProvider,
-  versionNumber,
+  toServerVersionNum,
 } from './install/provider.ts';
 export { ChecksumScan } from './instance/corruption.ts';
 export type { ServerObservation } from './instance/observe.ts';
@@ -38,11 +38,11 @@ export type { PostmasterExit } from './instance/postmaster.ts';
 export { PostgresServer } from './instance/server.ts';
 export { dropSlot, ensureSlot } from './instance/slots.ts';
 export {
+  classifySourceError,
   maintainSourceSlot,
   observeSource,
   type SourceRequirements,
   sourceEndpoint,
-  toSourceFault,
 } from './instance/standby-source.ts';
 export type { StartRole } from './instance/start.ts';
 export {
@@ -57,6 +57,12 @@ export { type Account, chooseAccount, chownToAccount } from './os/account.ts';
 export { type DiskReport, getDiskSizeBytes, isDiskFullError } from './os/disk.ts';
 export { PostgresError } from './os/errors.ts';
 export { exists, restrictMode } from './os/files.ts';
+export {
+  cpuWaitBetweenMs,
+  findWalFileBeingReplayed,
+  isProcessStopped,
+  readServerProcessStats,
+  type ServerProcessStats,
+} from './os/process-stats.ts';
 export { hasOpenFilesUnder, listServerProcesses } from './os/processes.ts';
-export { cpuWaitSinceMs, isProcessStopped, type ProcessVitals, readReplayingWalFile, readVitals } from './os/vitals.ts';
 export { rewindServer } from './rewind/rewind.ts';

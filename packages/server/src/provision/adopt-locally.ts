@@ -3,7 +3,7 @@
 
 import { existsSync } from 'node:fs';
 import {
-  checkLocalAdoption,
+  checkSingleMachineAdoption,
   createAdoptedState,
   type InspectedServer,
   selectInheritedSettings,
@@ -12,50 +12,53 @@ import { type ClusterState, type Settings, UnderstudyError } from '@understudy/c
 import { prepareServerSpec } from '../agent/server-spec.ts';
 import { type AdoptedServer, writeAdoptedServer } from '../cluster-dir/adopted-server.ts';
 import {
-  createMemberMarker,
+  createMemberDirectoryMarker,
   ensureDirectory,
-  inspectDirectory,
+  inspectClusterDirectory,
   requireDiskSpace,
-  writeMarker,
+  writeDirectoryMarker,
 } from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
 import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import { createSecrets, readSecrets } from '../cluster-dir/secrets.ts';
-import { findServerBinDirectory, readCopyFacts } from '../postgres/adoption/clone-facts.ts';
+import { findServerBinDirectory, readInheritedConfig } from '../postgres/adoption/inherited-config.ts';
 import { buildAdoptionRecord } from '../postgres/adoption/take-over.ts';
 import { type Connection, withConnection } from '../postgres/client/connection.ts';
 import { type AdoptionRecord, readAdoptionRecord, writeAdoptionRecord } from '../postgres/config/adoption-record.ts';
-import { readPostmasterFile } from '../postgres/formats/postmaster-pid.ts';
-import { inspectServer } from '../postgres/instance/inspect.ts';
+import { readPostmasterPidFile } from '../postgres/formats/postmaster-pid.ts';
+import { inspectServerForAdoption } from '../postgres/instance/inspect.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
 import {
   ADOPTION_TIMEOUT_MS,
   type AdoptionReport,
   type AdoptRequest,
-  buildAdoptionTarget,
+  buildAdoptionOptions,
   resolveAdoptedDirectory,
   resolveAdoptionEndpoint,
   toAdoptionError,
 } from './adopt.ts';
-import { adoptPrimary, disableDebianStart } from './adoption-steps.ts';
+import { adoptPrimary, disableDebianAutostart } from './adoption-steps.ts';
 import { buildAgentOptions, type MemberConfig } from './agent-options.ts';
-import { findInstallation, type PostgresInstallation } from './binaries.ts';
+import { findPostgresInstallation, type PostgresInstallation } from './binaries.ts';
 import {
   chooseClusterPorts,
-  createLocalState,
+  createSingleMachineState,
   type PreparedCluster,
   requireValidPostgresSettings,
 } from './prepare-cluster.ts';
 
-const MEMBER = 'n1';
-/** Understudy creates a superuser role of its own, so that the password and the pg_hba.conf rules of the server's existing superuser stay unchanged. */
+const ADOPTED_MEMBER_ID = 'n1';
+/**
+ * Understudy creates a superuser role of its own, so that the password and the pg_hba.conf rules of the server's
+ * existing superuser stay unchanged.
+ */
 const SUPERUSER_ROLE = 'understudy';
 const NO_SECRETS = { superuser: '', superuserRole: SUPERUSER_ROLE, replication: '', router: '' };
 const TOTAL_SIZE_SQL = 'SELECT sum(pg_catalog.pg_database_size(oid)) AS bytes FROM pg_catalog.pg_database';
 
 interface LocalAdoption extends PostgresInstallation {
-  readonly loaded: LoadedSettings;
+  readonly loadedSettings: LoadedSettings;
   readonly config: MemberConfig;
   readonly paths: ClusterPaths;
   readonly request: AdoptRequest;
@@ -70,48 +73,58 @@ interface LocalAdoption extends PostgresInstallation {
  * like any other cluster. All checks run before the first write, and an interrupted adoption can be repeated. Throws
  * UnderstudyError.
  */
-export async function adoptLocally(
-  loaded: LoadedSettings,
+export async function adoptAsSingleMachineCluster(
+  loadedSettings: LoadedSettings,
   paths: ClusterPaths,
   request: AdoptRequest,
 ): Promise<AdoptionReport> {
   requireNoCluster(paths);
-  const existingRecord = await readAdoptionRecord(memberDirectory(paths, MEMBER));
+  const existingRecord = await readAdoptionRecord(memberDirectory(paths, ADOPTED_MEMBER_ID));
   const dataDirectory = await resolveAdoptedDirectory(request, existingRecord);
   if (`${paths.root}/`.startsWith(`${dataDirectory}/`))
-    throw refused(`${paths.root} is inside its data directory. Choose another directory with --data`);
+    throw adoptionRefusedError(`${paths.root} is inside its data directory. Choose another directory with --data`);
   if (existingRecord === null && existsSync(`${dataDirectory}/understudy.conf`))
-    throw refused('it already belongs to an Understudy cluster. Release it there first');
-  const settings = await settingsForServer(loaded.settings, dataDirectory);
-  const programs = await findInstallation(settings);
-  await requireValidPostgresSettings(programs, settings, loaded.configPath);
-  const config = { name: MEMBER, settings, applyDelayMs: 0, machineTls: null };
-  const endpoint = await resolveAdoptionEndpoint(dataDirectory, programs.account, config, request);
+    throw adoptionRefusedError('it already belongs to an Understudy cluster. Release it there first');
+  const settings = await settingsForServer(loadedSettings.settings, dataDirectory);
+  const installation = await findPostgresInstallation(settings);
+  await requireValidPostgresSettings(installation, settings, loadedSettings.configPath);
+  const config = { name: ADOPTED_MEMBER_ID, settings, applyDelayMs: 0, machineTls: null };
+  const endpoint = await resolveAdoptionEndpoint(dataDirectory, installation.account, config, request);
   try {
     return await withConnection(
       endpoint,
       { timeoutMs: ADOPTION_TIMEOUT_MS, applicationName: 'understudy_adopt' },
       connection =>
-        checkAndAdopt({ ...programs, loaded, config, paths, request, dataDirectory, existingRecord, connection }),
+        checkAndAdopt({
+          ...installation,
+          loadedSettings,
+          config,
+          paths,
+          request,
+          dataDirectory,
+          existingRecord,
+          connection,
+        }),
     );
   } catch (error) {
     throw toAdoptionError(error, endpoint);
   }
 }
 
-const refused = (why: string): UnderstudyError => new UnderstudyError('adoption-refused', { why });
+const adoptionRefusedError = (reason: string): UnderstudyError =>
+  new UnderstudyError('adoption-refused', { why: reason });
 
 function requireNoCluster(paths: ClusterPaths): void {
-  if (inspectDirectory(paths).kind === 'new') return;
-  if (existsSync(paths.state) || (existsSync(paths.members) && !existsSync(paths.adopted)))
-    throw refused(
+  if (inspectClusterDirectory(paths).kind === 'new') return;
+  if (existsSync(paths.state) || (existsSync(paths.members) && !existsSync(paths.adoptedServerFile)))
+    throw adoptionRefusedError(
       `${paths.root} already contains a cluster. Start it with \`understudy up\`, or choose another directory with --data`,
     );
 }
 
 async function settingsForServer(settings: Settings, dataDirectory: string): Promise<Settings> {
   const binDir = settings.binDir ?? (await findServerBinDirectory(dataDirectory));
-  const memberPort = (await readPostmasterFile(dataDirectory))?.port ?? settings.memberPort;
+  const memberPort = (await readPostmasterPidFile(dataDirectory))?.port ?? settings.memberPort;
   return { ...settings, provider: 'system', binDir, memberPort };
 }
 
@@ -119,26 +132,40 @@ async function checkAndAdopt(adoption: LocalAdoption): Promise<AdoptionReport> {
   const { config, connection, dataDirectory, paths } = adoption;
   const { host, memberPort: port, replicas } = config.settings;
   const secrets = existsSync(paths.secrets) ? readSecrets(paths.secrets) : NO_SECRETS;
-  const found = await inspectServer(connection, { dataDirectory, credentials: secrets, host, port });
-  const record = adoption.existingRecord ?? (await buildAdoptionRecord(found));
-  const facts = await readCopyFacts(connection, record);
-  const findings = checkLocalAdoption(found, await buildAdoptionTarget(config, { ...adoption, secrets }, found), facts);
-  const ports = await chooseClusterPorts(adoption.loaded, null);
+  const inspectedServer = await inspectServerForAdoption(connection, {
+    dataDirectory,
+    credentials: secrets,
+    host,
+    port,
+  });
+  const record = adoption.existingRecord ?? (await buildAdoptionRecord(inspectedServer));
+  const facts = await readInheritedConfig(connection, record);
+  const findings = checkSingleMachineAdoption(
+    inspectedServer,
+    await buildAdoptionOptions(config, { ...adoption, secrets }, inspectedServer),
+    facts,
+  );
+  const ports = await chooseClusterPorts(adoption.loadedSettings, null);
   const report = {
-    member: MEMBER,
-    role: found.replication.kind,
+    member: ADOPTED_MEMBER_ID,
+    role: inspectedServer.replication.kind,
     findings,
     steps: describeSteps(adoption, record, ports.router),
   };
   if (findings.some(({ level }) => level === 'stop')) return { ...report, outcome: 'refused' };
   requireDiskSpace(paths.root, replicas, Number((await connection.query(TOTAL_SIZE_SQL))[0]?.[0]?.['bytes']));
   if (adoption.request.mode === 'dry-run') return { ...report, outcome: 'possible' };
-  const server = { member: MEMBER, dataDirectory, settings: selectInheritedSettings(facts.configured) };
-  await applyPlan(adoption, { record, server, ports, state: await buildInitialState(adoption, found, ports) });
+  const server = { member: ADOPTED_MEMBER_ID, dataDirectory, settings: selectInheritedSettings(facts.fileSettings) };
+  await applyPlan(adoption, {
+    record,
+    server,
+    ports,
+    state: await buildInitialState(adoption, inspectedServer, ports),
+  });
   return { ...report, outcome: 'adopted' };
 }
 
-interface Plan {
+interface AdoptionPlan {
   readonly record: AdoptionRecord;
   readonly server: AdoptedServer;
   readonly ports: PreparedCluster['ports'];
@@ -147,15 +174,15 @@ interface Plan {
 
 async function applyPlan(
   { config, paths, provider, account, connection, request }: LocalAdoption,
-  { record, server, ports, state }: Plan,
+  { record, server, ports, state }: AdoptionPlan,
 ): Promise<void> {
   for (const folder of [paths.root, paths.run, paths.log]) ensureDirectory(folder);
   const lock = lockDirectory(paths.lock);
   try {
     // Another command may have created a cluster before the lock was taken.
     requireNoCluster(paths);
-    writeMarker(paths, {
-      ...createMemberMarker(config.settings, provider),
+    writeDirectoryMarker(paths, {
+      ...createMemberDirectoryMarker(config.settings, provider),
       binDir: provider.binDirectory,
       port: ports.router,
       httpPort: ports.http,
@@ -169,7 +196,7 @@ async function applyPlan(
     const spec = await prepareServerSpec(options, provider, account, record);
     await writeAdoptionRecord(account, options.directory, record);
     await adoptPrimary({ spec, record, connection, onProgress: request.onProgress });
-    await disableDebianStart(record);
+    await disableDebianAutostart(record);
     // The state is written last, because `up` can start as soon as it exists.
     await EmbeddedStore.create(paths.state, state).close();
   } finally {
@@ -179,12 +206,12 @@ async function applyPlan(
 
 /** Builds the state with the members that `up` would create, with the running server as the first member. */
 async function buildInitialState(
-  { loaded, config }: LocalAdoption,
+  { loadedSettings, config }: LocalAdoption,
   { systemId, replication }: InspectedServer,
-  ports: Plan['ports'],
+  ports: AdoptionPlan['ports'],
 ): Promise<ClusterState> {
-  const { name, members, durability } = await createLocalState(loaded.settings, ports);
-  const spec = { ...members[MEMBER]!, port: config.settings.memberPort };
+  const { name, members, durability } = await createSingleMachineState(loadedSettings.settings, ports);
+  const spec = { ...members[ADOPTED_MEMBER_ID]!, port: config.settings.memberPort };
   const state = createAdoptedState(null, {
     name,
     spec,
@@ -194,7 +221,7 @@ async function buildInitialState(
     promisedTerm: 0,
     atMs: Date.now(),
   });
-  return { ...state, members: { ...members, [MEMBER]: spec } };
+  return { ...state, members: { ...members, [ADOPTED_MEMBER_ID]: spec } };
 }
 
 function describeSteps(
@@ -205,7 +232,7 @@ function describeSteps(
   return [
     `Create the superuser ${SUPERUSER_ROLE}, and the roles and the small database that Understudy uses itself.`,
     `Add marked lines to ${record.configFile} and ${record.hbaFile}, and reload. There is no restart.`,
-    `Make the server the primary, ${MEMBER}. It stays in ${record.dataDirectory}, on port ${settings.memberPort}.`,
+    `Make the server the primary, ${ADOPTED_MEMBER_ID}. It stays in ${record.dataDirectory}, on port ${settings.memberPort}.`,
     `Create ${settings.replicas} ${settings.replicas === 1 ? 'replica' : 'replicas'} in ${paths.root}, and start the router on port ${routerPort}.`,
   ];
 }

@@ -4,17 +4,17 @@
 import { realpath } from 'node:fs/promises';
 import { userInfo } from 'node:os';
 import {
-  type AdoptionCheck,
+  type AdoptionCheckResult,
   type AdoptionOptions,
   checkAdoption,
   createAdoptedState,
+  type IdentifyPrimaryResult,
   type InspectedServer,
-  type PrimaryIdentification,
 } from '@understudy/core/adoption';
 import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
 import { prepareServerSpec } from '../agent/server-spec.ts';
-import { PromiseFile } from '../agent/state/promise-file.ts';
-import { createMemberMarker, ensureDirectory, writeMarker } from '../cluster-dir/directory.ts';
+import { TermPromiseFile } from '../agent/state/promise-file.ts';
+import { createMemberDirectoryMarker, ensureDirectory, writeDirectoryMarker } from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
 import { durabilityFromSettings } from '../cluster-dir/members.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
@@ -24,18 +24,18 @@ import { buildAdoptionRecord } from '../postgres/adoption/take-over.ts';
 import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
 import { type AdoptionRecord, writeAdoptionRecord } from '../postgres/config/adoption-record.ts';
 import { validateCompressionSupport } from '../postgres/config/validate.ts';
-import { readPostmasterFile } from '../postgres/formats/postmaster-pid.ts';
+import { readPostmasterPidFile } from '../postgres/formats/postmaster-pid.ts';
 import { type Account, PostgresError, type PostgresProvider, readAdoptionRecord } from '../postgres/index.ts';
-import { inspectServer } from '../postgres/instance/inspect.ts';
+import { inspectServerForAdoption } from '../postgres/instance/inspect.ts';
 import { findPostmaster } from '../postgres/instance/postmaster.ts';
 import { canAccess } from '../postgres/os/account.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { EventLog } from '../status/event-log.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
 import { EtcdStore } from '../store/etcd/store.ts';
-import { type AdoptionContext, adoptPrimary, adoptReplica, disableDebianStart } from './adoption-steps.ts';
+import { type AdoptionContext, adoptPrimary, adoptReplica, disableDebianAutostart } from './adoption-steps.ts';
 import { buildAgentOptions, type MemberConfig } from './agent-options.ts';
-import { findInstallation } from './binaries.ts';
+import { findPostgresInstallation } from './binaries.ts';
 import { buildMemberSpec } from './membership.ts';
 import { requireValidPostgresSettings } from './prepare-cluster.ts';
 
@@ -58,30 +58,39 @@ export interface AdoptRequest {
 export interface AdoptionReport {
   readonly member: string;
   readonly role: 'primary' | 'replica';
-  readonly findings: readonly AdoptionCheck[];
+  readonly findings: readonly AdoptionCheckResult[];
   readonly steps: readonly string[];
   readonly outcome: 'adopted' | 'possible' | 'refused';
 }
 
-/** Inspects a running server that Understudy does not manage yet and, unless this is a dry run or a check fails, makes it this machine's member. The server is not restarted and no data is copied. Calling this again resumes an interrupted adoption. Throws UnderstudyError. */
-export async function adopt(config: ServiceSettings, request: AdoptRequest): Promise<AdoptionReport> {
+/**
+ * Inspects a running server that Understudy does not manage yet and, unless this is a dry run or a check fails, makes
+ * it this machine's member. The server is not restarted and no data is copied. Calling this again resumes an
+ * interrupted adoption. Throws UnderstudyError.
+ */
+export async function adoptAsClusterMember(config: ServiceSettings, request: AdoptRequest): Promise<AdoptionReport> {
   const paths = clusterPaths(config.settings.data);
-  const secrets = readSecrets(config.secrets);
-  const programs = await findInstallation(config.settings);
-  await requireValidPostgresSettings(programs, config.settings, config.file);
+  const secrets = readSecrets(config.secretsPath);
+  const installation = await findPostgresInstallation(config.settings);
+  await requireValidPostgresSettings(installation, config.settings, config.configPath);
   const directory = memberDirectory(paths, config.name);
   const existingRecord = await readAdoptionRecord(directory);
   const dataDirectory = await resolveAdoptedDirectory(request, existingRecord);
-  const endpoint = await resolveAdoptionEndpoint(dataDirectory, programs.account, config, request);
+  const endpoint = await resolveAdoptionEndpoint(dataDirectory, installation.account, config, request);
   try {
     return await withConnection(
       endpoint,
       { timeoutMs: ADOPTION_TIMEOUT_MS, applicationName: 'understudy_adopt' },
       connection =>
-        withStore(config, state =>
-          new Adoption(config, request, { paths, secrets, ...programs, existingRecord, dataDirectory, connection }).run(
-            state,
-          ),
+        withClusterState(config, state =>
+          new Adoption(config, request, {
+            paths,
+            secrets,
+            ...installation,
+            existingRecord,
+            dataDirectory,
+            connection,
+          }).run(state),
         ),
     );
   } catch (error) {
@@ -115,33 +124,39 @@ class Adoption {
     const { connection, dataDirectory, existingRecord } = this.#inputs;
     const { superuser, superuserRole, replication, router } = this.#inputs.secrets;
     const credentials = { superuser, superuserRole, replication, router };
-    const found = await inspectServer(connection, {
+    const inspectedServer = await inspectServerForAdoption(connection, {
       dataDirectory,
       credentials,
       host: settings.host,
       port: settings.memberPort,
     });
-    const leader = found.replication.kind === 'replica' ? await this.#queryPrimary(state) : null;
+    const clusterPrimary = inspectedServer.replication.kind === 'replica' ? await this.#queryPrimary(state) : null;
     const findings = checkAdoption({
-      found,
-      options: await buildAdoptionTarget(this.#config, this.#inputs, found),
+      server: inspectedServer,
+      options: await buildAdoptionOptions(this.#config, this.#inputs, inspectedServer),
       state,
-      leader,
+      clusterPrimary,
     });
-    const report = { member: name, role: found.replication.kind, findings, steps: describeSteps(this.#config, found) };
-    const refused = findings.some(({ level }) => level === 'stop');
-    if (refused || this.#request.mode === 'dry-run') return { ...report, outcome: refused ? 'refused' : 'possible' };
-    await this.#apply(found, existingRecord ?? (await buildAdoptionRecord(found)), state);
+    const report = {
+      member: name,
+      role: inspectedServer.replication.kind,
+      findings,
+      steps: describeSteps(this.#config, inspectedServer),
+    };
+    const isRefused = findings.some(({ level }) => level === 'stop');
+    if (isRefused || this.#request.mode === 'dry-run')
+      return { ...report, outcome: isRefused ? 'refused' : 'possible' };
+    await this.#apply(inspectedServer, existingRecord ?? (await buildAdoptionRecord(inspectedServer)), state);
     return { ...report, outcome: 'adopted' };
   }
 
-  async #apply(found: InspectedServer, record: AdoptionRecord, state: ClusterState | null): Promise<void> {
+  async #apply(inspectedServer: InspectedServer, record: AdoptionRecord, state: ClusterState | null): Promise<void> {
     const { paths, secrets, provider, account, connection } = this.#inputs;
     const config = this.#config;
     for (const folder of [paths.root, paths.run, paths.log, paths.members]) ensureDirectory(folder);
     const lock = lockDirectory(paths.lock);
     try {
-      writeMarker(paths, createMemberMarker(config.settings, provider));
+      writeDirectoryMarker(paths, createMemberDirectoryMarker(config.settings, provider));
       const options = buildAgentOptions(config, { paths, secrets, provider, listenHost: config.settings.host });
       const spec = await prepareServerSpec(options, provider, account, record);
       await writeAdoptionRecord(account, options.directory, record);
@@ -149,17 +164,19 @@ class Adoption {
         config,
         spec,
         record,
-        found,
+        inspectedServer,
         connection,
         onProgress: this.#request.onProgress,
       };
-      if (found.replication.kind === 'replica') await adoptReplica(context, state!);
-      // If the cluster already exists, this is a repeated adoption and the primary's agent may have configured synchronous replication since. Adopting the primary again would reset that configuration, and commits would no longer wait for replicas.
+      if (inspectedServer.replication.kind === 'replica') await adoptReplica(context, state!);
+      // If the cluster already exists, this is a repeated adoption and the primary's agent may have configured
+      // synchronous replication since. Adopting the primary again would reset that configuration, and commits would no
+      // longer wait for replicas.
       else if (!hasActiveCluster(state)) {
         await adoptPrimary(context);
-        await this.#createCluster(state, found.systemId, found.replication.timeline);
+        await this.#createCluster(state, inspectedServer.systemId, inspectedServer.replication.timeline);
       }
-      await disableDebianStart(record);
+      await disableDebianAutostart(record);
     } finally {
       lock.release();
     }
@@ -188,19 +205,19 @@ class Adoption {
     } finally {
       await store.close();
     }
-    const before = { ...next, rule: null, proposal: null, members: {} };
-    new EventLog(paths.events).appendChange(
-      before,
+    const emptyState = { ...next, rule: null, proposal: null, members: {} };
+    new EventLog(paths.events).appendStateChange(
+      emptyState,
       next,
       `The running primary was adopted as ${name}, on timeline ${timeline}.`,
     );
   }
 
   get #promisedTerm(): number {
-    return new PromiseFile(memberDirectory(this.#inputs.paths, this.#config.name)).term;
+    return new TermPromiseFile(memberDirectory(this.#inputs.paths, this.#config.name)).term;
   }
 
-  async #queryPrimary(state: ClusterState | null): Promise<PrimaryIdentification | null> {
+  async #queryPrimary(state: ClusterState | null): Promise<IdentifyPrimaryResult | null> {
     const primary = state?.rule ? state.members[state.rule.primary] : undefined;
     if (!primary || primary.id === this.#config.name) return null;
     const { host, port } = primary;
@@ -209,7 +226,7 @@ class Adoption {
 }
 
 /** Describes how Understudy would run the server, for comparison with how it runs now. */
-export async function buildAdoptionTarget(
+export async function buildAdoptionOptions(
   { name, settings, machineTls, applyDelayMs }: MemberConfig,
   {
     provider,
@@ -219,7 +236,7 @@ export async function buildAdoptionTarget(
   }: Pick<AdoptionInputs, 'provider' | 'account' | 'paths'> & {
     readonly secrets: Pick<ClusterSecrets, 'superuserRole'>;
   },
-  found: InspectedServer,
+  inspectedServer: InspectedServer,
 ): Promise<AdoptionOptions> {
   const directory = memberDirectory(paths, name);
   return {
@@ -227,23 +244,26 @@ export async function buildAdoptionTarget(
     host: settings.host,
     port: settings.memberPort,
     superuserRole: secrets.superuserRole,
-    account: account ?? { uid: process.getuid?.() ?? 0, name: 'that runs this' },
-    programs: {
+    osAccount: account ?? { uid: process.getuid?.() ?? 0, name: 'that runs this' },
+    binaries: {
       major: provider.version.major,
       version: provider.version.text,
       directory: provider.binDirectory,
-      refusal: await validateCompressionSupport(provider, account, found.settings),
+      incompatibilityReason: await validateCompressionSupport(provider, account, inspectedServer.settings),
     },
     directory,
     // The member's directory will be owned by PostgreSQL's account, so only the directories above it need checking.
     canEnterDirectory: await canAccess(account, paths.members, 'enter'),
     hasTls: machineTls !== null,
-    isDelayed: applyDelayMs > 0,
-    promisedTerm: new PromiseFile(directory).term,
+    isDelayedReplica: applyDelayMs > 0,
+    promisedTerm: new TermPromiseFile(directory).term,
   };
 }
 
-/** Returns true if the store holds a cluster that has a primary and has not been released (`understudy release`). When a primary is being adopted, the adoption checks have already verified that such a cluster's primary is this member. */
+/**
+ * Returns true if the store holds a cluster that has a primary and has not been released (`understudy release`). When a
+ * primary is being adopted, the adoption checks have already verified that such a cluster's primary is this member.
+ */
 function hasActiveCluster(state: ClusterState | null): boolean {
   return state !== null && state.rule !== null && state.released === undefined;
 }
@@ -252,7 +272,9 @@ function hasActiveCluster(state: ClusterState | null): boolean {
 async function compareAndSwap(store: EtcdStore, expected: ClusterState | null, next: ClusterState): Promise<boolean> {
   const { revision, state } = await store.read();
   if (JSON.stringify(state) === JSON.stringify(next)) return true;
-  return JSON.stringify(state) === JSON.stringify(expected) && (await store.change(revision, next)).kind === 'done';
+  return (
+    JSON.stringify(state) === JSON.stringify(expected) && (await store.compareAndSwap(revision, next)).kind === 'done'
+  );
 }
 
 /** Returns the real path of the running server's data directory. Throws `bad-usage` or `adoption-refused`. */
@@ -266,14 +288,14 @@ export async function resolveAdoptedDirectory(
       why: '--pgdata is missing (SHOW data_directory tells you the path)',
       help: 'understudy adopt --help',
     });
-  const real = await realpath(configured).catch(() => configured);
-  if (existingRecord && existingRecord.dataDirectory !== real)
+  const realDirectory = await realpath(configured).catch(() => configured);
+  if (existingRecord && existingRecord.dataDirectory !== realDirectory)
     throw new UnderstudyError('adoption-refused', {
       why: `this member has adopted ${existingRecord.dataDirectory} already`,
     });
-  if (!(await findPostmaster(real)))
-    throw new UnderstudyError('adoption-refused', { why: `no PostgreSQL runs in ${real}` });
-  return real;
+  if (!(await findPostmaster(realDirectory)))
+    throw new UnderstudyError('adoption-refused', { why: `no PostgreSQL runs in ${realDirectory}` });
+  return realDirectory;
 }
 
 /** Returns the endpoint for logging in to the server before it has Understudy's roles. Throws `adoption-refused`. */
@@ -285,16 +307,19 @@ export async function resolveAdoptionEndpoint(
 ): Promise<Endpoint> {
   const user = role ?? account?.name ?? userInfo().username;
   if (password !== null) return { host: settings.host, port: settings.memberPort, user, password };
-  const file = await readPostmasterFile(dataDirectory);
+  const file = await readPostmasterPidFile(dataDirectory);
   if (!file?.port || file.socketDirectory === null)
     throw new UnderstudyError('adoption-refused', {
       why: `${dataDirectory}/postmaster.pid names no Unix socket: give a password in PGPASSWORD`,
     });
-  return { host: file.socketDirectory, port: file.port, user, password: '', as: account };
+  return { host: file.socketDirectory, port: file.port, user, password: '', peerAccount: account };
 }
 
 /** Calls `use` with the store's current state, or with null if the store is empty. */
-async function withStore<T>({ etcd }: ServiceSettings, use: (state: ClusterState | null) => Promise<T>): Promise<T> {
+async function withClusterState<T>(
+  { etcd }: ServiceSettings,
+  use: (state: ClusterState | null) => Promise<T>,
+): Promise<T> {
   const store = await EtcdStore.open(etcd, null);
   try {
     return await use(store === null ? null : (await store.read()).state);

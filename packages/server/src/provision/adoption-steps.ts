@@ -1,10 +1,11 @@
-// The changes that `understudy adopt` makes to a running primary or replica to bring it under Understudy's management. The configuration files are rolled back if the server does not work with them.
+// The changes that `understudy adopt` makes to a running primary or replica to bring it under Understudy's management.
+// The configuration files are rolled back if the server does not work with them.
 
 import { readFile } from 'node:fs/promises';
 import type { InspectedServer } from '@understudy/core/adoption';
-import { type ClusterState, formatStreamName, UnderstudyError } from '@understudy/core/cluster';
+import { type ClusterState, formatReplicaApplicationName, UnderstudyError } from '@understudy/core/cluster';
 import { memberSlotName } from '@understudy/core/failover';
-import { ensureRoles } from '../postgres/adoption/roles.ts';
+import { ensureManagedRoles } from '../postgres/adoption/roles.ts';
 import { takeOverConfigFiles } from '../postgres/adoption/take-over.ts';
 import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
 import { superuserLogin } from '../postgres/client/credentials.ts';
@@ -21,7 +22,7 @@ export interface AdoptionContext {
   readonly config: ServiceSettings;
   readonly spec: ServerSpec;
   readonly record: AdoptionRecord;
-  readonly found: InspectedServer;
+  readonly inspectedServer: InspectedServer;
   readonly connection: Connection;
   readonly onProgress: (message: string) => void;
 }
@@ -40,9 +41,9 @@ export async function adoptPrimary({
   record,
   connection,
   onProgress,
-}: Omit<AdoptionContext, 'config' | 'found'>): Promise<void> {
+}: Omit<AdoptionContext, 'config' | 'inspectedServer'>): Promise<void> {
   onProgress('Creating the roles.');
-  await ensureRoles(connection, spec.credentials);
+  await ensureManagedRoles(connection, spec.credentials);
   onProgress('Adding settings and rules, and reloading.');
   const undo = await takeOverConfigFiles(
     spec,
@@ -50,7 +51,7 @@ export async function adoptPrimary({
     { synchronousNames: { kind: 'none' }, upstream: null },
     connection,
   );
-  await withRollback(undo, () => requireLogin(memberEndpoint(spec)));
+  await withRollback(undo, () => waitForLogin(memberEndpoint(spec)));
 }
 
 /**
@@ -59,7 +60,7 @@ export async function adoptPrimary({
  * are restored.
  */
 export async function adoptReplica(
-  { config, spec, record, found, connection, onProgress }: AdoptionContext,
+  { config, spec, record, inspectedServer, connection, onProgress }: AdoptionContext,
   state: ClusterState,
 ): Promise<void> {
   const rule = state.rule!;
@@ -68,31 +69,32 @@ export async function adoptReplica(
   const primaryEndpoint: Endpoint = { host, port, user: REPLICATION_ROLE, password: spec.credentials.replication, tls };
   const slot = memberSlotName(config.name);
   onProgress(`Making the slot ${slot} on ${rule.primary}.`);
-  const makeSlot = (): Promise<void> =>
+  const ensureMemberSlot = (): Promise<void> =>
     withConnection(primaryEndpoint, { timeoutMs: LOGIN_TIMEOUT_MS }, primary => ensureSlot(primary, slot));
-  await makeSlot();
+  await ensureMemberSlot();
   onProgress('Adding settings and rules, and reloading.');
-  const applicationName = formatStreamName(config.name, rule.term);
+  const applicationName = formatReplicaApplicationName(config.name, rule.term);
   const upstream = { host, port, applicationName, slotName: slot };
   const undo = await takeOverConfigFiles(spec, record, { synchronousNames: { kind: 'blocked' }, upstream }, connection);
   await withRollback(undo, async () => {
-    await requireLogin(memberEndpoint(spec));
+    await waitForLogin(memberEndpoint(spec));
     onProgress(`Waiting until it streams from ${rule.primary}.`);
-    await requireStream(connection, slot, rule.primary, makeSlot);
+    await waitForStreaming(connection, slot, rule.primary, ensureMemberSlot);
   });
-  const former = record.formerSlot;
-  if (former === null || former === slot) return;
-  onProgress(`Dropping the slot ${former} on ${rule.primary}.`);
-  const drop = async (primary: Connection): Promise<true | null> => {
-    const existing = (await listSlots(primary, found.major)).find(
-      ({ name, kind }) => name === former && kind === 'physical',
+  const formerSlot = record.formerSlot;
+  if (formerSlot === null || formerSlot === slot) return;
+  onProgress(`Dropping the slot ${formerSlot} on ${rule.primary}.`);
+  const tryDropSlot = async (primary: Connection): Promise<true | null> => {
+    const existing = (await listSlots(primary, inspectedServer.major)).find(
+      ({ name, kind }) => name === formerSlot && kind === 'physical',
     );
     if (existing?.active) return null;
-    if (existing) await dropSlot(primary, former);
+    if (existing) await dropSlot(primary, formerSlot);
     return true;
   };
-  // The slot stays active until the previous walsender has exited, which takes a moment. If the slot is still active at the timeout, another server is using it, and it is not dropped.
-  await pollUntil(() => withConnection(primaryEndpoint, { timeoutMs: LOGIN_TIMEOUT_MS }, drop), {
+  // The slot stays active until the previous walsender has exited, which takes a moment. If the slot is still active at
+  // the timeout, another server is using it, and it is not dropped.
+  await pollUntil(() => withConnection(primaryEndpoint, { timeoutMs: LOGIN_TIMEOUT_MS }, tryDropSlot), {
     intervalMs: POLL_MS,
     timeoutMs: LOGIN_TIMEOUT_MS,
   });
@@ -109,25 +111,26 @@ async function withRollback(undo: () => Promise<void>, work: () => Promise<void>
 }
 
 /** Waits until the replica streams through `slot`. Throws `adoption-failed` on timeout. */
-async function requireStream(
+async function waitForStreaming(
   connection: Connection,
   slot: string,
   primary: string,
-  makeSlot: () => Promise<void>,
+  ensureMemberSlot: () => Promise<void>,
 ): Promise<void> {
-  const streams = await pollUntil(
+  const isStreaming = await pollUntil(
     async () => {
       const [rows] = await connection.query(
         "SELECT slot_name FROM pg_catalog.pg_stat_wal_receiver WHERE status = 'streaming'",
       );
       if (rows?.[0]?.['slot_name'] === slot) return true;
-      // Create the slot again if necessary. This member is not in the cluster state yet, so the primary's agent drops its slot whenever it finds the slot inactive.
-      await makeSlot();
+      // Create the slot again if necessary. This member is not in the cluster state yet, so the primary's agent drops
+      // its slot whenever it finds the slot inactive.
+      await ensureMemberSlot();
       return null;
     },
     { intervalMs: POLL_MS, timeoutMs: STREAM_TIMEOUT_MS },
   );
-  if (streams !== null) return;
+  if (isStreaming !== null) return;
   throw new UnderstudyError('adoption-failed', {
     why: `it did not stream from ${primary} within ${STREAM_TIMEOUT_MS} ms; its files were put back`,
   });
@@ -142,25 +145,28 @@ function memberEndpoint({ settings, credentials }: AdoptionContext['spec']): End
  * Retries the login, because a reload takes a moment and a replica must first replay the role's creation. Throws
  * `adoption-failed` on timeout.
  */
-async function requireLogin(endpoint: Endpoint): Promise<void> {
-  let why = '';
+async function waitForLogin(endpoint: Endpoint): Promise<void> {
+  let lastError = '';
   const login = (): Promise<true | null> =>
     withConnection(endpoint, { timeoutMs: ATTEMPT_TIMEOUT_MS }, connection => connection.query('SELECT 1')).then(
       () => true as const,
       (error: Error) => {
-        why = error.message;
+        lastError = error.message;
         return null;
       },
     );
-  const done = await pollUntil(login, { intervalMs: POLL_MS, timeoutMs: LOGIN_TIMEOUT_MS });
-  if (done === null)
+  const loggedIn = await pollUntil(login, { intervalMs: POLL_MS, timeoutMs: LOGIN_TIMEOUT_MS });
+  if (loggedIn === null)
     throw new UnderstudyError('adoption-failed', {
-      why: `${endpoint.user} cannot log in: ${why}; its files were put back`,
+      why: `${endpoint.user} cannot log in: ${lastError}; its files were put back`,
     });
 }
 
-/** Disables the server's automatic start in Debian's start.conf. Only the agent may start the server, because another member may have become the primary while the machine was down. */
-export async function disableDebianStart({ startFile }: AdoptionRecord): Promise<void> {
+/**
+ * Disables the server's automatic start in Debian's start.conf. Only the agent may start the server, because another
+ * member may have become the primary while the machine was down.
+ */
+export async function disableDebianAutostart({ startFile }: AdoptionRecord): Promise<void> {
   if (startFile === null) return;
   const text = await readFile(startFile, 'utf8');
   await rewriteFile(startFile, text.replace(/^(\s*)auto\b/m, '$1disabled'));

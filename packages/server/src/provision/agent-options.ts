@@ -5,7 +5,7 @@ import { BINARY_COPY_DIRECTORY, type ClusterPaths, memberDirectory } from '../cl
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import type { PostgresProvider } from '../postgres/index.ts';
 import type { ServiceSettings } from '../settings/service.ts';
-import { readSourcePassword } from './standby-source.ts';
+import { readStandbySourcePassword } from './standby-source.ts';
 
 /** The part of a member's configuration that concerns its PostgreSQL server. */
 export type MemberConfig = Pick<ServiceSettings, 'name' | 'settings' | 'applyDelayMs' | 'machineTls'>;
@@ -31,10 +31,10 @@ export function buildAgentOptions(
     directory: memberDirectory(paths, name),
     provider:
       provider.kind === 'embedded' ? { kind: 'embedded' } : { kind: 'system', binDirectory: provider.binDirectory },
-    binaryCopies: BINARY_COPY_DIRECTORY,
-    credentials: { superuser, superuserRole, replication, router, ...readSourcePassword(settings) },
+    binaryCopyDirectory: BINARY_COPY_DIRECTORY,
+    credentials: { superuser, superuserRole, replication, router, ...readStandbySourcePassword(settings) },
     failover: settings.failover,
-    idleDelayMs: { primary: 0, replica: 0 },
+    extraIdleIntervalMs: { primary: 0, replica: 0 },
     postgres: settings.postgres,
     repository: settings.repository,
     applyDelayMs,

@@ -16,7 +16,7 @@ import {
   UnderstudyError,
 } from '@understudy/core/cluster';
 import { Archive } from '../archive/archive.ts';
-import type { ArchiverOptions, ArchiverServer, ArchiverTopology } from '../archive/messages.ts';
+import type { ArchiverOptions, ArchiverServerAddress, ArchiverTopology } from '../archive/messages.ts';
 import { openArchiveStorage } from '../archive/storage/open.ts';
 import { BINARY_COPY_DIRECTORY, type ClusterPaths } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
@@ -24,15 +24,18 @@ import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
 import type { PostgresProvider } from '../postgres/install/provider.ts';
 
 /** The value of `backups.to` that disables the archive. */
-const NONE = 'none';
+const ARCHIVE_DISABLED = 'none';
 
-/** Returns the archive's entry for the cluster state. If the settings name no archive, the stored entry is returned unchanged, so that archiving continues after a later `up` without the flag. */
+/**
+ * Returns the archive's entry for the cluster state. If the settings name no archive, the stored entry is returned
+ * unchanged, so that archiving continues after a later `up` without the flag.
+ */
 export function resolveArchiveSpec(
   stored: ArchiveSpec | undefined,
   { backups: { to } }: Settings,
 ): ArchiveSpec | undefined {
   if (to === null) return stored;
-  const location = to === NONE ? null : to.startsWith('s3://') ? to : resolve(to);
+  const location = to === ARCHIVE_DISABLED ? null : to.startsWith('s3://') ? to : resolve(to);
   return stored?.to === location ? stored : { id: stored?.id ?? randomUUID(), to: location };
 }
 
@@ -40,21 +43,24 @@ export function resolveArchiveSpec(
  * Records in the state that the archive has received data. If this fails, the caller retries on the archiver's next
  * status message.
  */
-export async function markArchiveBegun(store: Store, { to }: ArchiveStatus): Promise<void> {
+export async function markArchiveNonEmpty(store: Store, { to }: ArchiveStatus): Promise<void> {
   const { revision, state } = await store.read();
   const { archive } = state;
   if (archive?.to && !archive.begun && archive.to.startsWith(to.replace(/\/$/, '')))
-    await store.change(revision, { ...state, archive: { ...archive, begun: true } });
+    await store.compareAndSwap(revision, { ...state, archive: { ...archive, begun: true } });
 }
 
-/** Throws `archive-foreign` if the archive belongs to another cluster. If the storage is unreachable, the check passes, and the archiver reports the problem later. */
-export async function requireOwnArchive(archive: ArchiveSpec | undefined): Promise<void> {
+/**
+ * Throws `archive-foreign` if the archive belongs to another cluster. If the storage is unreachable, the check passes,
+ * and the archiver reports the problem later.
+ */
+export async function rejectForeignArchive(archive: ArchiveSpec | undefined): Promise<void> {
   if (!archive?.to) return;
-  const found = await openArchiveStorage(archive.to)
-    .then(storage => Archive.find(storage))
+  const existingArchive = await openArchiveStorage(archive.to)
+    .then(storage => Archive.openIfExists(storage))
     .catch(() => null);
-  if (found && found.owner.id !== archive.id)
-    throw new UnderstudyError('archive-foreign', { path: archive.to, owner: found.owner.cluster });
+  if (existingArchive && existingArchive.owner.id !== archive.id)
+    throw new UnderstudyError('archive-foreign', { path: archive.to, owner: existingArchive.owner.cluster });
 }
 
 /**
@@ -69,10 +75,10 @@ export function buildArchiverOptions(
   if (!archive?.to) return null;
   const { token: _, ...credentials } = secrets;
   return {
-    to: archive.to,
+    location: archive.to,
     archiveId: archive.id,
-    isNew: archive.begun !== true,
-    cluster: name,
+    isNewArchive: archive.begun !== true,
+    clusterName: name,
     credentials,
     tls,
     backupIntervalMs: parseDuration(backups.every)!,
@@ -82,7 +88,7 @@ export function buildArchiverOptions(
       directory: paths.restoreVerification,
       provider:
         provider.kind === 'embedded' ? { kind: 'embedded' } : { kind: 'system', binDirectory: provider.binDirectory },
-      binaryCopies: BINARY_COPY_DIRECTORY,
+      binaryCopyDirectory: BINARY_COPY_DIRECTORY,
     },
   };
 }
@@ -94,14 +100,18 @@ interface ArchiverResources {
   readonly tls: TlsFilePaths | null;
 }
 
-/** Returns the servers that the archiver may read from: the primary, once it is established (enough synchronous standbys have flushed its promotion point), and the streaming replicas. Delayed replicas are excluded, so that no base backup is taken from them. `localMember` is this machine's member, or null if all members are local. */
-export function selectArchivedServers(
+/**
+ * Returns the servers that the archiver may read from: the primary, once it is established (enough synchronous standbys
+ * have flushed its promotion point), and the streaming replicas. Delayed replicas are excluded, so that no base backup
+ * is taken from them. `localMember` is this machine's member, or null if all members are local.
+ */
+export function selectArchiveSourceServers(
   { rule, members, released }: ClusterState,
   reports: ReadonlyMap<MemberId, MemberReport>,
   localMember: MemberId | null,
 ): ArchiverTopology {
   if (released) return { primary: null, replicas: [] };
-  const toServer = ({ id, host, port }: MemberSpec): ArchiverServer => ({
+  const toServer = ({ id, host, port }: MemberSpec): ArchiverServerAddress => ({
     id,
     host,
     port,

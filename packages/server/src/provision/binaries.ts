@@ -19,7 +19,7 @@ export interface PostgresInstallation {
 }
 
 /** How often progress is reported during an installation. */
-const HEARTBEAT_MS = 10_000;
+const PROGRESS_INTERVAL_MS = 10_000;
 
 /** The settings that select the binaries. */
 type BinarySettings = Pick<Settings, 'provider' | 'binDir' | 'postgresMajor'>;
@@ -35,7 +35,7 @@ export function binarySettingsFromMarker({ provider, binDir, major }: DirectoryM
 /**
  * Returns the settings with the binaries that the cluster was created with, unless others are configured explicitly.
  */
-export function withClusterBinaries({ settings, sources }: LoadedSettings, marker: DirectoryMarker): Settings {
+export function withRecordedBinaries({ settings, sources }: LoadedSettings, marker: DirectoryMarker): Settings {
   const recorded = binarySettingsFromMarker(marker);
   const isExplicit = sources.has('provider') || sources.has('binDir');
   return {
@@ -46,32 +46,38 @@ export function withClusterBinaries({ settings, sources }: LoadedSettings, marke
 }
 
 /** Finds the account and the binaries, and reports progress if they must be installed first. Throws UnderstudyError. */
-export async function findInstallation(
+export async function findPostgresInstallation(
   settings: BinarySettings,
   progress: ProgressListener = () => undefined,
 ): Promise<PostgresInstallation> {
-  let heartbeat: NodeJS.Timeout | null = null;
+  let progressTimer: NodeJS.Timeout | null = null;
   try {
     const account = await chooseAccount();
-    const missing = findMissingCondaInstall(settings, account);
+    const missingInstall = findMissingCondaInstall(settings, account);
     const report = (state: 'begin' | 'progress' | 'done', message: string): void =>
       progress({ kind: 'step', step: 'install', state, message });
-    const what = `PostgreSQL ${missing?.major} from conda-forge`;
-    if (missing !== null) {
-      report('begin', `installing ${what}`);
-      heartbeat = setInterval(() => report('progress', `still installing ${what}`), HEARTBEAT_MS);
+    const packageDescription = `PostgreSQL ${missingInstall?.major} from conda-forge`;
+    if (missingInstall !== null) {
+      report('begin', `installing ${packageDescription}`);
+      progressTimer = setInterval(
+        () => report('progress', `still installing ${packageDescription}`),
+        PROGRESS_INTERVAL_MS,
+      );
     }
     const provider = await findProvider(settings, account);
-    if (missing !== null) report('done', `${what} is installed`);
+    if (missingInstall !== null) report('done', `${packageDescription} is installed`);
     return { account, provider };
   } catch (error) {
     throw toUserError(error, {});
   } finally {
-    if (heartbeat !== null) clearInterval(heartbeat);
+    if (progressTimer !== null) clearInterval(progressTimer);
   }
 }
 
-/** If PostgreSQL would first have to be installed from conda-forge, returns the major version and the installer program (null if none is found). Otherwise returns null. */
+/**
+ * If PostgreSQL would first have to be installed from conda-forge, returns the major version and the installer program
+ * (null if none is found). Otherwise returns null.
+ */
 export function findMissingCondaInstall(
   { provider, postgresMajor }: BinarySettings,
   account: Account | null,

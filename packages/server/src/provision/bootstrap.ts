@@ -17,11 +17,11 @@ import { readControlFile } from '../postgres/formats/control-file.ts';
 import { removeMemberDirectory } from '../postgres/instance/fence.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
-import { requireOwnArchive, resolveArchiveSpec } from './archive-config.ts';
+import { rejectForeignArchive, resolveArchiveSpec } from './archive-config.ts';
 import type { PostgresInstallation } from './binaries.ts';
-import { buildMemberSpec, withMember } from './membership.ts';
+import { buildMemberSpec, withMemberUpserted } from './membership.ts';
 import type { BootstrapPlan } from './open-store.ts';
-import { formatOrigin, resolveOrigin, restoreFromOrigin } from './origin.ts';
+import { formatDataOrigin, resolveDataOrigin, restoreFromOrigin } from './origin.ts';
 import { initialStandbyState } from './standby-source.ts';
 
 interface MemberResources extends PostgresInstallation {
@@ -33,32 +33,33 @@ interface MemberResources extends PostgresInstallation {
 export function planBootstrap(
   config: ServiceSettings,
   resources: MemberResources,
-  onProgress: (what: string) => void,
-  stop: AbortSignal,
+  onProgress: (activity: string) => void,
+  signal: AbortSignal,
 ): BootstrapPlan {
   const { name, restore, settings } = config;
-  // A member that has a promised term (it took part in an election) or a copy of the state belonged to a cluster before. It must not create a new cluster, because that would lose data that only the other members have.
-  const { copy, promisedTerm } = readPersistedState(resources.paths, name);
-  if (promisedTerm > 0 || (copy?.rule && existsSync(resources.agent.directory)))
+  // A member that has a promised term (it took part in an election) or a copy of the state belonged to a cluster
+  // before. It must not create a new cluster, because that would lose data that only the other members have.
+  const { savedState, promisedTerm } = readPersistedState(resources.paths, name);
+  if (promisedTerm > 0 || (savedState?.rule && existsSync(resources.agent.directory)))
     return {
       kind: 'wait',
-      why: `etcd has no cluster, but ${name} was a member of one. If etcd has lost its data, run \`understudy machine recover\` on one machine`,
+      reason: `etcd has no cluster, but ${name} was a member of one. If etcd has lost its data, run \`understudy machine recover\` on one machine`,
     };
   if (restore !== null && restore.by !== name)
-    return { kind: 'wait', why: `${restore.by} has not restored the data yet` };
-  const state = async (): Promise<ClusterState> => {
+    return { kind: 'wait', reason: `${restore.by} has not restored the data yet` };
+  const buildInitialState = async (): Promise<ClusterState> => {
     const empty = {
       ...createInitialState(settings.cluster, [], durabilityFromSettings(settings)),
       ...initialStandbyState(settings),
     };
     // Restored data already has a system identifier. Recording it in the state prevents any member from running initdb.
-    const systemId = restore && (await restoreData(config, restore, resources, onProgress, stop));
-    return withMember(
-      { ...empty, id: randomUUID(), systemId, secretsGeneration: readSecretGenerations(config.secrets).generation },
+    const systemId = restore && (await restoreData(config, restore, resources, onProgress, signal));
+    return withMemberUpserted(
+      { ...empty, id: randomUUID(), systemId, secretsGeneration: readSecretGenerations(config.secretsPath).generation },
       buildMemberSpec(config),
     );
   };
-  return { kind: 'begin', state };
+  return { kind: 'create', createState: buildInitialState };
 }
 
 /**
@@ -69,11 +70,11 @@ async function restoreData(
   { settings }: ServiceSettings,
   { from, at }: NonNullable<ServiceSettings['restore']>,
   { paths, agent, provider, account }: MemberResources,
-  onProgress: (what: string) => void,
+  onProgress: (activity: string) => void,
   signal: AbortSignal,
 ): Promise<string> {
-  await requireOwnArchive(resolveArchiveSpec(undefined, settings));
-  const origin = await resolveOrigin({ kind: 'archive', from, target: at });
+  await rejectForeignArchive(resolveArchiveSpec(undefined, settings));
+  const origin = await resolveDataOrigin({ kind: 'archive', from, target: at });
   // Data left by an earlier attempt may be for another recovery target. No cluster has used it, so it is safe to
   // remove.
   if (existsSync(paths.copyMarker)) await removeMemberDirectory(agent.directory);
@@ -81,10 +82,10 @@ async function restoreData(
   if (existsSync(spec.paths.dataDirectory)) throw new UnderstudyError('restore-into-existing', { path: paths.root });
   if (origin.kind === 'archive')
     requireDiskSpace(paths.root, 1, await estimateRestoreBytes(origin.archive, origin.plan));
-  writeFileDurably(paths.copyMarker, `${formatOrigin(origin)}\n`);
+  writeFileDurably(paths.copyMarker, `${formatDataOrigin(origin)}\n`);
   const progress: ProgressListener = step => {
     if (step.kind === 'step' && (step.state === 'begin' || step.state === 'done')) onProgress(step.message);
   };
-  await restoreFromOrigin(spec, origin, { progress, timeline: null, paths, signal });
+  await restoreFromOrigin(spec, origin, { progress, minTimeline: null, paths, signal });
   return (await readControlFile(spec.paths.dataDirectory)).systemId;
 }

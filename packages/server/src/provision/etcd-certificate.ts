@@ -34,7 +34,7 @@ export function watchEtcdCertificate(
   return watchFiles<EtcdTls>(etcd.tls, {
     read: () => readEtcdTls(etcdTls),
     apply: tls => store.useTls(tls),
-    warn: why => warn(`etcd is shown the certificate as it was: ${why}`),
+    warn: reason => warn(`etcd is shown the certificate as it was: ${reason}`),
     ...(intervalMs === undefined ? {} : { intervalMs }),
   });
 }

@@ -1,9 +1,11 @@
-// Imports a running external server into a new cluster (`up --from postgres://…`): inspects the server, chooses a physical or logical copy, and reports progress. An import can also follow its source, which means that it keeps replicating after the copy until the user runs `understudy switch`.
+// Imports a running external server into a new cluster (`up --from postgres://…`): inspects the server, chooses a
+// physical or logical copy, and reports progress. An import can also follow its source, which means that it keeps
+// replicating after the copy until the user runs `understudy switch`.
 
 import { formatBytes, formatSourceAddress, UnderstudyError } from '@understudy/core/cluster';
 import {
   type FollowFilePaths,
-  readFollowRequest,
+  readFollowCommand,
   removeFollowFiles,
   writeFollowFile,
 } from '../cluster-dir/follow-file.ts';
@@ -11,25 +13,28 @@ import type { ProgressEvent, ProgressListener } from '../cluster-dir/progress.ts
 import type { Endpoint } from '../postgres/client/connection.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
 import type { CloneProgress } from '../postgres/datadir/clone.ts';
-import type { FollowOptions } from '../postgres/datadir/follow-source.ts';
-import { findDumpPrograms } from '../postgres/import/logical/dump-programs.ts';
+import type { FollowSourceOptions } from '../postgres/datadir/follow-source.ts';
+import { findPgDumpDirectory } from '../postgres/import/logical/dump-programs.ts';
 import { assertCanPublish, assertDatabasesReadable, importLogically } from '../postgres/import/logical/import.ts';
 import {
-  assertCanBaseBackup,
+  assertCanTakeBaseBackup,
   type ExternalServerInfo,
   importPhysically,
   inspectExternalServer,
 } from '../postgres/import/physical.ts';
-import { findMissingLocales, libcVersion } from '../postgres/install/locales.ts';
+import { findMissingLocales, readLibcVersion } from '../postgres/install/locales.ts';
 import { PostgresError } from '../postgres/os/errors.ts';
 
 /** The inspected server that a new cluster is copied from. */
 export interface ImportSource extends ExternalServerInfo {
   readonly endpoint: Endpoint;
   /** The address for messages, such as `127.0.0.1:5432`. */
-  readonly title: string;
-  /** Present only for a logical copy. Holds the reason why a physical copy is not possible, and the directory of pg_dump. */
-  readonly logical?: { readonly because: string; readonly dumpPrograms: string };
+  readonly displayAddress: string;
+  /**
+   * Present only for a logical copy. Holds the reason why a physical copy is not possible, and the directory of
+   * pg_dump.
+   */
+  readonly logicalCopy?: { readonly reason: string; readonly dumpPrograms: string };
 }
 
 /**
@@ -37,14 +42,14 @@ export interface ImportSource extends ExternalServerInfo {
  * `server-uncopyable`.
  */
 export async function inspectImportSource(endpoint: Endpoint): Promise<ImportSource> {
-  const title = formatSourceAddress(endpoint);
-  const server = await withImportErrors(title, () => inspectExternalServer(endpoint));
-  const missing = await findMissingLocales(server.locales);
-  if (missing.length > 0) {
-    const why = `its databases use the locale ${missing.join(', ')}, which this machine does not have. Install it (on Debian: the package locales, or locales-all)`;
-    throw new UnderstudyError('server-uncopyable', { server: title, why });
+  const displayAddress = formatSourceAddress(endpoint);
+  const server = await withImportErrors(displayAddress, () => inspectExternalServer(endpoint));
+  const missingLocales = await findMissingLocales(server.locales);
+  if (missingLocales.length > 0) {
+    const reason = `its databases use the locale ${missingLocales.join(', ')}, which this machine does not have. Install it (on Debian: the package locales, or locales-all)`;
+    throw new UnderstudyError('server-uncopyable', { server: displayAddress, why: reason });
   }
-  return { ...server, endpoint, title };
+  return { ...server, endpoint, displayAddress };
 }
 
 /**
@@ -53,45 +58,48 @@ export async function inspectImportSource(endpoint: Endpoint): Promise<ImportSou
  */
 export async function chooseImportMethod(
   server: ImportSource,
-  isFollowed: boolean,
+  followsSource: boolean,
   { provider, account }: Pick<ServerSpec, 'provider' | 'account'>,
 ): Promise<ImportSource> {
-  const { endpoint, major, title } = server;
-  if (isFollowed && server.countsAnyStandby) {
-    const why =
+  const { endpoint, major, displayAddress } = server;
+  if (followsSource && server.hasWildcardSynchronousStandby) {
+    const reason =
       'its synchronous_standby_names has a *, so the copy would acknowledge commits in place of a real standby. Name the standbys there first';
-    throw new UnderstudyError('server-uncopyable', { server: title, why });
+    throw new UnderstudyError('server-uncopyable', { server: displayAddress, why: reason });
   }
-  const versions = `it is PostgreSQL ${major}, and the programs here are PostgreSQL ${provider.version.major}`;
+  const versionMismatchText = `it is PostgreSQL ${major}, and the programs here are PostgreSQL ${provider.version.major}`;
   if (major > provider.version.major)
     throw new UnderstudyError('server-uncopyable', {
-      server: title,
-      why: `${versions}. Leave out --postgres, or name the programs with --bin-dir`,
+      server: displayAddress,
+      why: `${versionMismatchText}. Leave out --postgres, or name the programs with --bin-dir`,
     });
-  const because =
+  const physicalCopyError =
     major < provider.version.major
-      ? versions
-      : await assertCanBaseBackup(endpoint, isFollowed).then(
+      ? versionMismatchText
+      : await assertCanTakeBaseBackup(endpoint, followsSource).then(
           () => null,
           (error: Error) => error.message,
         );
-  if (because === null) return server;
+  if (physicalCopyError === null) return server;
   try {
     await assertDatabasesReadable(endpoint);
-    if (isFollowed) await assertCanPublish(endpoint);
-    return { ...server, logical: { because, dumpPrograms: await findDumpPrograms(major, provider, account) } };
+    if (followsSource) await assertCanPublish(endpoint);
+    return {
+      ...server,
+      logicalCopy: { reason: physicalCopyError, dumpPrograms: await findPgDumpDirectory(major, provider, account) },
+    };
   } catch (error) {
-    const why = `its files cannot be used (${because}), and a logical copy is not possible either (${(error as Error).message})`;
-    throw new UnderstudyError('server-uncopyable', { server: title, why }, { cause: error });
+    const reason = `its files cannot be used (${physicalCopyError}), and a logical copy is not possible either (${(error as Error).message})`;
+    throw new UnderstudyError('server-uncopyable', { server: displayAddress, why: reason }, { cause: error });
   }
 }
 
-const HEARTBEAT_MS = 10_000;
+const PROGRESS_INTERVAL_MS = 10_000;
 
 interface ImportContext {
   readonly progress: ProgressListener;
   readonly paths: FollowFilePaths;
-  readonly isFollowed: boolean;
+  readonly followsSource: boolean;
   readonly signal?: AbortSignal;
 }
 
@@ -99,21 +107,25 @@ interface ImportContext {
  * Creates the member's data directory from the server. Throws `server-uncopyable`, or the signal's reason if it is
  * aborted.
  */
-export async function importServer(spec: ServerSpec, server: ImportSource, context: ImportContext): Promise<void> {
-  const { endpoint, logical, preparedTransactions, title } = server;
-  const { progress, paths, isFollowed, signal = new AbortController().signal } = context;
-  let step: Pick<ProgressEvent, 'step' | 'message'> = { step: 'restore', message: `copying ${title}` };
-  const report = (state: ProgressEvent['state'], more: Partial<ProgressEvent> = {}): void =>
-    progress({ kind: 'step', ...step, state, ...more });
+export async function importExternalServer(
+  spec: ServerSpec,
+  server: ImportSource,
+  context: ImportContext,
+): Promise<void> {
+  const { endpoint, logicalCopy, maxPreparedTransactions, displayAddress } = server;
+  const { progress, paths, followsSource, signal = new AbortController().signal } = context;
+  let step: Pick<ProgressEvent, 'step' | 'message'> = { step: 'restore', message: `copying ${displayAddress}` };
+  const report = (state: ProgressEvent['state'], extraFields: Partial<ProgressEvent> = {}): void =>
+    progress({ kind: 'step', ...step, state, ...extraFields });
   const beginFollowing = (refusal = ''): void => {
-    writeFollowFile(paths, title, refusal);
-    step = { step: 'follow', message: `following ${title}` };
+    writeFollowFile(paths, displayAddress, refusal);
+    step = { step: 'follow', message: `following ${displayAddress}` };
     report('begin');
   };
-  const following: FollowOptions = {
+  const following: FollowSourceOptions = {
     onBegin: () => {
       report('done', {
-        message: `${title} is copied. When no application writes there any more, run \`understudy switch\``,
+        message: `${displayAddress} is copied. When no application writes there any more, run \`understudy switch\``,
       });
       beginFollowing();
     },
@@ -121,10 +133,10 @@ export async function importServer(spec: ServerSpec, server: ImportSource, conte
       report('progress', {
         message: `${step.message}: ${lagBytes === null ? 'no WAL arrives' : `${formatBytes(lagBytes)} behind`}`,
       }),
-    getCommand: () => readFollowRequest(paths),
-    onRefused: why => {
-      report('failed', { message: `there was no switch: ${title} ${why}` });
-      beginFollowing(why);
+    getCommand: () => readFollowCommand(paths),
+    onCutoverRefused: refusalReason => {
+      report('failed', { message: `there was no switch: ${displayAddress} ${refusalReason}` });
+      beginFollowing(refusalReason);
     },
     signal,
   };
@@ -135,38 +147,49 @@ export async function importServer(spec: ServerSpec, server: ImportSource, conte
     report('begin');
   };
   const copy = (): Promise<number | null> => {
-    const common = { following: isFollowed ? following : null, signal };
-    if (!logical) return importPhysically(spec, endpoint, { ...common, onProgress, preparedTransactions });
-    onNote(`${title} is copied logically: ${logical.because}`);
-    const onBytes = (bytesDone: number): void => onProgress({ bytesDone, bytesTotal: server.bytes });
-    return importLogically(spec, endpoint, { ...common, dumpPrograms: logical.dumpPrograms, onBytes, onNote });
+    const common = { followOptions: followsSource ? following : null, signal };
+    if (!logicalCopy) return importPhysically(spec, endpoint, { ...common, onProgress, maxPreparedTransactions });
+    onNote(`${displayAddress} is copied logically: ${logicalCopy.reason}`);
+    const onCopySize = (bytesDone: number): void => onProgress({ bytesDone, bytesTotal: server.bytes });
+    return importLogically(spec, endpoint, {
+      ...common,
+      pgDumpDirectory: logicalCopy.dumpPrograms,
+      onCopySize,
+      onNote,
+    });
   };
   report('begin');
   // Report progress periodically, so that the waiting command sees activity even during a long fsync.
-  const heartbeat = setInterval(() => report('progress'), HEARTBEAT_MS);
+  const progressTimer = setInterval(() => report('progress'), PROGRESS_INTERVAL_MS);
   try {
-    const sessionsLeft = await withImportErrors(title, copy);
+    const remainingSessions = await withImportErrors(displayAddress, copy);
     // A logical copy rebuilds its indexes on this machine, so different collation rules cannot corrupt them.
-    const collationWarning = logical ? null : describeCollationRisk(server, await libcVersion());
+    const collationWarning = logicalCopy ? null : describeCollationRisk(server, await readLibcVersion());
     report('done', {
-      message: [describeImportResult(title, sessionsLeft), collationWarning].filter(text => text !== null).join('. '),
+      message: [describeImportResult(displayAddress, remainingSessions), collationWarning]
+        .filter(text => text !== null)
+        .join('. '),
     });
   } catch (error) {
     report('failed');
     throw error;
   } finally {
-    clearInterval(heartbeat);
+    clearInterval(progressTimer);
     removeFollowFiles(paths);
   }
 }
 
-/** Describes the finished import. `remainingSessions` is the number of sessions still connected to the source at the switch, or null if the import did not follow the source. */
-export function describeImportResult(title: string, sessionsLeft: number | null): string {
-  if (sessionsLeft === null) return `${title} is copied. What is written there from now on is not in this cluster`;
-  const everything = `everything that was written to ${title} is here`;
-  if (sessionsLeft === 0) return everything;
-  const sessions = sessionsLeft === 1 ? '1 session is' : `${sessionsLeft} sessions are`;
-  return `${everything}. ${sessions} still connected to it: what they write from now on is not in this cluster`;
+/**
+ * Describes the finished import. `remainingSessions` is the number of sessions still connected to the source at the
+ * switch, or null if the import did not follow the source.
+ */
+export function describeImportResult(displayAddress: string, remainingSessions: number | null): string {
+  if (remainingSessions === null)
+    return `${displayAddress} is copied. What is written there from now on is not in this cluster`;
+  const completeMessage = `everything that was written to ${displayAddress} is here`;
+  if (remainingSessions === 0) return completeMessage;
+  const sessions = remainingSessions === 1 ? '1 session is' : `${remainingSessions} sessions are`;
+  return `${completeMessage}. ${sessions} still connected to it: what they write from now on is not in this cluster`;
 }
 
 /**
@@ -174,12 +197,13 @@ export function describeImportResult(title: string, sessionsLeft: number | null)
  * rules can miss rows; otherwise null. `localVersion` is this machine's glibc version, or null without glibc.
  */
 export function describeCollationRisk(
-  { sortsByLibc, libcVersion: sourceVersion }: Pick<ImportSource, 'sortsByLibc' | 'libcVersion'>,
+  { usesLibcCollation, libcVersion: sourceVersion }: Pick<ImportSource, 'usesLibcCollation' | 'libcVersion'>,
   localVersion: string | null,
 ): string | null {
-  if (!sortsByLibc || (sourceVersion !== null && sourceVersion === localVersion)) return null;
-  const name = (version: string | null): string => (version === null ? 'another C library' : `glibc ${version}`);
-  return `Its machine sorts text by ${name(sourceVersion)}, this one by ${name(localVersion)}: rebuild the indexes of each database now (REINDEX DATABASE name), because they may miss rows`;
+  if (!usesLibcCollation || (sourceVersion !== null && sourceVersion === localVersion)) return null;
+  const describeLibc = (version: string | null): string =>
+    version === null ? 'another C library' : `glibc ${version}`;
+  return `Its machine sorts text by ${describeLibc(sourceVersion)}, this one by ${describeLibc(localVersion)}: rebuild the indexes of each database now (REINDEX DATABASE name), because they may miss rows`;
 }
 
 async function withImportErrors<T>(server: string, work: () => Promise<T>): Promise<T> {

@@ -3,13 +3,17 @@
 
 import {
   type ClusterState,
+  MAX_REPLICAS,
   type MemberSpec,
-  REPLICAS_MAX,
   type Settings,
-  type SourceSpec,
+  type SourceConnectionSpec,
   UnderstudyError,
 } from '@understudy/core/cluster';
-import { findStateContradiction, mergeIntoRecoveredState, type PersistedMemberState } from '@understudy/core/failover';
+import {
+  findConflictWithPersistedState,
+  mergeIntoRecoveredState,
+  type PersistedMemberState,
+} from '@understudy/core/failover';
 import { createMemberSpec } from '../cluster-dir/members.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
@@ -47,25 +51,28 @@ export function buildMemberSpec({
  * Returns the state with this member added or updated, or the same object if nothing changes. Throws
  * `too-many-members`.
  */
-export function withMember(state: ClusterState, spec: MemberSpec): ClusterState {
+export function withMemberUpserted(state: ClusterState, spec: MemberSpec): ClusterState {
   const existing = state.members[spec.id];
   // Preserve any fields that a newer version of Understudy has stored for this member.
-  const next = { ...existing, ...spec, lifecycle: existing?.lifecycle ?? spec.lifecycle };
-  if (existing && JSON.stringify(existing) === JSON.stringify(next)) return state;
-  if (!existing && Object.keys(state.members).length > REPLICAS_MAX)
-    throw new UnderstudyError('too-many-members', { limit: REPLICAS_MAX + 1 });
-  return { ...state, members: { ...state.members, [spec.id]: next } };
+  const mergedSpec = { ...existing, ...spec, lifecycle: existing?.lifecycle ?? spec.lifecycle };
+  if (existing && JSON.stringify(existing) === JSON.stringify(mergedSpec)) return state;
+  if (!existing && Object.keys(state.members).length > MAX_REPLICAS)
+    throw new UnderstudyError('too-many-members', { limit: MAX_REPLICAS + 1 });
+  return { ...state, members: { ...state.members, [spec.id]: mergedSpec } };
 }
 
-/** Returns the state with a standby cluster's source (the cluster that it replicates from) updated. The state of any other cluster is returned unchanged. */
-export function withStandbySource(state: ClusterState, source: SourceSpec | null): ClusterState {
+/**
+ * Returns the state with a standby cluster's source (the cluster that it replicates from) updated. The state of any
+ * other cluster is returned unchanged.
+ */
+export function withStandbySource(state: ClusterState, source: SourceConnectionSpec | null): ClusterState {
   const { standby } = state;
   if (!standby || source === null || JSON.stringify(standby.source) === JSON.stringify(source)) return state;
   return { ...state, standby: { ...standby, source } };
 }
 
 /** Returns the state with the archive location from the settings, or the same object if nothing changes. */
-export function withArchive(state: ClusterState, settings: Settings): ClusterState {
+export function withArchiveLocation(state: ClusterState, settings: Settings): ClusterState {
   const archive = resolveArchiveSpec(state.archive, settings);
   return archive === undefined || archive.to === state.archive?.to ? state : { ...state, archive };
 }
@@ -78,24 +85,27 @@ export function withArchive(state: ClusterState, settings: Settings): ClusterSta
 export async function joinCluster(
   store: EtcdStore,
   config: ServiceSettings,
-  source: SourceSpec | null,
-  remembered: PersistedMemberState,
-  stop: AbortSignal,
+  source: SourceConnectionSpec | null,
+  persistedState: PersistedMemberState,
+  signal: AbortSignal,
 ): Promise<{ readonly before: ClusterState; readonly after: ClusterState } | null> {
-  while (!stop.aborted) {
+  while (!signal.aborted) {
     try {
       const { revision, state } = await store.read();
-      const next = withArchive(
-        withStandbySource(withMember(mergeIntoRecoveredState(state, remembered), buildMemberSpec(config)), source),
+      const nextState = withArchiveLocation(
+        withStandbySource(
+          withMemberUpserted(mergeIntoRecoveredState(state, persistedState), buildMemberSpec(config)),
+          source,
+        ),
         config.settings,
       );
-      const why = findStateContradiction(next, remembered);
-      if (why !== null) throw new UnderstudyError('store-behind', { name: config.name, why });
-      if (next === state) return null;
-      if ((await store.change(revision, next)).kind === 'done') return { before: state, after: next };
+      const contradiction = findConflictWithPersistedState(nextState, persistedState);
+      if (contradiction !== null) throw new UnderstudyError('store-behind', { name: config.name, why: contradiction });
+      if (nextState === state) return null;
+      if ((await store.compareAndSwap(revision, nextState)).kind === 'done') return { before: state, after: nextState };
     } catch (error) {
       if (!(error instanceof EtcdError)) throw error;
-      await sleep(RETRY_MS, stop);
+      await sleep(RETRY_MS, signal);
     }
   }
   return null;

@@ -11,35 +11,38 @@ const RETRY_MS = 500;
 
 /** What to do while etcd has no cluster: create its initial state, or wait. */
 export type BootstrapPlan =
-  | { readonly kind: 'begin'; readonly state: () => Promise<ClusterState> }
-  | { readonly kind: 'wait'; readonly why: string };
+  | { readonly kind: 'create'; readonly createState: () => Promise<ClusterState> }
+  | { readonly kind: 'wait'; readonly reason: string };
 
-/** Opens the store, retrying because a machine may boot before etcd does. `onWait` is called with the reason for waiting whenever that reason changes. Returns null if `signal` is aborted first. */
+/**
+ * Opens the store, retrying because a machine may boot before etcd does. `onWait` is called with the reason for waiting
+ * whenever that reason changes. Returns null if `signal` is aborted first.
+ */
 export async function waitForStore(
   config: Pick<ServiceSettings, 'etcd' | 'etcdTls'>,
   bootstrap: BootstrapPlan,
-  stop: AbortSignal,
-  onWait: (why: string) => void,
+  signal: AbortSignal,
+  onWait: (storeOrReason: string) => void,
 ): Promise<EtcdStore | null> {
   let lastMessage = '';
-  while (!stop.aborted) {
-    const why = await EtcdStore.open(
+  while (!signal.aborted) {
+    const storeOrReason = await EtcdStore.open(
       currentEtcdOptions(config),
-      bootstrap.kind === 'begin' ? bootstrap.state : null,
+      bootstrap.kind === 'create' ? bootstrap.createState : null,
     ).catch((error: unknown) => {
       if (error instanceof EtcdError) return error.message;
       throw error;
     });
-    if (why instanceof EtcdStore) return why;
-    const message = why ?? (bootstrap.kind === 'wait' ? bootstrap.why : '');
+    if (storeOrReason instanceof EtcdStore) return storeOrReason;
+    const message = storeOrReason ?? (bootstrap.kind === 'wait' ? bootstrap.reason : '');
     if (message !== lastMessage) onWait(message);
     lastMessage = message;
-    await sleep(RETRY_MS, stop);
+    await sleep(RETRY_MS, signal);
   }
   return null;
 }
 
 /** Formats the log message for waiting on the store. */
-export function formatWaitingMessage({ etcd }: Pick<ServiceSettings, 'etcd'>, why: string): string {
-  return `Waiting for the store (${etcd.endpoints.join(', ')}): ${why}`;
+export function formatStoreWaitMessage({ etcd }: Pick<ServiceSettings, 'etcd'>, reason: string): string {
+  return `Waiting for the store (${etcd.endpoints.join(', ')}): ${reason}`;
 }

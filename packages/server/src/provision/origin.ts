@@ -11,7 +11,7 @@ import {
 import { formatLsn, UnderstudyError } from '@understudy/core/cluster';
 import { Archive } from '../archive/archive.ts';
 import { type RecoveryOutcome, restoreToTarget } from '../archive/point-in-time-recovery.ts';
-import { formatWalGap } from '../archive/recovery-plan.ts';
+import { formatWalGapError } from '../archive/recovery-plan.ts';
 import { openArchiveStorage } from '../archive/storage/open.ts';
 import { ArchiveError } from '../archive/storage/storage.ts';
 import type { FollowFilePaths } from '../cluster-dir/follow-file.ts';
@@ -23,9 +23,12 @@ import { readBackupInfo } from '../postgres/datadir/backup.ts';
 import { restoreBackup } from '../postgres/datadir/restore.ts';
 import { PostgresError } from '../postgres/os/errors.ts';
 import { sleep } from '../waiting.ts';
-import { type ImportSource, importServer, inspectImportSource } from './import-server.ts';
+import { type ImportSource, importExternalServer, inspectImportSource } from './import-server.ts';
 
-/** How long to wait for recent WAL to be archived. A running cluster archives its WAL within this time, even when it is idle. */
+/**
+ * How long to wait for recent WAL to be archived. A running cluster archives its WAL within this time, even when it is
+ * idle.
+ */
 const ARCHIVE_WAIT_MS = 15_000;
 const POLL_INTERVAL_MS = 500;
 
@@ -33,15 +36,18 @@ const POLL_INTERVAL_MS = 500;
 export type DataOrigin =
   /** A directory written by `backup create`. */
   | { readonly kind: 'backup'; readonly directory: string }
-  /** A running external server. The data is copied once or, with `followsSource`, replicated until `understudy switch` is run. */
-  | { readonly kind: 'server'; readonly endpoint: Endpoint; readonly isFollowed: boolean }
+  /**
+   * A running external server. The data is copied once or, with `followsSource`, replicated until `understudy switch`
+   * is run.
+   */
+  | { readonly kind: 'server'; readonly endpoint: Endpoint; readonly followsSource: boolean }
   /** A recovery target in an archive, which is a directory or `s3://bucket/prefix`. */
   | { readonly kind: 'archive'; readonly from: string; readonly target: RecoveryTarget };
 
 /** An origin that has been validated, before anything is created. */
-export type ResolvedOrigin =
+export type ResolvedDataOrigin =
   | { readonly kind: 'backup'; readonly directory: string }
-  | { readonly kind: 'server'; readonly server: ImportSource; readonly isFollowed: boolean }
+  | { readonly kind: 'server'; readonly server: ImportSource; readonly followsSource: boolean }
   | {
       readonly kind: 'archive';
       readonly archive: Archive;
@@ -53,7 +59,7 @@ export type ResolvedOrigin =
  * Validates the origin and, for an archive, plans the recovery. Throws `bad-backup`, `server-uncopyable`,
  * `archive-unusable` or `moment-unreachable`.
  */
-export async function resolveOrigin(origin: DataOrigin): Promise<ResolvedOrigin> {
+export async function resolveDataOrigin(origin: DataOrigin): Promise<ResolvedDataOrigin> {
   if (origin.kind === 'server') return { ...origin, server: await inspectImportSource(origin.endpoint) };
   if (origin.kind === 'backup') {
     await readBackupInfo(origin.directory).catch((error: unknown) => {
@@ -63,36 +69,39 @@ export async function resolveOrigin(origin: DataOrigin): Promise<ResolvedOrigin>
   }
   const { from, target } = origin;
   return await withArchiveErrors(from, async () => {
-    const archive = await Archive.find(await openArchiveStorage(from));
+    const archive = await Archive.openIfExists(await openArchiveStorage(from));
     if (archive === null)
       throw new UnderstudyError('archive-unusable', { path: from, why: 'it does not contain an Understudy archive' });
     const result = await planWhenArchived(archive, target);
     if (!result.ok)
       throw new UnderstudyError('moment-unreachable', {
         moment: describeRecoveryTarget(target),
-        why: describePlanError(result.fault),
+        why: describePlanError(result.error),
       });
     const { plan } = result;
     if (target.kind === 'newest' && plan.endsAtGap)
       throw new UnderstudyError('moment-unreachable', {
         moment: describeRecoveryTarget(target),
-        why: formatWalGap(plan),
+        why: formatWalGapError(plan),
       });
     return { kind: 'archive', archive, target, plan };
   });
 }
 
-/** Plans the recovery. If the target is only seconds old and lies beyond the end of the archive, waits for the running cluster to archive the missing WAL. */
+/**
+ * Plans the recovery. If the target is only seconds old and lies beyond the end of the archive, waits for the running
+ * cluster to archive the missing WAL.
+ */
 async function planWhenArchived(archive: Archive, target: RecoveryTarget): Promise<RecoveryPlanResult> {
-  for (const end = performance.now() + ARCHIVE_WAIT_MS; ; ) {
-    const result = await archive.plan(target);
-    const agoMs = target.kind === 'time' ? Date.now() - target.atMs : Number.POSITIVE_INFINITY;
+  for (const deadlineMs = performance.now() + ARCHIVE_WAIT_MS; ; ) {
+    const result = await archive.planRecovery(target);
+    const targetAgeMs = target.kind === 'time' ? Date.now() - target.atMs : Number.POSITIVE_INFINITY;
     if (
       result.ok ||
-      result.fault.kind !== 'after-last' ||
-      agoMs < 0 ||
-      agoMs > 2 * ARCHIVE_WAIT_MS ||
-      performance.now() > end
+      result.error.kind !== 'after-last' ||
+      targetAgeMs < 0 ||
+      targetAgeMs > 2 * ARCHIVE_WAIT_MS ||
+      performance.now() > deadlineMs
     )
       return result;
     await sleep(POLL_INTERVAL_MS);
@@ -100,12 +109,12 @@ async function planWhenArchived(archive: Archive, target: RecoveryTarget): Promi
 }
 
 /** Returns the origin's location for messages, without secrets. */
-export function formatOrigin(origin: ResolvedOrigin): string {
+export function formatDataOrigin(origin: ResolvedDataOrigin): string {
   switch (origin.kind) {
     case 'backup':
       return origin.directory;
     case 'server':
-      return origin.server.title;
+      return origin.server.displayAddress;
     case 'archive':
       return origin.archive.storage.displayName;
     default:
@@ -116,12 +125,12 @@ export function formatOrigin(origin: ResolvedOrigin): string {
 export interface RestoreContext {
   readonly progress: ProgressListener;
   /** The lowest timeline on which data restored from an archive may continue; null for any. */
-  readonly timeline: number | null;
+  readonly minTimeline: number | null;
   readonly paths: FollowFilePaths;
   /**
    * The SQL to run on data restored from an archive. By default, the statements that turn it into a separate cluster.
    */
-  readonly statements?: readonly string[];
+  readonly postRestoreSql?: readonly string[];
   readonly signal?: AbortSignal;
 }
 
@@ -131,10 +140,10 @@ export interface RestoreContext {
  */
 export async function restoreFromOrigin(
   spec: ServerSpec,
-  origin: ResolvedOrigin,
+  origin: ResolvedDataOrigin,
   context: RestoreContext,
 ): Promise<RecoveryOutcome | null> {
-  const { progress, timeline, statements, signal } = context;
+  const { progress, minTimeline, postRestoreSql, signal } = context;
   if (origin.kind === 'backup') {
     await restoreBackup(spec, origin.directory).catch((error: unknown) => {
       throw toBackupError(error, origin.directory);
@@ -142,7 +151,7 @@ export async function restoreFromOrigin(
     return null;
   }
   if (origin.kind === 'server') {
-    await importServer(spec, origin.server, { ...context, isFollowed: origin.isFollowed });
+    await importExternalServer(spec, origin.server, { ...context, followsSource: origin.followsSource });
     return null;
   }
   const { archive, target, plan } = origin;
@@ -154,9 +163,9 @@ export async function restoreFromOrigin(
     const options = {
       plan,
       recoveryTarget: target,
-      timeline,
+      minTimeline,
       onProgress,
-      ...(statements && { statements }),
+      ...(postRestoreSql && { statements: postRestoreSql }),
       ...(signal && { signal }),
     };
     const recovered = await withArchiveErrors(archive.storage.displayName, () =>
@@ -217,10 +226,10 @@ function describePlanError(fault: RecoveryPlanError): string {
 
 /** Describes where recovery ended, as a sentence without the final period. */
 export function describeRecoveredData({ lastCommit, stoppedBefore }: RecoveryOutcome): string {
-  const last =
+  const lastCommitText =
     lastCommit === null
       ? 'nothing was committed after the base backup'
       : `the last transaction in it was committed at ${lastCommit}`;
-  if (stoppedBefore === null) return last;
-  return `${last}; transaction ${stoppedBefore.transaction}, of ${stoppedBefore.committed}, is the first one that is not included`;
+  if (stoppedBefore === null) return lastCommitText;
+  return `${lastCommitText}; transaction ${stoppedBefore.transaction}, of ${stoppedBefore.committed}, is the first one that is not included`;
 }

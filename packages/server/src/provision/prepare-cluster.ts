@@ -10,23 +10,23 @@ import { requireCompleteAdoption } from '../cluster-dir/adopted-server.ts';
 import {
   type DirectoryMarker,
   ensureDirectory,
-  hasCluster,
+  hasClusterData,
   hasMemberData,
-  inspectDirectory,
+  inspectClusterDirectory,
   requireDiskSpace,
   requireMajorVersion,
-  writeMarker,
+  writeDirectoryMarker,
 } from '../cluster-dir/directory.ts';
 import { removeFollowFiles } from '../cluster-dir/follow-file.ts';
-import { type DirectoryLock, findLockHolder, lockDirectory } from '../cluster-dir/lock.ts';
+import { type DirectoryLock, findLockHolderPid, lockDirectory } from '../cluster-dir/lock.ts';
 import { createInitialState, createMemberSpec, durabilityFromSettings } from '../cluster-dir/members.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import { choosePort } from '../cluster-dir/ports.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { clearRestartRequest } from '../cluster-dir/restart-request.ts';
 import { type ClusterSecrets, createSecrets, readSecrets } from '../cluster-dir/secrets.ts';
-import { rollBackSwap } from '../cluster-dir/swap.ts';
-import { SUPERUSER } from '../postgres/client/credentials.ts';
+import { rollBackDataSwap } from '../cluster-dir/swap.ts';
+import { DEFAULT_SUPERUSER } from '../postgres/client/credentials.ts';
 import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
 import { validateSettings } from '../postgres/config/validate.ts';
@@ -37,12 +37,23 @@ import { type Account, chownToAccount } from '../postgres/os/account.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
-import { requireOwnArchive, resolveArchiveSpec } from './archive-config.ts';
-import { findInstallation, type PostgresInstallation, withClusterBinaries } from './binaries.ts';
+import { rejectForeignArchive, resolveArchiveSpec } from './archive-config.ts';
+import { findPostgresInstallation, type PostgresInstallation, withRecordedBinaries } from './binaries.ts';
 import { chooseImportMethod } from './import-server.ts';
-import { type DataOrigin, formatOrigin, type ResolvedOrigin, resolveOrigin, restoreFromOrigin } from './origin.ts';
+import {
+  type DataOrigin,
+  formatDataOrigin,
+  type ResolvedDataOrigin,
+  resolveDataOrigin,
+  restoreFromOrigin,
+} from './origin.ts';
 import { removeStagedRestore } from './restore.ts';
-import { initialStandbyState, readStandbySettings, requireUsableSource, updateStandbySpec } from './standby-source.ts';
+import {
+  initialStandbyState,
+  readStandbySettings,
+  requireUsableStandbySource,
+  updateStandbySpec,
+} from './standby-source.ts';
 
 /** A validated and locked cluster directory, with everything needed to run the cluster. */
 export interface PreparedCluster {
@@ -53,12 +64,12 @@ export interface PreparedCluster {
   readonly provider: PostgresProvider;
   readonly account: Account | null;
   readonly ports: { readonly router: number; readonly http: number };
-  readonly created: boolean;
+  readonly isNewCluster: boolean;
   /** Where recovery ended, for a new cluster restored from an archive; otherwise null. */
-  readonly restored: RecoveryOutcome | null;
+  readonly recoveryOutcome: RecoveryOutcome | null;
 }
 
-export interface PrepareOptions {
+export interface PrepareClusterOptions {
   /** The source of a new cluster's initial data; null for an empty cluster. */
   readonly origin: DataOrigin | null;
   readonly progress: ProgressListener;
@@ -66,42 +77,53 @@ export interface PrepareOptions {
   readonly signal?: AbortSignal;
 }
 
-/** Resumes an existing cluster or creates the files of a new one. For a new cluster all checks run before the first write, so invalid input changes nothing. An existing cluster's state is read only after the lock is taken, because until then another supervisor could change it. If `options.origin` names a backup, server or archive, the first member's data is created from it. Throws UnderstudyError. */
+/**
+ * Resumes an existing cluster or creates the files of a new one. For a new cluster all checks run before the first
+ * write, so invalid input changes nothing. An existing cluster's state is read only after the lock is taken, because
+ * until then another supervisor could change it. If `options.origin` names a backup, server or archive, the first
+ * member's data is created from it. Throws UnderstudyError.
+ */
 export async function prepareCluster(
-  loaded: LoadedSettings,
+  loadedSettings: LoadedSettings,
   directory: string,
-  options: PrepareOptions = { origin: null, progress: () => undefined },
+  options: PrepareClusterOptions = { origin: null, progress: () => undefined },
 ): Promise<PreparedCluster> {
   const { origin } = options;
   const paths = clusterPaths(directory);
-  if (origin !== null && hasCluster(paths)) throw new UnderstudyError('restore-into-existing', { path: paths.root });
+  if (origin !== null && hasClusterData(paths))
+    throw new UnderstudyError('restore-into-existing', { path: paths.root });
   if (origin === null && existsSync(paths.copyMarker) && !existsSync(paths.state))
     throw new UnderstudyError('copy-unfinished', {
       path: paths.root,
       server: readFileSync(paths.copyMarker, 'utf8').trim(),
     });
-  const content = inspectDirectory(paths);
+  const content = inspectClusterDirectory(paths);
   requireCompleteAdoption(paths);
   const isNew = content.kind === 'new';
-  const inspected = origin === null ? null : await resolveOrigin(origin);
-  const server = inspected?.kind === 'server' ? inspected.server : null;
-  const baseSettings = content.kind === 'ours' ? withClusterBinaries(loaded, content.marker) : loaded.settings;
-  const effective = { ...baseSettings, postgresMajor: baseSettings.postgresMajor ?? server?.major ?? null };
-  const programs = await findInstallation(effective, options.progress);
-  const resolved =
-    inspected?.kind === 'server'
-      ? { ...inspected, server: await chooseImportMethod(inspected.server, inspected.isFollowed, programs) }
-      : inspected;
-  const { version } = programs.provider;
-  await requireValidPostgresSettings(programs, loaded.settings, loaded.configPath);
+  const inspectedOrigin = origin === null ? null : await resolveDataOrigin(origin);
+  const server = inspectedOrigin?.kind === 'server' ? inspectedOrigin.server : null;
+  const baseSettings =
+    content.kind === 'ours' ? withRecordedBinaries(loadedSettings, content.marker) : loadedSettings.settings;
+  const effectiveSettings = { ...baseSettings, postgresMajor: baseSettings.postgresMajor ?? server?.major ?? null };
+  const installation = await findPostgresInstallation(effectiveSettings, options.progress);
+  const resolvedOrigin =
+    inspectedOrigin?.kind === 'server'
+      ? {
+          ...inspectedOrigin,
+          server: await chooseImportMethod(inspectedOrigin.server, inspectedOrigin.followsSource, installation),
+        }
+      : inspectedOrigin;
+  const { version } = installation.provider;
+  await requireValidPostgresSettings(installation, loadedSettings.settings, loadedSettings.configPath);
   requireMajorVersion(paths, version.major, version.text);
-  if (isNew || server !== null) requireDiskSpace(paths.root, loaded.settings.replicas + 1, server?.bytes ?? 0);
-  if (resolved?.kind === 'archive')
-    requireDiskSpace(paths.root, 1, await estimateRestoreBytes(resolved.archive, resolved.plan));
+  if (isNew || server !== null) requireDiskSpace(paths.root, loadedSettings.settings.replicas + 1, server?.bytes ?? 0);
+  if (resolvedOrigin?.kind === 'archive')
+    requireDiskSpace(paths.root, 1, await estimateRestoreBytes(resolvedOrigin.archive, resolvedOrigin.plan));
   if (isNew) {
-    if (loaded.settings.standby.of !== null) await requireUsableSource(loaded.settings, programs.provider, origin);
-    await requireOwnArchive(resolveArchiveSpec(undefined, loaded.settings));
-    await chooseClusterPorts(loaded, null);
+    if (loadedSettings.settings.standby.of !== null)
+      await requireUsableStandbySource(loadedSettings.settings, installation.provider, origin);
+    await rejectForeignArchive(resolveArchiveSpec(undefined, loadedSettings.settings));
+    await chooseClusterPorts(loadedSettings, null);
   }
   for (const folder of [paths.root, paths.run, paths.log]) ensureDirectory(folder);
   const lock = lockDirectory(paths.lock);
@@ -109,13 +131,19 @@ export async function prepareCluster(
     // Clean up after a killed supervisor or an interrupted restore.
     removeFollowFiles(paths);
     clearRestartRequest(paths);
-    rollBackSwap(paths);
-    if (findLockHolder(paths.restoreLock) === null) await removeStagedRestore(paths);
+    rollBackDataSwap(paths);
+    if (findLockHolderPid(paths.restoreLock) === null) await removeStagedRestore(paths);
     return {
       paths,
       lock,
-      ...programs,
-      ...(await createOrResume({ ...loaded, settings: effective }, paths, programs, resolved, options)),
+      ...installation,
+      ...(await createOrResume(
+        { ...loadedSettings, settings: effectiveSettings },
+        paths,
+        installation,
+        resolvedOrigin,
+        options,
+      )),
     };
   } catch (error) {
     lock.release();
@@ -124,24 +152,27 @@ export async function prepareCluster(
 }
 
 async function createOrResume(
-  loaded: LoadedSettings,
+  loadedSettings: LoadedSettings,
   paths: ClusterPaths,
   { provider, account }: PostgresInstallation,
-  origin: ResolvedOrigin | null,
-  { progress, signal }: PrepareOptions,
-): Promise<Pick<PreparedCluster, 'store' | 'secrets' | 'ports' | 'created' | 'restored'>> {
-  const { settings } = loaded;
-  const content = inspectDirectory(paths);
+  origin: ResolvedDataOrigin | null,
+  { progress, signal }: PrepareClusterOptions,
+): Promise<Pick<PreparedCluster, 'store' | 'secrets' | 'ports' | 'isNewCluster' | 'recoveryOutcome'>> {
+  const { settings } = loadedSettings;
+  const content = inspectClusterDirectory(paths);
   const marker = content.kind === 'ours' ? content.marker : null;
-  const created = marker === null || !existsSync(paths.state);
-  if (created && existsSync(paths.copyMarker)) await removeMembers(paths);
-  if (created && hasMemberData(paths))
+  const isNewCluster = marker === null || !existsSync(paths.state);
+  if (isNewCluster && existsSync(paths.copyMarker)) await removeMemberDirectories(paths);
+  if (isNewCluster && hasMemberData(paths))
     throw new UnderstudyError('state-corrupt', { path: paths.state, why: 'it is missing' });
-  const existing = created ? null : { store: EmbeddedStore.open(paths.state), secrets: readSecrets(paths.secrets) };
-  const ports = await chooseClusterPorts(loaded, marker);
-  // If the copy is interrupted, a later start without an origin would silently create an empty cluster. The copy marker makes such a start fail instead.
-  if (created && origin !== null) writeFileDurably(paths.copyMarker, `${formatOrigin(origin)}\n`);
-  writeMarker(paths, {
+  const existing = isNewCluster
+    ? null
+    : { store: EmbeddedStore.open(paths.state), secrets: readSecrets(paths.secrets) };
+  const ports = await chooseClusterPorts(loadedSettings, marker);
+  // If the copy is interrupted, a later start without an origin would silently create an empty cluster. The copy marker
+  // makes such a start fail instead.
+  if (isNewCluster && origin !== null) writeFileDurably(paths.copyMarker, `${formatDataOrigin(origin)}\n`);
+  writeDirectoryMarker(paths, {
     schema: 1,
     cluster: marker?.cluster ?? settings.cluster,
     createdAtMs: marker?.createdAtMs ?? Date.now(),
@@ -153,17 +184,17 @@ async function createOrResume(
   });
   ensureDirectory(paths.members);
   if (existing) {
-    await applySettingsToState(existing.store, loaded, paths.root);
-    return { ...existing, ports, created, restored: null };
+    await applySettingsToState(existing.store, loadedSettings, paths.root);
+    return { ...existing, ports, isNewCluster, recoveryOutcome: null };
   }
-  const secrets = createSecrets(paths.secrets, SUPERUSER, readStandbySettings(settings).secrets);
+  const secrets = createSecrets(paths.secrets, DEFAULT_SUPERUSER, readStandbySettings(settings).secrets);
   const state = {
-    ...(await createLocalState(settings, ports)),
+    ...(await createSingleMachineState(settings, ports)),
     ...initialStandbyState(settings),
-    archive: resolveArchiveSpec(undefined, loaded.settings),
+    archive: resolveArchiveSpec(undefined, loadedSettings.settings),
   };
-  const context = { progress, timeline: null, paths, ...(signal && { signal }) };
-  const restored =
+  const context = { progress, minTimeline: null, paths, ...(signal && { signal }) };
+  const recoveryOutcome =
     origin === null
       ? null
       : await restoreFromOrigin(
@@ -173,11 +204,11 @@ async function createOrResume(
         );
   const store = EmbeddedStore.create(paths.state, state);
   rmSync(paths.copyMarker, { force: true });
-  return { store, secrets, ports, created, restored };
+  return { store, secrets, ports, isNewCluster, recoveryOutcome };
 }
 
 /** Removes the member directories that an interrupted copy left behind. */
-async function removeMembers({ members }: ClusterPaths): Promise<void> {
+async function removeMemberDirectories({ members }: ClusterPaths): Promise<void> {
   if (existsSync(members)) for (const id of readdirSync(members)) await removeMemberDirectory(join(members, id));
 }
 
@@ -194,7 +225,7 @@ async function prepareFirstMember(
   const directory = memberDirectory(paths, first!.id);
   ensureDirectory(directory);
   await chownToAccount(account, directory);
-  const settings = { ...DEFAULT_SETTINGS, operator, port: first!.port, listenAddress: first!.host };
+  const settings = { ...DEFAULT_SETTINGS, operatorSettings: operator, port: first!.port, listenAddress: first!.host };
   const { superuser, superuserRole, replication, router } = secrets;
   return {
     provider,
@@ -211,18 +242,22 @@ export async function requireValidPostgresSettings(
   settings: Settings,
   file: string | null,
 ): Promise<void> {
-  const why = await validateSettings(provider, account, settings.postgres);
-  if (why !== null) throw new UnderstudyError('bad-config', { path: file ?? 'of `postgres`', why: `postgres: ${why}` });
+  const validationError = await validateSettings(provider, account, settings.postgres);
+  if (validationError !== null)
+    throw new UnderstudyError('bad-config', { path: file ?? 'of `postgres`', why: `postgres: ${validationError}` });
 }
 
-/** Chooses the ports of the router and the API. An explicitly configured port must be free. Otherwise the port of the previous run, or the default, is used if it is free, and the next free port if not. Throws `port-taken`. */
+/**
+ * Chooses the ports of the router and the API. An explicitly configured port must be free. Otherwise the port of the
+ * previous run, or the default, is used if it is free, and the next free port if not. Throws `port-taken`.
+ */
 export async function chooseClusterPorts(
   { settings, sources }: LoadedSettings,
   marker: DirectoryMarker | null,
 ): Promise<PreparedCluster['ports']> {
-  const portRequest = (key: 'port' | 'httpPort', last: number | undefined, flag: string) => {
+  const portRequest = (key: 'port' | 'httpPort', previousPort: number | undefined, flag: string) => {
     const explicit = sources.has(key);
-    return { port: explicit ? settings[key] : (last ?? settings[key]), explicit, flag };
+    return { port: explicit ? settings[key] : (previousPort ?? settings[key]), explicit, flag };
   };
   const router = await choosePort(settings.host, portRequest('port', marker?.port, '--port'), new Set());
   const http = await choosePort(
@@ -234,24 +269,27 @@ export async function chooseClusterPorts(
 }
 
 /** Builds the state of a new single-machine cluster, with a free port for each member. */
-export async function createLocalState(settings: Settings, ports: PreparedCluster['ports']): Promise<ClusterState> {
-  const taken = new Set([ports.router, ports.http]);
+export async function createSingleMachineState(
+  settings: Settings,
+  ports: PreparedCluster['ports'],
+): Promise<ClusterState> {
+  const reservedPorts = new Set([ports.router, ports.http]);
   const members: MemberSpec[] = [];
   for (let i = 1; i <= settings.replicas + 1; i++) {
     const port = await choosePort(
       settings.host,
       { port: settings.memberPort, explicit: false, flag: 'memberPort' },
-      taken,
+      reservedPorts,
     );
-    taken.add(port);
+    reservedPorts.add(port);
     members.push(createMemberSpec(`n${i}`, settings.host, port));
   }
   return createInitialState(settings.cluster, members, durabilityFromSettings(settings));
 }
 
 /** Applies explicitly given durability, archive and standby settings to an existing cluster's state. */
-async function applySettingsToState(store: EmbeddedStore, loaded: LoadedSettings, path: string): Promise<void> {
-  const { settings, sources } = loaded;
+async function applySettingsToState(store: EmbeddedStore, loadedSettings: LoadedSettings, path: string): Promise<void> {
+  const { settings, sources } = loadedSettings;
   const { revision, state } = store.current;
   const standby = updateStandbySpec(state, settings, sources.get('standby.of'), path);
   const configured = durabilityFromSettings(settings);
@@ -263,7 +301,7 @@ async function applySettingsToState(store: EmbeddedStore, loaded: LoadedSettings
     maxLossBytes: sources.has('maxLossBytes') ? configured.maxLossBytes : state.durability.maxLossBytes,
   };
   const archive = resolveArchiveSpec(state.archive, settings);
-  if (archive?.to !== state.archive?.to) await requireOwnArchive(archive);
+  if (archive?.to !== state.archive?.to) await rejectForeignArchive(archive);
   const next = { ...state, durability, ...(archive ? { archive } : {}), ...(standby ? { standby } : {}) };
-  if (JSON.stringify(next) !== JSON.stringify(state)) await store.change(revision, next);
+  if (JSON.stringify(next) !== JSON.stringify(state)) await store.compareAndSwap(revision, next);
 }

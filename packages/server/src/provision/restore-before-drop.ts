@@ -1,6 +1,9 @@
-// Implements `restore --before 'drop table …'`: searches the archived WAL for the transaction that dropped a table, and stages the data from just before that transaction.
+// Implements `restore --before 'drop table …'`: searches the archived WAL for the transaction that dropped a table, and
+// stages the data from just before that transaction.
 //
-// The WAL records which relation files a transaction removed, but not the names of their tables. Every transaction that removed files is therefore a candidate. The data from just before each candidate is restored in turn, newest first, and the restored catalog shows whether the files belonged to the table.
+// The WAL records which relation files a transaction removed, but not the names of their tables. Every transaction that
+// removed files is therefore a candidate. The data from just before each candidate is restored in turn, newest first,
+// and the restored catalog shows whether the files belonged to the table.
 
 import type { RelationDrop } from '@understudy/core/archive';
 import { UnderstudyError } from '@understudy/core/cluster';
@@ -23,17 +26,17 @@ import {
 const MAX_CANDIDATES = 5;
 const QUERY_TIMEOUT_MS = 5000;
 
-export interface DroppedTable {
+export interface DroppedTableName {
   readonly schema: string | null;
   readonly name: string;
 }
 
-const STATEMENT =
+const DROP_TABLE_PATTERN =
   /^\s*drop\s+table\s+(?:if\s+exists\s+)?(?:("(?:[^"]|"")+"|\w+)\s*\.\s*)?("(?:[^"]|"")+"|\w+)\s*(?:cascade|restrict)?\s*;?\s*$/i;
 
 /** Parses a statement such as `drop table orders`. Returns null for any other statement. */
-export function parseDropTable(text: string): DroppedTable | null {
-  const match = STATEMENT.exec(text);
+export function parseDropTable(text: string): DroppedTableName | null {
+  const match = DROP_TABLE_PATTERN.exec(text);
   if (!match) return null;
   const unquote = (name: string): string =>
     name.startsWith('"') ? name.slice(1, -1).replaceAll('""', '"') : name.toLowerCase();
@@ -41,10 +44,10 @@ export function parseDropTable(text: string): DroppedTable | null {
 }
 
 /** The plan and the staged data for the point just before a table was dropped. */
-export interface RestoreBeforeDrop {
+export interface StagedRestoreBeforeDrop {
   readonly plan: RestorePlan;
   readonly staged: StagedRestore;
-  readonly removal: RelationDrop;
+  readonly relationDrop: RelationDrop;
 }
 
 /**
@@ -52,26 +55,26 @@ export interface RestoreBeforeDrop {
  * `drop-not-found`, and the errors of `stageRestore`.
  */
 export async function stageRestoreBeforeDrop(
-  from: RestorePlan,
-  table: DroppedTable,
+  basePlan: RestorePlan,
+  table: DroppedTableName,
   options: StageRestoreOptions,
-): Promise<RestoreBeforeDrop> {
-  const { archive } = from.origin;
-  const tried: string[] = [];
-  for await (const removal of findTableDropsNewestFirst(archive, await archive.listing())) {
-    if (tried.length === MAX_CANDIDATES) break;
-    const plan = await replanRestore(from, { kind: 'lsn', lsn: removal.lsn });
+): Promise<StagedRestoreBeforeDrop> {
+  const { archive } = basePlan.origin;
+  const rejectedDropTimes: string[] = [];
+  for await (const relationDrop of findTableDropsNewestFirst(archive, await archive.readListing())) {
+    if (rejectedDropTimes.length === MAX_CANDIDATES) break;
+    const plan = await replanRestore(basePlan, { kind: 'lsn', lsn: relationDrop.lsn });
     const staged = await stageRestore(plan, options);
-    const found = await findDroppedTable(staged.spec, removal, table);
-    if (found !== null && !(await tableStillExists(plan, staged.spec, found))) return { plan, staged, removal };
+    const found = await findDroppedTable(staged.spec, relationDrop, table);
+    if (found !== null && !(await tableStillExists(plan, staged.spec, found))) return { plan, staged, relationDrop };
     await removeStagedRestore(plan.paths);
-    tried.push(new Date(removal.atMs).toISOString());
+    rejectedDropTimes.push(new Date(relationDrop.atMs).toISOString());
   }
-  const why =
-    tried.length === 0
+  const reason =
+    rejectedDropTimes.length === 0
       ? 'no table was dropped since the first base backup'
-      : `other tables were dropped or rewritten at ${tried.join(', ')}`;
-  throw new UnderstudyError('drop-not-found', { table: table.name, why });
+      : `other tables were dropped or rewritten at ${rejectedDropTimes.join(', ')}`;
+  throw new UnderstudyError('drop-not-found', { table: table.name, why: reason });
 }
 
 interface FoundTable {
@@ -86,7 +89,7 @@ interface FoundTable {
 async function findDroppedTable(
   { account, provider, paths }: ServerSpec,
   { files }: RelationDrop,
-  { schema, name }: DroppedTable,
+  { schema, name }: DroppedTableName,
 ): Promise<FoundTable | null> {
   const query = async (database: string | null, statement: string): Promise<readonly string[]> =>
     (
@@ -113,7 +116,12 @@ async function findDroppedTable(
   return found === undefined ? null : { database, oid: Number.parseInt(found, 10) };
 }
 
-/** Returns true if the running cluster still has a table with this OID. The candidate transaction then replaced the table's files (by TRUNCATE or a rewrite) and did not drop the table. A later drop cannot distort the result, because candidates are examined newest first and the search would have stopped there. If the cluster is unreachable, returns false, so the candidate counts as the drop. */
+/**
+ * Returns true if the running cluster still has a table with this OID. The candidate transaction then replaced the
+ * table's files (by TRUNCATE or a rewrite) and did not drop the table. A later drop cannot distort the result, because
+ * candidates are examined newest first and the search would have stopped there. If the cluster is unreachable, returns
+ * false, so the candidate counts as the drop.
+ */
 async function tableStillExists(
   { state }: RestorePlan,
   { credentials }: ServerSpec,

@@ -1,6 +1,9 @@
 // In-place point-in-time restore of a single-machine cluster.
 //
-// `planRestore` chooses the base backup and the WAL. `stageRestore` recovers the data into a staging directory while the cluster keeps running. After the user has confirmed and the cluster has stopped, `swapInRestoredData` replaces the members' data and sets the previous data aside. The restored cluster continues on a timeline that has never been used.
+// `planRestore` chooses the base backup and the WAL. `stageRestore` recovers the data into a staging directory while
+// the cluster keeps running. After the user has confirmed and the cluster has stopped, `swapInRestoredData` replaces
+// the members' data and sets the previous data aside. The restored cluster continues on a timeline that has never been
+// used.
 
 import { copyFileSync, existsSync, readdirSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
@@ -9,13 +12,18 @@ import type { RecoveryTarget } from '@understudy/core/archive';
 import { type ClusterState, type Lsn, lagBytes, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import type { RecoveryOutcome } from '../archive/point-in-time-recovery.ts';
 import { estimateRestoreBytes } from '../archive/recovery-plan.ts';
-import { ensureDirectory, inspectDirectory, requireDiskSpace, requireMajorVersion } from '../cluster-dir/directory.ts';
+import {
+  ensureDirectory,
+  inspectClusterDirectory,
+  requireDiskSpace,
+  requireMajorVersion,
+} from '../cluster-dir/directory.ts';
 import { type DirectoryLock, lockDirectory } from '../cluster-dir/lock.ts';
 import { createInitialState } from '../cluster-dir/members.ts';
 import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { readSecrets } from '../cluster-dir/secrets.ts';
-import { beginSwap, commitSwap, rollBackSwap } from '../cluster-dir/swap.ts';
+import { beginDataSwap, commitDataSwap, rollBackDataSwap } from '../cluster-dir/swap.ts';
 import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
 import { copySettingsFiles } from '../postgres/config/settings-files.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
@@ -24,17 +32,20 @@ import { memberPaths } from '../postgres/formats/layout.ts';
 import { removeMemberDirectory } from '../postgres/instance/fence.ts';
 import { chownToAccount } from '../postgres/os/account.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
-import { binarySettingsFromMarker, findInstallation } from './binaries.ts';
-import { type ResolvedOrigin, resolveOrigin, restoreFromOrigin } from './origin.ts';
+import { binarySettingsFromMarker, findPostgresInstallation } from './binaries.ts';
+import { type ResolvedDataOrigin, resolveDataOrigin, restoreFromOrigin } from './origin.ts';
 
-/** The restored data's timeline is this much higher than the newest existing one. The numbers in between are left for failovers of the running cluster while the restore is staged. */
+/**
+ * The restored data's timeline is this much higher than the newest existing one. The numbers in between are left for
+ * failovers of the running cluster while the restore is staged.
+ */
 const TIMELINE_GAP = 10;
 
 /** A plan for restoring a cluster to a recovery target in its archive. */
 export interface RestorePlan {
   readonly paths: ClusterPaths;
   readonly state: ClusterState;
-  readonly origin: Extract<ResolvedOrigin, { kind: 'archive' }>;
+  readonly origin: Extract<ResolvedDataOrigin, { kind: 'archive' }>;
 }
 
 /** Completely recovered data, staged next to the cluster's current data. */
@@ -42,7 +53,7 @@ export interface StagedRestore {
   readonly spec: ServerSpec;
   readonly recovered: RecoveryOutcome;
   /** The amount of archived WAL after the recovery target. The restore discards the changes in it. */
-  readonly undoneBytes: number;
+  readonly discardedWalBytes: number;
 }
 
 /**
@@ -54,7 +65,7 @@ export async function planRestore(paths: ClusterPaths, target: RecoveryTarget): 
     throw new UnderstudyError('no-cluster', { path: paths.root });
   const { state } = EmbeddedStore.open(paths.state).current;
   if (!state.archive?.to) throw new UnderstudyError('no-archive', { path: paths.root });
-  const origin = await resolveOrigin({ kind: 'archive', from: state.archive.to, target });
+  const origin = await resolveDataOrigin({ kind: 'archive', from: state.archive.to, target });
   return { paths, state, origin: origin as RestorePlan['origin'] };
 }
 
@@ -72,12 +83,12 @@ export async function replanRestore(
   { paths, state, origin }: RestorePlan,
   target: RecoveryTarget,
 ): Promise<RestorePlan> {
-  const found = await resolveOrigin({
+  const newOrigin = await resolveDataOrigin({
     kind: 'archive',
     from: state.archive?.to ?? origin.archive.storage.displayName,
     target,
   });
-  return { paths, state, origin: found as RestorePlan['origin'] };
+  return { paths, state, origin: newOrigin as RestorePlan['origin'] };
 }
 
 export interface StageRestoreOptions {
@@ -86,36 +97,46 @@ export interface StageRestoreOptions {
   readonly signal: AbortSignal;
 }
 
-/** Recovers the data into the staging directory while the cluster keeps running. The user's roles get the passwords that they had at the recovery target, and Understudy's roles get the current ones. The caller must hold the lock from `acquireRestoreLock`. On failure, removes the staged data and throws UnderstudyError. */
+/**
+ * Recovers the data into the staging directory while the cluster keeps running. The user's roles get the passwords that
+ * they had at the recovery target, and Understudy's roles get the current ones. The caller must hold the lock from
+ * `acquireRestoreLock`. On failure, removes the staged data and throws UnderstudyError.
+ */
 export async function stageRestore(
   plan: RestorePlan,
   { settings, progress, signal }: StageRestoreOptions,
 ): Promise<StagedRestore> {
   const { paths, state, origin } = plan;
-  const content = inspectDirectory(paths);
+  const content = inspectClusterDirectory(paths);
   const marker = content.kind === 'ours' ? content.marker : null;
-  const programs = await findInstallation(marker === null ? settings : binarySettingsFromMarker(marker));
-  requireMajorVersion(paths, programs.provider.version.major, programs.provider.version.text);
+  const installation = await findPostgresInstallation(marker === null ? settings : binarySettingsFromMarker(marker));
+  requireMajorVersion(paths, installation.provider.version.major, installation.provider.version.text);
   await removeStagedRestore(paths);
   // Check the free space first, because filling the disk would also disrupt the running cluster.
   requireDiskSpace(paths.root, 1, await estimateRestoreBytes(origin.archive, origin.plan));
   const directory = stagingDirectory(plan);
   ensureDirectory(directory);
-  await chownToAccount(programs.account, directory);
+  await chownToAccount(installation.account, directory);
   const { host, port } = primaryOrFirstMember(state);
   const credentials = readSecrets(paths.secrets);
   const spec = {
-    ...programs,
+    ...installation,
     paths: memberPaths(directory),
     settings: { ...DEFAULT_SETTINGS, port, listenAddress: host },
     credentials,
   };
-  const timeline = Math.max(state.rule?.timeline ?? 1, origin.plan.newestTimeline) + TIMELINE_GAP;
+  const minTimeline = Math.max(state.rule?.timeline ?? 1, origin.plan.newestTimeline) + TIMELINE_GAP;
   try {
-    const statements = postRestoreStatements(credentials);
-    const recovered = (await restoreFromOrigin(spec, origin, { timeline, progress, paths, statements, signal }))!;
-    const newest: Lsn = (await origin.archive.position())?.lsn ?? recovered.lsn;
-    return { spec, recovered, undoneBytes: lagBytes(newest, recovered.lsn) };
+    const postRestoreSql = postRestoreStatements(credentials);
+    const recovered = (await restoreFromOrigin(spec, origin, {
+      minTimeline,
+      progress,
+      paths,
+      postRestoreSql,
+      signal,
+    }))!;
+    const archiveEndLsn: Lsn = (await origin.archive.readPosition())?.lsn ?? recovered.lsn;
+    return { spec, recovered, discardedWalBytes: lagBytes(archiveEndLsn, recovered.lsn) };
   } catch (error) {
     await removeStagedRestore(paths);
     throw error;
@@ -130,7 +151,7 @@ export async function removeStagedRestore({ restoreStaging }: ClusterPaths): Pro
 }
 
 /** Allows one restore at a time, since restores share the staging directory. Throws `restore-running`. */
-export function lockRestore({ restoreLock, root }: ClusterPaths): DirectoryLock {
+export function acquireRestoreLock({ restoreLock, root }: ClusterPaths): DirectoryLock {
   try {
     return lockDirectory(restoreLock);
   } catch (error) {
@@ -139,24 +160,31 @@ export function lockRestore({ restoreLock, root }: ClusterPaths): DirectoryLock 
   }
 }
 
-/** Tests, before the cluster is stopped, that the writes which the swap needs will succeed. Disks are often full when a restore is needed. Throws `set-back-failed`. */
-export async function preflightSwap({ paths, origin }: RestorePlan, { recovered }: StagedRestore): Promise<void> {
+/**
+ * Tests, before the cluster is stopped, that the writes which the swap needs will succeed. Disks are often full when a
+ * restore is needed. Throws `set-back-failed`.
+ */
+export async function preflightDataSwap({ paths, origin }: RestorePlan, { recovered }: StagedRestore): Promise<void> {
   await withRestoreErrors(paths, async () => {
-    // Recording the restore's timeline in the archive is harmless if the swap never happens, because the cluster then stays on a lower timeline.
+    // Recording the restore's timeline in the archive is harmless if the swap never happens, because the cluster then
+    // stays on a lower timeline.
     await origin.archive.recordRestore({ timeline: recovered.timeline, atMs: Date.now() });
-    const trial = join(paths.preRestore, 'trial');
-    ensureDirectory(trial);
-    copyFileSync(paths.state, join(trial, 'state.json'));
-    await rm(trial, { recursive: true });
+    const trialDirectory = join(paths.preRestore, 'trial');
+    ensureDirectory(trialDirectory);
+    copyFileSync(paths.state, join(trialDirectory, 'state.json'));
+    await rm(trialDirectory, { recursive: true });
   });
 }
 
 /**
- * Replaces the current data with the staged data, and returns the directory to which the current data was moved. The cluster must be stopped. Its state is reset, so it next starts like a new cluster in which one member already has data, and the other members clone that member.
+ * Replaces the current data with the staged data, and returns the directory to which the current data was moved. The
+ * cluster must be stopped. Its state is reset, so it next starts like a new cluster in which one member already has
+ * data, and the other members clone that member.
  *
- * Throws `already-running`, `set-back-failed`, or `set-back-overtaken` if the running cluster has reached the restored data's timeline. Nothing is changed in those cases.
+ * Throws `already-running`, `set-back-failed`, or `set-back-overtaken` if the running cluster has reached the restored
+ * data's timeline. Nothing is changed in those cases.
  */
-export async function swapInRestore(plan: RestorePlan, { recovered, spec }: StagedRestore): Promise<string> {
+export async function swapInRestoredData(plan: RestorePlan, { recovered, spec }: StagedRestore): Promise<string> {
   const { paths, origin } = plan;
   const lock = lockDirectory(paths.lock);
   try {
@@ -165,24 +193,29 @@ export async function swapInRestore(plan: RestorePlan, { recovered, spec }: Stag
     if ((state.rule?.timeline ?? 0) >= recovered.timeline)
       throw new UnderstudyError('set-back-overtaken', { path: paths.root });
     const atMs = Date.now();
-    const kept = join(paths.preRestore, new Date(atMs).toISOString().replaceAll(/[-:]|[.]\d+/g, ''));
+    const preRestoreDirectory = join(paths.preRestore, new Date(atMs).toISOString().replaceAll(/[-:]|[.]\d+/g, ''));
     return await withRestoreErrors(paths, async () => {
       await origin.archive.recordRestore({ timeline: recovered.timeline, atMs });
-      // Use the primary's current configuration files instead of those in the base backup. The restore must not change who may connect, and the base backup may have been taken from a replica.
+      // Use the primary's current configuration files instead of those in the base backup. The restore must not change
+      // who may connect, and the base backup may have been taken from a replica.
       const { dataDirectory } = memberPaths(memberDirectory(paths, primaryOrFirstMember(state).id));
       await copySettingsFiles(spec.account, dataDirectory, spec.paths.dataDirectory);
-      beginSwap(paths, { id: primaryOrFirstMember(plan.state).id, directory: stagingDirectory(plan) }, kept);
+      beginDataSwap(
+        paths,
+        { id: primaryOrFirstMember(plan.state).id, directory: stagingDirectory(plan) },
+        preRestoreDirectory,
+      );
       const members = Object.values(state.members);
-      await store.change(revision, {
+      await store.compareAndSwap(revision, {
         ...createInitialState(state.name, members, state.durability),
         archive: state.archive,
       });
       await store.close();
-      await commitSwap(paths);
-      return kept;
+      await commitDataSwap(paths);
+      return preRestoreDirectory;
     });
   } catch (error) {
-    rollBackSwap(paths);
+    rollBackDataSwap(paths);
     throw error;
   } finally {
     lock.release();
@@ -202,7 +235,7 @@ const stagingDirectory = ({ paths, state }: RestorePlan): string =>
 
 /** Returns the member that receives the restored data: the primary, or the first member if there is none. */
 export function primaryOrFirstMember({ rule, members }: ClusterState): ClusterState['members'][string] {
-  const found = members[rule?.primary ?? ''] ?? Object.values(members)[0];
-  if (!found) throw new RangeError('a cluster has members');
-  return found;
+  const member = members[rule?.primary ?? ''] ?? Object.values(members)[0];
+  if (!member) throw new RangeError('a cluster has members');
+  return member;
 }

@@ -1,4 +1,5 @@
-// Reads the settings that describe a standby cluster's source (the cluster that it replicates from), and checks that the source is reachable and compatible.
+// Reads the settings that describe a standby cluster's source (the cluster that it replicates from), and checks that
+// the source is reachable and compatible.
 
 import { readFileSync } from 'node:fs';
 import {
@@ -6,10 +7,10 @@ import {
   formatSourceAddress,
   parseSourceConninfo,
   type Settings,
-  type SourceFault,
-  type SourceSpec,
+  type SourceConnectionSpec,
+  type SourceServerFault,
   type StandbyClusterSpec,
-  standbySlotName,
+  standbyClusterSlotName,
   UnderstudyError,
 } from '@understudy/core/cluster';
 import { type ClusterSecrets, readSecrets } from '../cluster-dir/secrets.ts';
@@ -18,15 +19,18 @@ import type { Credentials } from '../postgres/client/credentials.ts';
 import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
 import { HOT_STANDBY_DEFAULTS, REPLICATION_ROLE } from '../postgres/config/settings.ts';
 import type { PostgresProvider } from '../postgres/install/provider.ts';
-import { observeSource, type SourceRequirements, toSourceFault } from '../postgres/instance/standby-source.ts';
+import { classifySourceError, observeSource, type SourceRequirements } from '../postgres/instance/standby-source.ts';
 import type { SettingSource } from '../settings/load.ts';
 import type { DataOrigin } from './origin.ts';
 
 const CHECK_TIMEOUT_MS = 5000;
 
-/** Returns the source of a new standby cluster and the source's secrets, which the standby needs because it replicates the source's roles. Both are null for an ordinary cluster. Throws `bad-option` or `state-corrupt`. */
+/**
+ * Returns the source of a new standby cluster and the source's secrets, which the standby needs because it replicates
+ * the source's roles. Both are null for an ordinary cluster. Throws `bad-option` or `state-corrupt`.
+ */
 export function readStandbySettings({ standby }: Settings): {
-  readonly source: SourceSpec | null;
+  readonly source: SourceConnectionSpec | null;
   readonly secrets: ClusterSecrets | null;
 } {
   if (standby.of === null) return { source: null, secrets: null };
@@ -36,18 +40,19 @@ export function readStandbySettings({ standby }: Settings): {
       why: 'is missing: the standby needs the passwords in the secrets.json of the source',
       command: 'up',
     });
-  return { source: parseSourceOption(standby.of), secrets: readSecrets(standby.secrets) };
+  return { source: parseStandbyOfOption(standby.of), secrets: readSecrets(standby.secrets) };
 }
 
 /** Returns the `standby` field of a new cluster's state, or an empty object for an ordinary cluster. */
 export function initialStandbyState({ standby }: Settings): Pick<ClusterState, 'standby'> {
-  return standby.of === null ? {} : { standby: { source: parseSourceOption(standby.of), sinceMs: Date.now() } };
+  return standby.of === null ? {} : { standby: { source: parseStandbyOfOption(standby.of), sinceMs: Date.now() } };
 }
 
 /** Parses the value of --standby-of. Throws `bad-option`. */
-export function parseSourceOption(text: string): SourceSpec {
+export function parseStandbyOfOption(text: string): SourceConnectionSpec {
   const result = parseSourceConninfo(text);
-  if (!result.ok) throw new UnderstudyError('bad-option', { option: '--standby-of', why: result.why, command: 'up' });
+  if (!result.ok)
+    throw new UnderstudyError('bad-option', { option: '--standby-of', why: result.reason, command: 'up' });
   return result.source;
 }
 
@@ -55,7 +60,7 @@ export function parseSourceOption(text: string): SourceSpec {
  * Reads the password of a dedicated replication role at the source. Returns an empty object if the cluster's own
  * replication password is used. Throws `bad-config`.
  */
-export function readSourcePassword({ standby }: Settings): Pick<Credentials, 'source'> {
+export function readStandbySourcePassword({ standby }: Settings): Pick<Credentials, 'source'> {
   if (standby.passwordFile === null) return {};
   try {
     return { source: readFileSync(standby.passwordFile, 'utf8').trim() };
@@ -72,7 +77,7 @@ export function readSourcePassword({ standby }: Settings): Pick<Credentials, 'so
  * Checks, before anything is created, that the source responds and that this machine's binaries can follow it. Throws
  * `source-unusable`, and the errors of `readStandbySettings`.
  */
-export async function requireUsableSource(
+export async function requireUsableStandbySource(
   settings: Settings,
   provider: PostgresProvider,
   origin: DataOrigin | null,
@@ -88,15 +93,15 @@ export async function requireUsableSource(
   const limits = Object.entries(HOT_STANDBY_DEFAULTS).map(
     ([name, value]) => [name, Number(settings.postgres[name] ?? value)] as const,
   );
-  const password = readSourcePassword(settings).source ?? secrets.replication;
+  const password = readStandbySourcePassword(settings).source ?? secrets.replication;
   await checkSourceCluster(source, {
     password,
     tls: null,
-    needs: {
+    requirements: {
       systemId: null,
       major: provider.version.major,
-      limits: Object.fromEntries(limits),
-      slot: standbySlotName(settings.cluster),
+      standbyLimits: Object.fromEntries(limits),
+      slotName: standbyClusterSlotName(settings.cluster),
     },
   });
 }
@@ -105,35 +110,42 @@ interface SourceCheckOptions {
   readonly password: string;
   /** The TLS files used between this cluster's members. They apply if the source specifies none. */
   readonly tls: TlsFilePaths | null;
-  readonly needs: SourceRequirements;
+  readonly requirements: SourceRequirements;
 }
 
 /** Throws `source-unusable` unless at least one server of the source responds and none is incompatible. */
 export async function checkSourceCluster(
-  source: SourceSpec,
-  { password, tls, needs }: SourceCheckOptions,
+  source: SourceConnectionSpec,
+  { password, tls, requirements }: SourceCheckOptions,
 ): Promise<void> {
   const faults = await Promise.all(
-    source.hosts.map(async (address): Promise<SourceFault | null> => {
+    source.hosts.map(async (address): Promise<SourceServerFault | null> => {
       const endpoint = { ...address, user: source.user ?? REPLICATION_ROLE, password, tls: source.tls ?? tls };
       try {
         await withConnection(endpoint, { timeoutMs: CHECK_TIMEOUT_MS }, connection =>
-          observeSource(connection, address, needs, new Map()),
+          observeSource(connection, address, requirements, new Map()),
         );
         return null;
       } catch (error) {
-        return toSourceFault(address, error);
+        return classifySourceError(address, error);
       }
     }),
   );
   const incompatible = faults.find(fault => fault !== null && fault.code !== 'unreachable' && fault.code !== 'login');
-  const usable = faults.some(fault => fault === null);
-  const reported = incompatible ?? (usable ? null : faults[0]);
-  if (reported)
-    throw new UnderstudyError('source-unusable', { why: `${formatSourceAddress(reported)}: ${reported.why}` });
+  const hasUsableServer = faults.some(fault => fault === null);
+  const faultToReport = incompatible ?? (hasUsableServer ? null : faults[0]);
+  if (faultToReport)
+    throw new UnderstudyError('source-unusable', {
+      why: `${formatSourceAddress(faultToReport)}: ${faultToReport.why}`,
+    });
 }
 
-/** Applies the `standby.of` setting to an existing cluster and returns the new `standby` field of its state. For a standby cluster, the setting updates the source's addresses. It never demotes a writable cluster, because it may just be left over in the file from before a promotion. Throws `not-a-standby` if it is given as a flag for a writable cluster. */
+/**
+ * Applies the `standby.of` setting to an existing cluster and returns the new `standby` field of its state. For a
+ * standby cluster, the setting updates the source's addresses. It never demotes a writable cluster, because it may just
+ * be left over in the file from before a promotion. Throws `not-a-standby` if it is given as a flag for a writable
+ * cluster.
+ */
 export function updateStandbySpec(
   { standby }: ClusterState,
   settings: Settings,
@@ -145,5 +157,5 @@ export function updateStandbySpec(
     if (settingSource === 'flag') throw new UnderstudyError('not-a-standby', { path });
     return null;
   }
-  return { ...standby, source: parseSourceOption(settings.standby.of) };
+  return { ...standby, source: parseStandbyOfOption(settings.standby.of) };
 }

@@ -6,16 +6,20 @@ import { performance } from 'node:perf_hooks';
 import { TLSSocket } from 'node:tls';
 import type { RouterTraffic } from '@understudy/core/routing';
 import type { RouterFailure, Session } from '@understudy/router';
-import type { BackendKey } from '@understudy/wire';
+import type { BackendCancelKey } from '@understudy/wire';
 import type { ClientTableRow } from './admin/tables.ts';
 import type { WorkerContext } from './workers/worker-context.ts';
 
-/** The largest PID on Linux (PID_MAX_LIMIT). The process IDs that the proxy reports to clients start here. A notification carries the real PID of its sender, so a client can never mistake another session's notification for one that it sent. */
+/**
+ * The largest PID on Linux (PID_MAX_LIMIT). The process IDs that the proxy reports to clients start here. A
+ * notification carries the real PID of its sender, so a client can never mistake another session's notification for one
+ * that it sent.
+ */
 const MAX_REAL_PROCESS_ID = 4_194_304;
 
 /** A client that has logged in. */
 export interface ConnectedClient {
-  readonly key: BackendKey;
+  readonly cancelKey: BackendCancelKey;
   readonly user: string;
   readonly database: string;
   readonly applicationName: string;
@@ -26,7 +30,10 @@ export interface ConnectedClient {
   readonly end: (failure: RouterFailure) => void;
 }
 
-/** The clients of one worker, indexed by the process ID in their cancel key. That ID modulo the number of workers is the index of the worker that issued it. */
+/**
+ * The clients of one worker, indexed by the process ID in their cancel key. That ID modulo the number of workers is the
+ * index of the worker that issued it.
+ */
 export class ClientRegistry {
   readonly #clients = new Map<number, ConnectedClient>();
   readonly #worker: WorkerContext;
@@ -40,18 +47,18 @@ export class ClientRegistry {
   }
 
   /** Number of clients across all workers. */
-  get total(): number {
-    return this.#worker.clients.total;
+  get totalAcrossWorkers(): number {
+    return this.#worker.clientCounts.total;
   }
 
   add(client: ConnectedClient): void {
-    this.#clients.set(client.key.processId, client);
-    this.#worker.clients.set(this.#worker.slot, this.#clients.size);
+    this.#clients.set(client.cancelKey.processId, client);
+    this.#worker.clientCounts.set(this.#worker.workerIndex, this.#clients.size);
   }
 
-  remove(key: BackendKey): void {
+  remove(key: BackendCancelKey): void {
     this.#clients.delete(key.processId);
-    this.#worker.clients.set(this.#worker.slot, this.#clients.size);
+    this.#worker.clientCounts.set(this.#worker.workerIndex, this.#clients.size);
   }
 
   endAll(failure: RouterFailure): void {
@@ -87,26 +94,27 @@ export class ClientRegistry {
    * Creates a cancel key. Protocol 3.2 allows a secret that is long enough to be unguessable; 3.0 allows only four
    * bytes.
    */
-  newKey(minor: number): BackendKey {
-    const { slot, slots } = this.#worker;
-    const draw = (): number =>
-      randomInt(Math.ceil(MAX_REAL_PROCESS_ID / slots), Math.floor(0x7fffffff / slots)) * slots + slot;
-    let processId = draw();
-    while (this.#clients.has(processId)) processId = draw();
-    return { processId, secret: randomBytes(minor >= 2 ? 32 : 4) };
+  createCancelKey(protocolMinorVersion: number): BackendCancelKey {
+    const { workerIndex, workerCount } = this.#worker;
+    const randomProcessId = (): number =>
+      randomInt(Math.ceil(MAX_REAL_PROCESS_ID / workerCount), Math.floor(0x7fffffff / workerCount)) * workerCount +
+      workerIndex;
+    let processId = randomProcessId();
+    while (this.#clients.has(processId)) processId = randomProcessId();
+    return { processId, secret: randomBytes(protocolMinorVersion >= 2 ? 32 : 4) };
   }
 
   /** Cancels the running statement of the client with this key, on whichever worker serves it. */
-  async cancel(key: BackendKey): Promise<void> {
-    const owner = key.processId % this.#worker.slots;
-    if (owner === this.#worker.slot) return this.cancelLocal(key);
-    await this.#worker.request({ kind: 'cancel', key }, owner);
+  async cancel(key: BackendCancelKey): Promise<void> {
+    const ownerIndex = key.processId % this.#worker.workerCount;
+    if (ownerIndex === this.#worker.workerIndex) return this.cancelLocal(key);
+    await this.#worker.request({ kind: 'cancel', key }, ownerIndex);
   }
 
-  async cancelLocal({ processId, secret }: BackendKey): Promise<void> {
+  async cancelLocal({ processId, secret }: BackendCancelKey): Promise<void> {
     const client = this.#clients.get(processId);
-    if (client === undefined || client.key.secret.length !== secret.length) return;
-    if (timingSafeEqual(client.key.secret, secret)) await client.session?.cancel();
+    if (client === undefined || client.cancelKey.secret.length !== secret.length) return;
+    if (timingSafeEqual(client.cancelKey.secret, secret)) await client.session?.cancel();
   }
 
   /** Counts this worker's clients by activity. A replication connection counts as active. */
@@ -121,17 +129,17 @@ export class ClientRegistry {
   }
 
   *tableRows(): IterableIterator<ClientTableRow> {
-    const worker = this.#worker.slot + 1;
+    const worker = this.#worker.workerIndex + 1;
     for (const { user, database, applicationName, socket, connectedAtMs, session } of this.#clients.values()) {
       const connectedMs = performance.now() - connectedAtMs;
-      const from = `${socket.remoteAddress}:${socket.remotePort}`;
+      const clientAddress = `${socket.remoteAddress}:${socket.remotePort}`;
       const [state, lastRoute] =
         session === null ? (['replication', ''] as const) : ([session.activity, session.lastRoute] as const);
       yield {
         user,
         database,
         applicationName,
-        from,
+        clientAddress,
         tls: socket instanceof TLSSocket,
         connectedMs,
         state,

@@ -6,7 +6,7 @@ import { linkToParent } from '../store/process-link.ts';
 import type { MessageToProxy } from './messages.ts';
 import { resolveWorkerCount } from './options.ts';
 import { WorkerHub, workerThreadUrl } from './workers/hub.ts';
-import { serveProxy } from './workers/serve.ts';
+import { runProxyWorker } from './workers/serve.ts';
 import { singleWorkerContext } from './workers/worker-context.ts';
 
 function main(): void {
@@ -17,14 +17,14 @@ function main(): void {
     const received = message as MessageToProxy;
     if (started || (received.kind !== 'begin' && received.kind !== 'begin-polling')) return;
     started = true;
-    const workers = resolveWorkerCount(received.options);
-    if (workers === 1) serveProxy(received, link, singleWorkerContext(received.listenFd));
+    const workerCount = resolveWorkerCount(received.options);
+    if (workerCount === 1) runProxyWorker(received, link, singleWorkerContext(received.listenFd));
     else
       void new WorkerHub({
-        begin: received,
+        startMessage: received,
         link,
-        slots: workers,
-        program: workerThreadUrl(),
+        workerCount,
+        threadModuleUrl: workerThreadUrl(),
         exit: process.exit,
       }).start();
   });

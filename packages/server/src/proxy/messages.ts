@@ -1,8 +1,9 @@
-// The IPC messages between a proxy and its supervisor. Worker threads exchange the same messages with their hub (the proxy's main thread).
+// The IPC messages between a proxy and its supervisor. Worker threads exchange the same messages with their hub (the
+// proxy's main thread).
 
-import type { EventDraft, FailoverConfig } from '@understudy/core/cluster';
+import type { FailoverConfig, UnsavedEvent } from '@understudy/core/cluster';
 import type { StatementSample } from '@understudy/core/routing';
-import type { ServerSource } from '@understudy/router';
+import type { ServerDiscoveryConfig } from '@understudy/router';
 import type { ProxyOptions } from './options.ts';
 import type { ProxyStats } from './proxy-stats.ts';
 
@@ -24,12 +25,15 @@ export type ProxyStartMessage = {
       readonly membersDirectory: string | null;
     }
   /** The topology comes from polling the servers. */
-  | { readonly kind: 'begin-polling'; readonly source: ServerSource }
+  | { readonly kind: 'begin-polling'; readonly source: ServerDiscoveryConfig }
 );
 
 export type MessageToProxy =
   | ProxyStartMessage
-  /** New options for a running proxy. The listen address, the number of workers and the PostgreSQL role that the router logs in as do not change. */
+  /**
+   * New options for a running proxy. The listen address, the number of workers and the PostgreSQL role that the router
+   * logs in as do not change.
+   */
   | { readonly kind: 'reload'; readonly options: ProxyOptions }
   /**
    * All store updates up to `atNs` have been delivered. The time is on this machine's monotonic clock
@@ -45,7 +49,7 @@ export type MessageFromProxy =
   | { readonly kind: 'listening'; readonly host: string; readonly port: number }
   | { readonly kind: 'stats'; readonly stats: ProxyStats }
   | { readonly kind: 'statements'; readonly sample: StatementSample }
-  | { readonly kind: 'event'; readonly event: EventDraft }
+  | { readonly kind: 'event'; readonly event: UnsavedEvent }
   /** No client has a transaction open on the primary any longer, so the switchover request with this ID can proceed. */
   | { readonly kind: 'drained'; readonly intentId: string }
   | { readonly kind: 'failed'; readonly message: string }

@@ -8,7 +8,7 @@ import type { ClientTlsOptions } from './auth/client-tls.ts';
  * The source of the SCRAM verifiers for client logins. They must match the servers' verifiers, because the proxy logs
  * in to the servers with the keys from the client's login.
  */
-export type SecretSource =
+export type VerifierSource =
   /** The function understudy.user_secret, which the router's role may call. */
   | { readonly kind: 'function' }
   /** pg_authid, which the router's role must be allowed to read. */
@@ -23,7 +23,7 @@ export interface ProxyOptions extends RouterOptions {
   readonly port: number;
   /** Number of threads that serve clients, or null for the default (see {@link resolveWorkerCount}). */
   readonly workers: number | null;
-  readonly secrets: SecretSource;
+  readonly secrets: VerifierSource;
   /** If null, SSLRequest is declined with 'N'. */
   readonly tls: ClientTlsOptions | null;
   /** Default consistency levels by role and by database. A role's level takes precedence. */
@@ -68,12 +68,12 @@ export function resolveWorkerCount({ workers }: Pick<ProxyOptions, 'workers'>): 
  * workers. The client limit is enforced across all of them.
  */
 export function divideLimitsAmongWorkers(options: ProxyOptions, workers: number): ProxyOptions {
-  const share = (total: number): number => Math.ceil(total / workers);
+  const perWorker = (total: number): number => Math.ceil(total / workers);
   return {
     ...options,
-    poolSize: share(options.poolSize),
-    maxServerConnections: share(options.maxServerConnections),
-    maxWaiting: share(options.maxWaiting),
-    maxHeld: share(options.maxHeld),
+    poolSize: perWorker(options.poolSize),
+    maxServerConnections: perWorker(options.maxServerConnections),
+    maxWaiting: perWorker(options.maxWaiting),
+    maxHeld: perWorker(options.maxHeld),
   };
 }

@@ -6,10 +6,10 @@ import { performance } from 'node:perf_hooks';
 import { histogramCount, mergePoolUsage, type RoutableServer } from '@understudy/core/routing';
 import type { RouterEvent, SessionContext, TopologySource } from '@understudy/router';
 import {
-  adjustForLogin,
   encodeStartupError,
   loadSqlParser,
-  noServerError,
+  moveLoginSensitiveSettings,
+  noServerAvailableError,
   parseStartupSettings,
   Router,
   RouterCounters,
@@ -23,8 +23,8 @@ import { AdminConsole } from './admin/console.ts';
 import type { AdminTableSources, ServerTableRow } from './admin/tables.ts';
 import { type AuthenticatedClient, ClientAcceptor } from './auth/client-acceptor.ts';
 import { ClientTls } from './auth/client-tls.ts';
-import { pipeToPrimary } from './auth/replication-passthrough.ts';
-import { VerifierStore } from './auth/verifier-store.ts';
+import { pipeReplicationClientToPrimary } from './auth/replication-passthrough.ts';
+import { ScramVerifierStore } from './auth/verifier-store.ts';
 import { ClientRegistry, type ConnectedClient } from './client-registry.ts';
 import type { ProxyOptions } from './options.ts';
 import type { ProxyStats } from './proxy-stats.ts';
@@ -37,7 +37,7 @@ const DRAIN_POLL_MS = 20;
 export class ProxyServer {
   /** All components read this object on demand. {@link reload} updates it in place. */
   readonly #options: ProxyOptions;
-  readonly #source: TopologySource;
+  readonly #topologySource: TopologySource;
   readonly #onEvent: (event: RouterEvent) => void;
   readonly #stats: RouterCounters = new RouterCounters();
   /** Samples routed statements while a viewer is watching. */
@@ -45,10 +45,10 @@ export class ProxyServer {
   readonly #worker: WorkerContext;
   readonly #clients: ClientRegistry;
   readonly #sockets = new Set<Socket>();
-  #running: {
+  #components: {
     readonly server: Server;
     readonly router: Router;
-    readonly verifiers: VerifierStore;
+    readonly verifiers: ScramVerifierStore;
     readonly acceptor: ClientAcceptor;
   } | null = null;
 
@@ -59,7 +59,7 @@ export class ProxyServer {
     workerContext: WorkerContext = singleWorkerContext(),
   ) {
     this.#options = { ...options };
-    this.#source = source;
+    this.#topologySource = source;
     this.#onEvent = onEvent;
     this.#worker = workerContext;
     this.#clients = new ClientRegistry(workerContext);
@@ -75,17 +75,17 @@ export class ProxyServer {
     );
     const router = new Router({
       options: this.#options,
-      source: this.#source,
+      topologySource: this.#topologySource,
       parser: await loadSqlParser(),
       onEvent: this.#onEvent,
-      onTopology: () => verifiers.onTerm(router.context.watch.topology.term),
+      onTopology: () => verifiers.onTermChange(router.context.topologyTracker.topology.term),
       stats: this.#stats,
       statements: this.statements,
-      commits: new SharedCommitCounter(this.#worker.commits),
+      commitCounter: new SharedCommitCounter(this.#worker.commitCounterMemory),
       peers: this.#worker,
       tables: adminConsole,
     });
-    const verifiers = new VerifierStore(this.#options, () => router.addresses);
+    const verifiers = new ScramVerifierStore(this.#options, () => router.serverAddresses);
     const acceptor = new ClientAcceptor({
       options: this.#options,
       tls: this.#options.tls === null ? null : await ClientTls.create(this.#options.tls),
@@ -100,7 +100,7 @@ export class ProxyServer {
       { noDelay: true, keepAlive: true, pauseOnConnect: true },
       socket => void this.#serve(socket),
     );
-    this.#running = { server, router, verifiers, acceptor };
+    this.#components = { server, router, verifiers, acceptor };
     this.#worker.setPeerHandler(new WorkerPeerHandler(this.#clients, router.context, adminConsole, acceptor));
     const { listenFd } = this.#worker;
     const listenTarget = listenFd === null ? { host: this.#options.host, port: this.#options.port } : { fd: listenFd };
@@ -116,14 +116,14 @@ export class ProxyServer {
    * Applies new options to current and future clients. The listen address, the number of workers and the settings that
    * a session received at login do not change. If the certificate is invalid, rejects and changes nothing.
    */
-  async reload(next: ProxyOptions): Promise<void> {
-    const tls = next.tls === null ? null : await ClientTls.create(next.tls);
+  async reload(newOptions: ProxyOptions): Promise<void> {
+    const tls = newOptions.tls === null ? null : await ClientTls.create(newOptions.tls);
     const { host, port, workers } = this.#options;
-    Object.assign(this.#options, next, { host, port, workers } satisfies Partial<ProxyOptions>);
-    const running = this.#running;
-    if (running === null) return;
-    running.acceptor.useTls(tls);
-    running.router.onOptions();
+    Object.assign(this.#options, newOptions, { host, port, workers } satisfies Partial<ProxyOptions>);
+    const components = this.#components;
+    if (components === null) return;
+    components.acceptor.useTls(tls);
+    components.router.onOptions();
   }
 
   /**
@@ -131,9 +131,9 @@ export class ProxyServer {
    * `timeoutMs`.
    */
   async drain(timeoutMs: number): Promise<void> {
-    this.#running?.server.close();
-    const endMs = performance.now() + timeoutMs;
-    while (this.#clients.size > 0 && performance.now() < endMs) {
+    this.#components?.server.close();
+    const deadlineMs = performance.now() + timeoutMs;
+    while (this.#clients.size > 0 && performance.now() < deadlineMs) {
       this.#clients.endIdle(shutdownError());
       await sleep(DRAIN_POLL_MS);
     }
@@ -141,31 +141,34 @@ export class ProxyServer {
 
   /** Terminates all sessions and waits for their sockets to close. */
   async stop(): Promise<void> {
-    const running = this.#running;
-    if (running === null) return;
-    this.#running = null;
-    const closed = new Promise<void>(resolve => running.server.close(() => resolve()));
+    const components = this.#components;
+    if (components === null) return;
+    this.#components = null;
+    const closed = new Promise<void>(resolve => components.server.close(() => resolve()));
     this.#clients.endAll(shutdownError());
     for (const socket of this.#sockets) socket.destroySoon();
-    running.verifiers.end();
-    running.router.stop();
+    components.verifiers.end();
+    components.router.stop();
     await closed;
   }
 
   /** Number of clients with a transaction or statement in progress on the primary. A switchover waits for them. */
-  get busyOnPrimary(): number {
+  get countBusyOnPrimary(): number {
     let busy = 0;
     for (const session of this.#clients.sessions()) if (session.busyOnPrimary) busy += 1;
     return busy;
   }
 
-  /** Returns this worker's statistics. A lane is a backend connection on which reads of many clients are multiplexed. A hold is a wait of a request for a primary to become available. */
+  /**
+   * Returns this worker's statistics. A lane is a backend connection on which reads of many clients are multiplexed. A
+   * hold is a wait of a request for a primary to become available.
+   */
   stats(): ProxyStats {
-    const running = this.#running;
-    const context = running?.router.context;
+    const components = this.#components;
+    const context = components?.router.context;
     return {
       clients: this.#clients.size,
-      held: context?.watch.held ?? 0,
+      held: context?.topologyTracker.heldCount ?? 0,
       writes: this.#stats.writes,
       reads: Object.fromEntries(this.#stats.reads),
       laneReads: this.#stats.laneReads,
@@ -175,12 +178,12 @@ export class ProxyServer {
       cancels: this.#stats.cancels,
       sessions: this.#clients.countByActivity(),
       pools: mergePoolUsage(context?.pools.usage() ?? []),
-      prepared: context?.databases.prepared ?? { sent: 0, reused: 0 },
+      prepared: context?.databases.parseCounts ?? { sent: 0, reused: 0 },
       answers: Object.fromEntries(this.#stats.responseTimes),
-      waits: Object.fromEntries(context?.freshness.waits ?? []),
+      waits: Object.fromEntries(context?.freshness.waitHistograms ?? []),
       holds: this.#stats.holds,
       holdFailures: this.#stats.holdFailures,
-      listening: running?.server.listening ? this.#address(running.server) : null,
+      listening: components?.server.listening ? this.#address(components.server) : null,
     };
   }
 
@@ -189,7 +192,7 @@ export class ProxyServer {
     return {
       clients: () => this.#clients.tableRows(),
       *servers() {
-        const { primary, replicas } = context().watch.topology;
+        const { primary, replicas } = context().topologyTracker.topology;
         const toRow = (role: 'primary' | 'replica', { id, host, port, timeline }: RoutableServer): ServerTableRow => ({
           member: id,
           role,
@@ -203,8 +206,10 @@ export class ProxyServer {
       pools: () => context().pools.report(),
       *stats() {
         yield* stats.counts();
-        for (const [method, count] of Object.entries(context().freshness.floors)) yield [`floors.${method}`, count];
-        for (const [reason, waits] of context().freshness.waits) yield [`waits.${reason}`, histogramCount(waits)];
+        for (const [method, count] of Object.entries(context().freshness.probeCountsByMethod))
+          yield [`floors.${method}`, count];
+        for (const [reason, waits] of context().freshness.waitHistograms)
+          yield [`waits.${reason}`, histogramCount(waits)];
       },
     };
   }
@@ -217,9 +222,9 @@ export class ProxyServer {
   // ---- Serving one client
 
   async #serve(socket: Socket): Promise<void> {
-    const running = this.#running;
+    const components = this.#components;
     // Unauthenticated sockets are limited too, because they hold memory until the login timeout.
-    if (running === null || this.#sockets.size >= this.#options.maxClients * 2) {
+    if (components === null || this.#sockets.size >= this.#options.maxClients * 2) {
       socket.destroy();
       return;
     }
@@ -227,7 +232,7 @@ export class ProxyServer {
     socket.on('close', () => this.#sockets.delete(socket));
     socket.on('error', () => socket.destroy());
     try {
-      const result = await running.acceptor.accept(socket);
+      const result = await components.acceptor.accept(socket);
       switch (result.kind) {
         case 'session':
           return await this.#startSession(result).catch(
@@ -254,25 +259,34 @@ export class ProxyServer {
   }
 
   async #startSession(authenticated: AuthenticatedClient): Promise<void> {
-    const { socket, identity, login, minor, parameters, requested, rest } = authenticated;
-    const running = this.#running;
-    if (running === null) throw shutdownError();
-    const key = this.#clients.newKey(minor);
-    const { settings, fixed: fixedParameters } = adjustForLogin(parseStartupSettings(parameters), login);
-    const session = running.router.createSession({
+    const { socket, identity, login, protocolMinorVersion, parameters, requestedSettings, unreadBytes } = authenticated;
+    const components = this.#components;
+    if (components === null) throw shutdownError();
+    const key = this.#clients.createCancelKey(protocolMinorVersion);
+    const { settings, startupOnly: fixedParameters } = moveLoginSensitiveSettings(
+      parseStartupSettings(parameters),
+      login,
+    );
+    const session = components.router.createSession({
       socket,
-      user: running.router.users.resolve(identity, parameters.get('database') ?? identity.user, fixedParameters, login),
+      user: components.router.poolUsers.resolve(
+        identity,
+        parameters.get('database') ?? identity.user,
+        fixedParameters,
+        login,
+      ),
       settings,
-      // A login trigger may set session state, which then exists only on the backend connection where the trigger ran. All of this session's statements are therefore routed to the primary.
+      // A login trigger may set session state, which then exists only on the backend connection where the trigger ran.
+      // All of this session's statements are therefore routed to the primary.
       routerSettings: login.hasLoginTrigger
-        ? { ...requested.routerSettings, route: 'primary' }
-        : requested.routerSettings,
-      token: requested.token,
+        ? { ...requestedSettings.routerSettings, route: 'primary' }
+        : requestedSettings.routerSettings,
+      token: requestedSettings.token,
       onEnd: () => this.#clients.remove(key),
     });
     this.#clients.add({ ...toClientInfo(authenticated, key), session, end: failure => session.fail(failure) });
     try {
-      await session.begin(backend.backendKeyData(key), rest);
+      await session.begin(backend.backendKeyData(key), unreadBytes);
     } catch (error) {
       this.#clients.remove(key);
       throw error;
@@ -281,22 +295,22 @@ export class ProxyServer {
 
   /** Connects a replication client directly to the primary. */
   async #startReplication(authenticated: AuthenticatedClient): Promise<void> {
-    const { socket, identity, parameters, rest } = authenticated;
-    const running = this.#running;
-    if (running === null) throw shutdownError();
-    const { watch } = running.router.context;
-    const { primary } = watch.topology;
-    if (primary.kind !== 'open') throw noServerError(watch.reason);
-    const server = await pipeToPrimary({
+    const { socket, identity, parameters, unreadBytes } = authenticated;
+    const components = this.#components;
+    if (components === null) throw shutdownError();
+    const { topologyTracker } = components.router.context;
+    const { primary } = topologyTracker.topology;
+    if (primary.kind !== 'open') throw noServerAvailableError(topologyTracker.noPrimaryReason);
+    const server = await pipeReplicationClientToPrimary({
       client: socket,
-      buffered: rest,
+      buffered: unreadBytes,
       server: primary.server,
       parameters,
       credential: { kind: 'keys', keys: identity.keys },
       tls: this.#options.serverTls,
       timeoutMs: this.#options.connectTimeoutMs,
     });
-    const key = this.#clients.newKey(0);
+    const key = this.#clients.createCancelKey(0);
     this.#clients.add({ ...toClientInfo(authenticated, key), session: null, end: () => socket.destroy() });
     server.once('close', () => this.#clients.remove(key));
   }
@@ -304,10 +318,10 @@ export class ProxyServer {
 
 function toClientInfo(
   { socket, identity, parameters }: AuthenticatedClient,
-  key: ConnectedClient['key'],
+  cancelKey: ConnectedClient['cancelKey'],
 ): Omit<ConnectedClient, 'session' | 'end'> {
   return {
-    key,
+    cancelKey,
     user: identity.user,
     database: parameters.get('database') ?? identity.user,
     applicationName: parameters.get('application_name') ?? '',

@@ -15,10 +15,10 @@ const RELOADABLE_PREFIXES: readonly string[] = ['proxy.', 'routing.', 'tls.'];
 const WORKERS_KEY = 'proxy.workers';
 
 export function diffSettings(before: Settings, after: Settings): SettingsDiff {
-  const [old, now] = [flatten(before), flatten(after)];
-  const changed = [...now.keys()]
+  const [oldValues, newValues] = [flatten(before), flatten(after)];
+  const changed = [...newValues.keys()]
     .filter(key => !key.startsWith('postgres.'))
-    .filter(key => JSON.stringify(old.get(key)) !== JSON.stringify(now.get(key)));
+    .filter(key => JSON.stringify(oldValues.get(key)) !== JSON.stringify(newValues.get(key)));
   return { reloadable: changed.filter(isReloadable), needRestart: changed.filter(key => !isReloadable(key)) };
 }
 

@@ -17,8 +17,8 @@ const NON_SETTING_VARIABLES: readonly string[] = [
 
 /** Returns the environment variable of a setting: `failover.leaseMs` becomes UNDERSTUDY_FAILOVER_LEASE_MS. */
 export function toEnvironmentVariable(key: string): string {
-  const words = key.replaceAll('.', '_').replaceAll(/[A-Z]/g, letter => `_${letter}`);
-  return PREFIX + words.toUpperCase();
+  const snakeCaseKey = key.replaceAll('.', '_').replaceAll(/[A-Z]/g, letter => `_${letter}`);
+  return PREFIX + snakeCaseKey.toUpperCase();
 }
 
 /**
@@ -28,20 +28,20 @@ export function toEnvironmentVariable(key: string): string {
 export function settingsFromEnvironment(
   env: Readonly<Record<string, string | undefined>>,
 ): ReadonlyMap<string, string> {
-  const keys = new Map(describeSettings().map(({ key }) => [toEnvironmentVariable(key), key]));
-  const found = new Map<string, string>();
+  const keysByVariable = new Map(describeSettings().map(({ key }) => [toEnvironmentVariable(key), key]));
+  const valuesByKey = new Map<string, string>();
   for (const [name, value] of Object.entries(env)) {
     if (!name.startsWith(PREFIX) || value === undefined || value === '' || NON_SETTING_VARIABLES.includes(name))
       continue;
-    const key = keys.get(name);
+    const key = keysByVariable.get(name);
     if (key === undefined) {
       throw new UnderstudyError('unknown-key', {
         key: name,
         path: 'the environment',
-        hint: didYouMean(name, [...keys.keys(), ...NON_SETTING_VARIABLES]),
+        hint: didYouMean(name, [...keysByVariable.keys(), ...NON_SETTING_VARIABLES]),
       });
     }
-    found.set(key, value);
+    valuesByKey.set(key, value);
   }
-  return found;
+  return valuesByKey;
 }

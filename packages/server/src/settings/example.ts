@@ -2,7 +2,7 @@
 
 import { describeSettings, type SettingDescription } from '@understudy/core/schemas';
 
-type Kind = 'up' | 'member' | 'proxy';
+type ConfigKind = 'up' | 'member' | 'proxy';
 
 /** Settings of `up` that do not apply to a member or a proxy. */
 const UNUSED_BY_MEMBER =
@@ -10,11 +10,11 @@ const UNUSED_BY_MEMBER =
 const UNUSED_BY_PROXY =
   /^(httpHost|httpPort|memberPort|replicas|provider|binDir|durability|acks|whenAlone|maxLossBytes|standby\.|logLevel|logFormat|cluster$|data$|host$)/;
 
-const API_TLS = `# The API as HTTPS, with the certificate of machineTls; off: plain HTTP.
+const API_TLS_EXAMPLE = `# The API as HTTPS, with the certificate of machineTls; off: plain HTTP.
 httpTls: machine
 `;
 
-const SERVICE = (
+const serviceExample = (
   kind: 'member' | 'proxy',
 ): string => `# A ${kind} of a cluster on several machines. Paths count from this file's directory.
 # Name of the cluster, the same in all files.
@@ -32,7 +32,7 @@ machineTls:
   ca: ca.crt
   cert: machine.crt
   key: machine.key
-${kind === 'member' ? API_TLS : ''}etcd:
+${kind === 'member' ? API_TLS_EXAMPLE : ''}etcd:
   # Every node; the one that failed last is asked last.
   endpoints: ["https://10.0.0.1:2379", "https://10.0.0.2:2379", "https://10.0.0.3:2379"]
   ca: ca.crt
@@ -43,7 +43,7 @@ ${kind === 'member' ? API_TLS : ''}etcd:
   # passwordFile: etcd-password
 `;
 
-const MEMBER = `# Preference among equally advanced replicas in a failover, higher first.
+const MEMBER_EXAMPLE = `# Preference among equally advanced replicas in a failover, higher first.
 # priority: 100
 # Never promoted.
 # nofailover: false
@@ -61,18 +61,18 @@ const MEMBER = `# Preference among equally advanced replicas in a failover, high
 # restore: null
 `;
 
-const PROXY = `# A view of the cluster that nobody has confirmed for this long serves no \`strong\` reads any more.
+const PROXY_EXAMPLE = `# A view of the cluster that nobody has confirmed for this long serves no \`strong\` reads any more.
 # viewTtlMs: 2000
 `;
 
 /**
  * Returns an example file with the required settings first, then every other setting with its default, commented out.
  */
-export function exampleConfigFile(kind: Kind): string {
+export function exampleConfigFile(kind: ConfigKind): string {
   const all = describeSettings();
   if (kind === 'up') return `# Settings of \`understudy up\`, with their defaults.\n${formatAsComments(all)}`;
   const unused = kind === 'member' ? UNUSED_BY_MEMBER : UNUSED_BY_PROXY;
-  return `${SERVICE(kind)}${kind === 'member' ? MEMBER : PROXY}${formatAsComments(all.filter(({ key }) => !unused.test(key)))}`;
+  return `${serviceExample(kind)}${kind === 'member' ? MEMBER_EXAMPLE : PROXY_EXAMPLE}${formatAsComments(all.filter(({ key }) => !unused.test(key)))}`;
 }
 
 function formatAsComments(settings: readonly SettingDescription[]): string {

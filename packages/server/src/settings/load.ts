@@ -21,7 +21,10 @@ export interface SettingsInput {
 
 export interface LoadedSettings {
   readonly settings: Settings;
-  /** The source of each explicitly set key; keys that have their default are absent. The difference can matter: an explicitly set port that is in use is an error, while a default port is replaced by the next free one. */
+  /**
+   * The source of each explicitly set key; keys that have their default are absent. The difference can matter: an
+   * explicitly set port that is in use is an error, while a default port is replaced by the next free one.
+   */
   readonly sources: ReadonlyMap<string, SettingSource>;
   readonly configPath: string | null;
 }
@@ -87,12 +90,12 @@ function toSettingsError(
     return new UnderstudyError('unknown-key', { key, path, hint: didYouMean(key, knownKeys()) });
   switch (sources.get(key)) {
     case 'flag':
-      return new UnderstudyError('bad-option', { option: flagName(key), why: issue.why, command });
+      return new UnderstudyError('bad-option', { option: toFlagName(key), why: issue.message, command });
     case 'environment':
-      return new UnderstudyError('bad-option', { option: toEnvironmentVariable(key), why: issue.why, command });
+      return new UnderstudyError('bad-option', { option: toEnvironmentVariable(key), why: issue.message, command });
     case 'file':
     case undefined:
-      return new UnderstudyError('bad-config', { path, why: `${key} ${issue.why}` });
+      return new UnderstudyError('bad-config', { path, why: `${key} ${issue.message}` });
   }
 }
 
@@ -102,8 +105,9 @@ function knownKeys(): ReadonlySet<string> {
 }
 
 /** Returns the flag of a setting: `httpPort` becomes --http-port, and `tls.cert` becomes --tls-cert. */
-export function flagName(key: string): string {
-  // The flag is --postgres, but the setting is named `postgresMajor`, because in a file `postgres` is the group of PostgreSQL's own settings.
+export function toFlagName(key: string): string {
+  // The flag is --postgres, but the setting is named `postgresMajor`, because in a file `postgres` is the group of
+  // PostgreSQL's own settings.
   if (key === 'postgresMajor') return '--postgres';
   return `--${key.replaceAll('.', '-').replaceAll(/[A-Z]/g, letter => `-${letter.toLowerCase()}`)}`;
 }

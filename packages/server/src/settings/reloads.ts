@@ -9,10 +9,13 @@ const DEBOUNCE_MS = 200;
 /** The trigger of a reload: the file changed, or the process received SIGHUP. */
 export type ReloadCause = 'file' | 'signal';
 
-/** Calls `reload` on SIGHUP and whenever the configuration file (if any) changes, until `signal` is aborted. SIGHUP is not handled if stdin is a terminal. */
-export function watchForReload(path: string | null, end: AbortSignal, reload: (cause: ReloadCause) => void): void {
+/**
+ * Calls `reload` on SIGHUP and whenever the configuration file (if any) changes, until `signal` is aborted. SIGHUP is
+ * not handled if stdin is a terminal.
+ */
+export function watchForReload(path: string | null, signal: AbortSignal, reload: (cause: ReloadCause) => void): void {
   let timer: NodeJS.Timeout | undefined;
-  const onFile = (name: string | null): void => {
+  const onFileChange = (name: string | null): void => {
     if (path !== null && name !== null && name !== basename(path)) return;
     clearTimeout(timer);
     timer = setTimeout(() => reload('file'), DEBOUNCE_MS);
@@ -20,8 +23,8 @@ export function watchForReload(path: string | null, end: AbortSignal, reload: (c
   const onSignal = (): void => reload('signal');
   // On a terminal, SIGHUP means that the terminal was closed and should terminate the process.
   if (!process.stdin.isTTY) process.on('SIGHUP', onSignal);
-  const watcher = path === null ? null : watchFolder(dirname(path), onFile);
-  end.addEventListener(
+  const watcher = path === null ? null : watchFolder(dirname(path), onFileChange);
+  signal.addEventListener(
     'abort',
     () => {
       clearTimeout(timer);
@@ -32,10 +35,13 @@ export function watchForReload(path: string | null, end: AbortSignal, reload: (c
   );
 }
 
-/** Watches the file's directory instead of the file, because a watch on a file ends when an editor replaces it with a new inode. Returns null if the system has no watches left; SIGHUP still works then. */
-function watchFolder(folder: string, onFile: (name: string | null) => void): FSWatcher | null {
+/**
+ * Watches the file's directory instead of the file, because a watch on a file ends when an editor replaces it with a
+ * new inode. Returns null if the system has no watches left; SIGHUP still works then.
+ */
+function watchFolder(folder: string, onFileChange: (name: string | null) => void): FSWatcher | null {
   try {
-    const watcher = watch(folder, { persistent: false }, (_event, name) => onFile(name));
+    const watcher = watch(folder, { persistent: false }, (_event, name) => onFileChange(name));
     watcher.on('error', () => watcher.close());
     return watcher;
   } catch {

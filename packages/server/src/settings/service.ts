@@ -3,7 +3,7 @@
 
 import { dirname, resolve } from 'node:path';
 import { parseRecoveryTarget, type RecoveryTarget } from '@understudy/core/archive';
-import { APPLY_DELAY_MS_MAX, didYouMean, isMemberId, type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { didYouMean, isMemberId, MAX_APPLY_DELAY_MS, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { describeSettings, parseSettings } from '@understudy/core/schemas';
 import * as z from 'zod';
 import { defaultReadWeight } from '../cluster-dir/members.ts';
@@ -12,7 +12,10 @@ import type { EtcdStoreOptions } from '../store/etcd/store.ts';
 import { settingsFromEnvironment } from './environment.ts';
 import { readConfigFile, readReferencedFile } from './file.ts';
 
-/** The timeout of a request to one etcd node is `failover.leaseMs` divided by this number. After that time the next node is tried. */
+/**
+ * The timeout of a request to one etcd node is `failover.leaseMs` divided by this number. After that time the next node
+ * is tried.
+ */
 const ATTEMPTS_PER_LEASE = 2;
 
 const path = z.string('must be a path').min(1, 'must not be empty');
@@ -20,7 +23,7 @@ const endpoint = z.url({ protocol: /^https?$/, error: 'must be a URL such as htt
 const recoveryTarget = z.string('must be a time').transform((text, context): RecoveryTarget => {
   const result = parseRecoveryTarget(text, Date.now(), atMs => -new Date(atMs).getTimezoneOffset() * 60_000);
   if (result.ok) return result.target;
-  context.addIssue(result.why);
+  context.addIssue(result.reason);
   return z.NEVER;
 });
 
@@ -44,7 +47,7 @@ const schema = z.strictObject({
   priority: z.number().int().min(0).max(1000).default(100),
   nofailover: z.boolean().default(false),
   nosync: z.boolean().default(false),
-  applyDelayMs: z.number().int().min(0).max(APPLY_DELAY_MS_MAX).default(0),
+  applyDelayMs: z.number().int().min(0).max(MAX_APPLY_DELAY_MS).default(0),
   follows: z.string().refine(isMemberId, 'must be the name of a member, e.g. n2').nullable().default(null),
   zone: z.string().min(1).max(63).nullable().default(null),
   readWeight: z.number().min(0).max(1000).optional(),
@@ -75,8 +78,8 @@ export interface EtcdTlsFiles {
 /** The validated configuration of a member or proxy. All paths are absolute. */
 export interface ServiceSettings {
   readonly name: string;
-  readonly file: string;
-  readonly secrets: string;
+  readonly configPath: string;
+  readonly secretsPath: string;
   readonly etcd: EtcdStoreOptions;
   /** The files behind `etcd.tls`, which may be renewed while in use. */
   readonly etcdTls: EtcdTlsFiles | null;
@@ -87,7 +90,10 @@ export interface ServiceSettings {
   readonly machineTls: TlsFiles | null;
   /** TLS for the API: `machine` uses the certificate of `machineTls`, and `off` is plain HTTP. */
   readonly httpTls: 'off' | 'machine';
-  /** A router stops serving `strong` reads if the store has not confirmed the router's copy of the cluster state for this long. */
+  /**
+   * A router stops serving `strong` reads if the store has not confirmed the router's copy of the cluster state for
+   * this long.
+   */
   readonly viewTtlMs: number;
   readonly priority: number;
   readonly nofailover: boolean;
@@ -135,16 +141,20 @@ export function loadServiceSettings(
       why: 'httpTls is machine, but machineTls names no certificate',
     });
   const { secrets, etcd, machineTls, readWeight, ...rest } = parsed.data;
-  const at = (text: string): string => resolve(dirname(file), text);
+  const resolvePath = (text: string): string => resolve(dirname(file), text);
   const etcdTls =
     etcd.ca === undefined
       ? null
-      : { ca: at(etcd.ca), cert: etcd.cert ? at(etcd.cert) : null, key: etcd.key ? at(etcd.key) : null };
+      : {
+          ca: resolvePath(etcd.ca),
+          cert: etcd.cert ? resolvePath(etcd.cert) : null,
+          key: etcd.key ? resolvePath(etcd.key) : null,
+        };
   return {
     ...rest,
     readWeight: readWeight ?? defaultReadWeight(rest.applyDelayMs),
-    file,
-    secrets: at(secrets),
+    configPath: file,
+    secretsPath: resolvePath(secrets),
     etcd: {
       endpoints: etcd.endpoints,
       prefix: `/understudy/${settings.cluster}/`,
@@ -152,12 +162,14 @@ export function loadServiceSettings(
       login:
         etcd.user === undefined || etcd.passwordFile === undefined
           ? null
-          : { user: etcd.user, password: readReferencedFile(at(etcd.passwordFile)).trim() },
-      attemptMs: Math.ceil(settings.failover.leaseMs / ATTEMPTS_PER_LEASE),
+          : { user: etcd.user, password: readReferencedFile(resolvePath(etcd.passwordFile)).trim() },
+      attemptTimeoutMs: Math.ceil(settings.failover.leaseMs / ATTEMPTS_PER_LEASE),
     },
     etcdTls,
-    machineTls: machineTls ? { ca: at(machineTls.ca), cert: at(machineTls.cert), key: at(machineTls.key) } : null,
-    settings: { ...settings, data: at(settings.data) },
+    machineTls: machineTls
+      ? { ca: resolvePath(machineTls.ca), cert: resolvePath(machineTls.cert), key: resolvePath(machineTls.key) }
+      : null,
+    settings: { ...settings, data: resolvePath(settings.data) },
   };
 }
 
@@ -176,7 +188,7 @@ function parseCommonSettings(commonKeys: Record<string, unknown>, file: string):
   if (result.ok) return result.settings;
   const issue = result.issues[0]!;
   if (issue.kind === 'bad-value')
-    throw new UnderstudyError('bad-config', { path: file, why: `${issue.key} ${issue.why}` });
+    throw new UnderstudyError('bad-config', { path: file, why: `${issue.key} ${issue.message}` });
   const known = new Set([...describeSettings().map(({ key }) => key), ...Object.keys(schema.shape)]);
   throw new UnderstudyError('unknown-key', { key: issue.key, path: file, hint: didYouMean(issue.key, known) });
 }

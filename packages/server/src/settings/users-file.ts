@@ -16,20 +16,20 @@ export function readUsersFile(path: string): Readonly<Record<string, string>> {
   }
   if (text.length > MAX_FILE_BYTES)
     throw new UnderstudyError('bad-config', { path, why: `it is larger than ${MAX_FILE_BYTES} bytes` });
-  const users = parseUsers(text);
+  const users = parseUsersFile(text);
   if (typeof users === 'string') throw new UnderstudyError('bad-config', { path, why: users });
   return users;
 }
 
-const LINE = /^"((?:[^"]|"")+)"\s+"((?:[^"]|"")*)"(?:\s.*)?$/;
+const USER_LINE_PATTERN = /^"((?:[^"]|"")+)"\s+"((?:[^"]|"")*)"(?:\s.*)?$/;
 
 /** Returns the passwords by role, or an error message. Empty lines and lines that start with `;` or `#` are skipped. */
-export function parseUsers(text: string): Readonly<Record<string, string>> | string {
+export function parseUsersFile(text: string): Readonly<Record<string, string>> | string {
   const users: Record<string, string> = Object.create(null) as Record<string, string>;
   for (const [index, raw] of text.split('\n').entries()) {
     const line = raw.trim();
     if (line === '' || line.startsWith(';') || line.startsWith('#')) continue;
-    const [, name, secret] = LINE.exec(line) ?? [];
+    const [, name, secret] = USER_LINE_PATTERN.exec(line) ?? [];
     if (name === undefined || secret === undefined) return `line ${index + 1} is not "role" "password"`;
     const password = secret.replaceAll('""', '"');
     if (/^md5[0-9a-f]{32}$/.test(password))

@@ -4,10 +4,10 @@
 import type { MemberId, MemberReport, Settings } from '@understudy/core/cluster';
 import { buildTopology, LagTracker, type Topology } from '@understudy/core/routing';
 import type { StatusDocument } from '../api/types.ts';
-import type { CachedStore } from '../store/cached-store.ts';
-import { sampleLag } from './standby-status.ts';
-import { buildStatusDocument, unreachableMs } from './status.ts';
-import type { AgedReport, StatusInputs } from './status-inputs.ts';
+import type { StoreWithCurrentState } from '../store/cached-store.ts';
+import { recordLagSample } from './standby-status.ts';
+import { buildStatusDocument, unreachableAfterMs } from './status.ts';
+import type { ReportWithAge, StatusInputs } from './status-inputs.ts';
 
 const monotonicMs = (): number => performance.now();
 
@@ -15,49 +15,52 @@ const monotonicMs = (): number => performance.now();
  * This process's view of the cluster: the state, and the latest report of each member with the time when it arrived.
  */
 export class ClusterView {
-  readonly #store: CachedStore;
-  readonly #unreachableMs: number;
-  readonly #lag = new LagTracker();
-  readonly #latest = new Map<
+  readonly #store: StoreWithCurrentState;
+  readonly #unreachableAfterMs: number;
+  readonly #lagTracker = new LagTracker();
+  readonly #latestReports = new Map<
     MemberId,
-    { readonly report: MemberReport; readonly atMs: number; readonly agentEnded: boolean }
+    { readonly report: MemberReport; readonly atMs: number; readonly hasAgentExited: boolean }
   >();
 
-  constructor(store: CachedStore, settings: Settings) {
+  constructor(store: StoreWithCurrentState, settings: Settings) {
     this.#store = store;
-    this.#unreachableMs = unreachableMs(settings);
+    this.#unreachableAfterMs = unreachableAfterMs(settings);
   }
 
   recordReport(report: MemberReport): void {
     const atMs = monotonicMs();
-    this.#latest.set(report.id, { report, atMs, agentEnded: false });
-    sampleLag(this.#lag, this.#store.current.state.rule, report, atMs);
+    this.#latestReports.set(report.id, { report, atMs, hasAgentExited: false });
+    recordLagSample(this.#lagTracker, this.#store.current.state.rule, report, atMs);
   }
 
   /** Records that the member's agent has exited, so that its last report no longer counts as current. */
   recordAgentExit(id: MemberId): void {
-    const entry = this.#latest.get(id);
-    if (entry) this.#latest.set(id, { ...entry, agentEnded: true });
+    const entry = this.#latestReports.get(id);
+    if (entry) this.#latestReports.set(id, { ...entry, hasAgentExited: true });
   }
 
   removeMember(id: MemberId): void {
-    this.#latest.delete(id);
+    this.#latestReports.delete(id);
   }
 
   reports(): ReadonlyMap<MemberId, MemberReport> {
-    return new Map([...this.#latest].map(([id, { report }]) => [id, report]));
+    return new Map([...this.#latestReports].map(([id, { report }]) => [id, report]));
   }
 
   /** Returns the reports that are recent and whose agents have not exited since. */
   recentReports(): ReadonlyMap<MemberId, MemberReport> {
-    const sinceMs = monotonicMs() - this.#unreachableMs;
-    const recent = [...this.#latest].filter(
-      ([, { report, atMs, agentEnded }]) => !agentEnded && atMs + (report.restMs ?? 0) >= sinceMs,
+    const cutoffMs = monotonicMs() - this.#unreachableAfterMs;
+    const recent = [...this.#latestReports].filter(
+      ([, { report, atMs, hasAgentExited }]) => !hasAgentExited && atMs + (report.restMs ?? 0) >= cutoffMs,
     );
     return new Map(recent.map(([id, { report }]) => [id, report]));
   }
 
-  /** Builds the topology for display. A pending operator request (the intent) is passed with a dummy deadline, because only the routers use the deadline of a drain, and each tracks it itself. */
+  /**
+   * Builds the topology for display. A pending operator request (the intent) is passed with a dummy deadline, because
+   * only the routers use the deadline of a drain, and each tracks it itself.
+   */
   topology(): Topology {
     const { state } = this.#store.current;
     return buildTopology(state, this.reports(), state.intent ? { intentId: state.intent.id, untilMs: 0 } : null);
@@ -76,16 +79,19 @@ export class ClusterView {
       state: this.#store.current.state,
       topology: this.topology(),
       reports: this.#agedReports(nowMs),
-      lag: this.#lag,
+      lagTracker: this.#lagTracker,
       nowMs,
-      unreachableMs: this.#unreachableMs,
+      unreachableAfterMs: this.#unreachableAfterMs,
       supervisorPid: process.pid,
     });
   }
 
-  #agedReports(nowMs: number): ReadonlyMap<MemberId, AgedReport> {
+  #agedReports(nowMs: number): ReadonlyMap<MemberId, ReportWithAge> {
     return new Map(
-      [...this.#latest].map(([id, { report, atMs, agentEnded }]) => [id, { report, ageMs: nowMs - atMs, agentEnded }]),
+      [...this.#latestReports].map(([id, { report, atMs, hasAgentExited }]) => [
+        id,
+        { report, ageMs: nowMs - atMs, hasAgentExited },
+      ]),
     );
   }
 }

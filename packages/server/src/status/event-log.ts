@@ -5,60 +5,65 @@ import {
   type ClusterEvent,
   type ClusterState,
   deriveStateChangeEvents,
-  type EventDraft,
+  type UnsavedEvent,
 } from '@understudy/core/cluster';
 import { notifyListeners } from '../store/listeners.ts';
 
 /** The number of events kept in memory for `understudy events` and for clients that resume a stream. */
-const MEMORY_LIMIT = 2000;
+const MAX_EVENTS_IN_MEMORY = 2000;
 /** The file is rotated at this size. One old file is kept. */
 const FILE_LIMIT_BYTES = 8 * 1024 * 1024;
 
 /** Numbers the cluster's events, keeps them in a bounded buffer and in a file, and notifies subscribers. */
 export class EventLog {
   readonly #path: string;
-  readonly #share: (event: EventDraft) => void;
+  readonly #broadcast: (event: UnsavedEvent) => void;
   readonly #listeners = new Set<(event: ClusterEvent) => void>();
-  readonly #ring: ClusterEvent[];
+  readonly #recentEvents: ClusterEvent[];
   #nextId: number;
   /** True if the file may end in a partial line, after a crash or a full disk. */
   #endsMidLine: boolean;
 
   /** `broadcast` receives every local event, to forward it to the logs of other machines. */
-  constructor(path: string, share: (event: EventDraft) => void = () => undefined) {
-    this.#share = share;
+  constructor(path: string, broadcast: (event: UnsavedEvent) => void = () => undefined) {
+    this.#broadcast = broadcast;
     const text = readOrEmpty(path);
     this.#path = path;
     this.#endsMidLine = text !== '' && !text.endsWith('\n');
-    this.#ring = [...parseEvents(readOrEmpty(rotatedPath(path))), ...parseEvents(text)].slice(-MEMORY_LIMIT);
-    this.#nextId = (this.#ring.at(-1)?.id ?? 0) + 1;
+    this.#recentEvents = [...parseEvents(readOrEmpty(rotatedPath(path))), ...parseEvents(text)].slice(
+      -MAX_EVENTS_IN_MEMORY,
+    );
+    this.#nextId = (this.#recentEvents.at(-1)?.id ?? 0) + 1;
   }
 
-  append(draft: EventDraft): ClusterEvent {
-    this.#share(draft);
+  append(draft: UnsavedEvent): ClusterEvent {
+    this.#broadcast(draft);
     return this.appendRemote(draft);
   }
 
   /** Appends an event without broadcasting it. Called directly for events that come from other machines. */
-  appendRemote(draft: EventDraft): ClusterEvent {
+  appendRemote(draft: UnsavedEvent): ClusterEvent {
     const event: ClusterEvent = { id: this.#nextId++, ...draft };
-    this.#ring.push(event);
-    if (this.#ring.length > MEMORY_LIMIT) this.#ring.shift();
+    this.#recentEvents.push(event);
+    if (this.#recentEvents.length > MAX_EVENTS_IN_MEMORY) this.#recentEvents.shift();
     this.#write(event);
     notifyListeners(this.#listeners, listener => listener(event));
     return event;
   }
 
   /** Appends the events that describe an operator's change of the cluster state. */
-  appendChange(before: ClusterState, after: ClusterState, reason: string): void {
+  appendStateChange(before: ClusterState, after: ClusterState, reason: string): void {
     for (const event of deriveStateChangeEvents(before, after, { by: null, atMs: Date.now(), reason, inputs: {} }))
       this.append(event);
   }
 
-  /** Returns the events whose ID is greater than `id`, oldest first. If there are more than `limit`, returns the newest ones. */
-  after(id: number, limit: number): readonly ClusterEvent[] {
-    const later = this.#ring.filter(event => event.id > id);
-    return later.slice(Math.max(0, later.length - limit));
+  /**
+   * Returns the events whose ID is greater than `id`, oldest first. If there are more than `limit`, returns the newest
+   * ones.
+   */
+  eventsAfter(id: number, limit: number): readonly ClusterEvent[] {
+    const newerEvents = this.#recentEvents.filter(event => event.id > id);
+    return newerEvents.slice(Math.max(0, newerEvents.length - limit));
   }
 
   subscribe(listener: (event: ClusterEvent) => void): () => void {
@@ -98,7 +103,7 @@ function readOrEmpty(path: string): string {
 function parseEvents(text: string): readonly ClusterEvent[] {
   return text
     .split('\n')
-    .slice(-MEMORY_LIMIT - 1)
+    .slice(-MAX_EVENTS_IN_MEMORY - 1)
     .flatMap(line => parseEvent(line) ?? []);
 }
 

@@ -5,9 +5,9 @@ import { X509Certificate } from 'node:crypto';
 import { readFile, statfs } from 'node:fs/promises';
 import { basename } from 'node:path';
 import type { MemberId } from '@understudy/core/cluster';
-import type { CertificateExpiry, ClusterLoad } from '../api/facade.ts';
+import type { CertificateExpiry, ClusterResourceUsage } from '../api/facade.ts';
 import type { Endpoint } from '../postgres/client/connection.ts';
-import { readServerLoad, type ServerLoad } from '../postgres/instance/server-load.ts';
+import { readServerStatistics, type ServerStatistics } from '../postgres/instance/statistics.ts';
 import type { EtcdNodeStatus } from '../store/etcd/nodes.ts';
 
 /** Requests within this time share one measurement, because computing the size of a database reads from disk. */
@@ -33,22 +33,23 @@ interface LoadCacheDeps extends InfrastructureProbes {
 /** Measures the load of the servers and their disk on demand, and caches the result briefly. */
 export class ClusterLoadCache {
   readonly #deps: LoadCacheDeps;
-  #last: { readonly atMs: number; readonly load: Promise<ClusterLoad> } | null = null;
+  #cached: { readonly atMs: number; readonly load: Promise<ClusterResourceUsage> } | null = null;
 
   constructor(deps: LoadCacheDeps) {
     this.#deps = deps;
   }
 
   /** Returns the cached or newly measured load. Servers that do not respond are omitted. */
-  read(nowMs: number): Promise<ClusterLoad> {
-    if (this.#last === null || nowMs - this.#last.atMs > CACHE_TTL_MS) this.#last = { atMs: nowMs, load: this.#read() };
-    return this.#last.load;
+  read(nowMs: number): Promise<ClusterResourceUsage> {
+    if (this.#cached === null || nowMs - this.#cached.atMs > CACHE_TTL_MS)
+      this.#cached = { atMs: nowMs, load: this.#measure() };
+    return this.#cached.load;
   }
 
-  async #read(): Promise<ClusterLoad> {
+  async #measure(): Promise<ClusterResourceUsage> {
     const { servers, major, directory, certificates } = this.#deps;
-    const queries = servers().map(async ([id, endpoint]): Promise<readonly [MemberId, ServerLoad] | null> => {
-      const load = await readServerLoad(endpoint, major).catch(() => null);
+    const queries = servers().map(async ([id, endpoint]): Promise<readonly [MemberId, ServerStatistics] | null> => {
+      const load = await readServerStatistics(endpoint, major).catch(() => null);
       return load === null ? null : [id, load];
     });
     const [members, disk, etcd, expiries] = await Promise.all([
@@ -66,7 +67,10 @@ export class ClusterLoadCache {
   }
 }
 
-/** Returns null if the file is missing or is not a certificate. Such errors are reported by the code that loads the certificate. */
+/**
+ * Returns null if the file is missing or is not a certificate. Such errors are reported by the code that loads the
+ * certificate.
+ */
 async function readCertificateExpiry(path: string): Promise<CertificateExpiry | null> {
   try {
     return { file: basename(path), endsAtMs: Date.parse(new X509Certificate(await readFile(path)).validTo) };

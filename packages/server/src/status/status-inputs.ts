@@ -13,27 +13,27 @@ import type { LagTracker, Topology } from '@understudy/core/routing';
 import type { RouterStatus, StatusDocument } from '../api/types.ts';
 
 /** A member's report with the time since it arrived. */
-export interface AgedReport {
+export interface ReportWithAge {
   readonly report: MemberReport;
   readonly ageMs: number;
   /** True if the agent has exited since it sent the report. */
-  readonly agentEnded: boolean;
+  readonly hasAgentExited: boolean;
 }
 
 /** Everything that the status document is computed from. */
 export interface StatusInputs {
   readonly state: ClusterState;
   readonly topology: Topology;
-  readonly reports: ReadonlyMap<MemberId, AgedReport>;
+  readonly reports: ReadonlyMap<MemberId, ReportWithAge>;
   readonly agentPids: ReadonlyMap<MemberId, number>;
   readonly router: RouterStatus;
   /** True if the cluster has a single router and it is not accepting clients. */
   readonly isRouterDown: boolean;
   readonly endpoints: StatusDocument['endpoints'];
-  readonly lag: LagTracker;
+  readonly lagTracker: LagTracker;
   readonly nowMs: number;
   /** A member without a report for this long is shown as unreachable. */
-  readonly unreachableMs: number;
+  readonly unreachableAfterMs: number;
   readonly supervisorPid: number;
   readonly dataDirectory: string;
   /** Null if there is no archive, or the archiver has not reported yet. */
@@ -45,9 +45,12 @@ export interface StatusInputs {
   readonly storeContact: { readonly member: MemberId; readonly sinceContactMs: number } | null;
 }
 
-/** Returns how many milliseconds `position` was behind the primary when `reporter` sent its latest report. Writes on the primary after that report therefore do not count as lag. */
-export function lagMs(inputs: StatusInputs, reporter: MemberId, position: Lsn): number {
-  return inputs.lag.lagMs(position, inputs.nowMs - (inputs.reports.get(reporter)?.ageMs ?? 0));
+/**
+ * Returns how many milliseconds `position` was behind the primary when `reporter` sent its latest report. Writes on the
+ * primary after that report therefore do not count as lag.
+ */
+export function computeLagMs(inputs: StatusInputs, reporter: MemberId, position: Lsn): number {
+  return inputs.lagTracker.lagMs(position, inputs.nowMs - (inputs.reports.get(reporter)?.ageMs ?? 0));
 }
 
 /** Returns the WAL position up to which commits are visible on the server, or null if it is unknown. */

@@ -1,6 +1,8 @@
-// Computes the status document of `understudy status` and the API from the cluster state and the members' reports. All functions are pure.
+// Computes the status document of `understudy status` and the API from the cluster state and the members' reports. All
+// functions are pure.
 //
-// The document's `verdict` is the cluster's overall health. The state's `rule` records the current primary, its election term and its cohort (the synchronous standbys).
+// The document's `verdict` is the cluster's overall health. The state's `rule` records the current primary, its
+// election term and its cohort (the synchronous standbys).
 
 import {
   type ClusterState,
@@ -11,35 +13,41 @@ import {
   type MemberId,
   type MemberReport,
   type MemberSpec,
-  type PrimaryServer,
-  parseReplicationName,
-  parseStreamName,
+  type PrimaryServerReport,
+  parseAnyApplicationName,
+  parseReplicaApplicationName,
   type ServerReport,
   type Settings,
 } from '@understudy/core/cluster';
-import { ALARMS, type AlarmCode, isDelayingReplay, shouldBeInCohort, toMajorVersion } from '@understudy/core/failover';
-import type { LagStages, MemberStatus, StageLag, StatusDocument } from '../api/types.ts';
+import {
+  ALARMS,
+  type AlarmCode,
+  isDelayingReplay,
+  shouldBeSyncStandby,
+  toMajorVersion,
+} from '@understudy/core/failover';
+import type { MemberStatus, ReplicationLagByStage, ReplicationStageLag, StatusDocument } from '../api/types.ts';
 import {
   buildStandbyStatus,
-  computeStandbyVerdict,
+  computeStandbyHealth,
   formatStandbySummary,
   latestSourcePosition,
 } from './standby-status.ts';
-import { lagMs, type StatusInputs, visibleLsn } from './status-inputs.ts';
+import { computeLagMs, type StatusInputs, visibleLsn } from './status-inputs.ts';
 
-const ROUTER_DOWN = ' The router is not listening yet: clients cannot connect.';
+const ROUTER_DOWN_TEXT = ' The router is not listening yet: clients cannot connect.';
 
 export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
   const { state, topology } = inputs;
   const primaryId = topology.primary.kind === 'absent' ? null : topology.primary.server.id;
   const members = Object.values(state.members).map(spec => memberStatus(inputs, spec, primaryId));
-  const isProtected = (state.rule?.acks ?? 0) > 0;
-  const verdict = computeVerdict(inputs, members);
+  const hasSyncReplication = (state.rule?.acks ?? 0) > 0;
+  const verdict = computeClusterHealth(inputs, members);
   return {
     schema: 1,
     cluster: state.name,
     verdict: inputs.isRouterDown && verdict === 'healthy' ? 'degraded' : verdict,
-    summary: `${formatSummary(inputs, verdict, members)}${inputs.isRouterDown ? ROUTER_DOWN : ''}`,
+    summary: `${formatSummary(inputs, verdict, members)}${inputs.isRouterDown ? ROUTER_DOWN_TEXT : ''}`,
     term: state.rule?.term ?? 0,
     primary: primaryId,
     paused: state.paused !== null,
@@ -47,7 +55,7 @@ export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
       mode: state.durability.mode,
       acks: state.rule?.acks ?? 0,
       cohort: state.rule?.cohort ?? [],
-      protected: isProtected,
+      protected: hasSyncReplication,
     },
     endpoints: inputs.endpoints,
     members,
@@ -68,35 +76,42 @@ function memberAlarms({ reports }: StatusInputs, member: MemberId): StatusDocume
   ];
 }
 
-/** Returns true if this member has lost contact with etcd. The member's information about the others is then stale, and it cannot take part in an election. */
-function hasLostStore({ storeContact, unreachableMs: limitMs }: StatusInputs): boolean {
+/**
+ * Returns true if this member has lost contact with etcd. The member's information about the others is then stale, and
+ * it cannot take part in an election.
+ */
+function hasLostStoreContact({ storeContact, unreachableAfterMs: limitMs }: StatusInputs): boolean {
   return storeContact !== null && storeContact.sinceContactMs > limitMs;
 }
 
 function storeAlarms(inputs: StatusInputs): StatusDocument['alarms'] {
   const code: AlarmCode = 'store-unheard';
-  return inputs.storeContact && hasLostStore(inputs)
+  return inputs.storeContact && hasLostStoreContact(inputs)
     ? [{ member: inputs.storeContact.member, code, message: describeAlarm(code) }]
     : [];
 }
 
-function computeVerdict(inputs: StatusInputs, members: readonly MemberStatus[]): StatusDocument['verdict'] {
+function computeClusterHealth(inputs: StatusInputs, members: readonly MemberStatus[]): StatusDocument['verdict'] {
   const { state, topology } = inputs;
-  if (state.standby) return computeStandbyVerdict(inputs, members);
+  if (state.standby) return computeStandbyHealth(inputs, members);
   if (topology.primary.kind !== 'open' && topology.primary.kind !== 'draining') return 'no-primary';
-  const wantsProtection = state.durability.mode === 'quorum' && members.length > 1;
-  if (hasLostStore(inputs)) return 'degraded';
-  const complete = members.every(m => isMemberHealthy(inputs, m));
-  return complete && (!wantsProtection || (state.rule?.acks ?? 0) > 0) ? 'healthy' : 'degraded';
+  const wantsSyncReplication = state.durability.mode === 'quorum' && members.length > 1;
+  if (hasLostStoreContact(inputs)) return 'degraded';
+  const allMembersHealthy = members.every(m => isMemberHealthy(inputs, m));
+  return allMembersHealthy && (!wantsSyncReplication || (state.rule?.acks ?? 0) > 0) ? 'healthy' : 'degraded';
 }
 
-/** Returns true if the member is running and doing its job. A replica that should be a synchronous standby must be in the cohort. Any other replica must be streaming (or be a delayed replica that is waiting to replay), because a running server may not be receiving any WAL. */
+/**
+ * Returns true if the member is running and doing its job. A replica that should be a synchronous standby must be in
+ * the cohort. Any other replica must be streaming (or be a delayed replica that is waiting to replay), because a
+ * running server may not be receiving any WAL.
+ */
 function isMemberHealthy({ state, reports }: StatusInputs, member: MemberStatus): boolean {
   if (reports.get(member.id)?.report.diskFullForMs !== undefined) return false;
   if (member.role === 'primary') return member.state === 'running';
   if (member.role !== 'replica' || member.state !== 'running') return false;
   const spec = state.members[member.id];
-  if (spec && shouldBeInCohort(state, state.rule, spec)) return member.inCohort;
+  if (spec && shouldBeSyncStandby(state, state.rule, spec)) return member.inCohort;
   const server = reports.get(member.id)?.report.server;
   return (
     server?.kind === 'replica' &&
@@ -110,26 +125,26 @@ function formatSummary(
   members: readonly MemberStatus[],
 ): string {
   const { state, topology } = inputs;
-  const paused = state.paused ? ' Paused: there are no automatic actions.' : '';
-  if (state.standby) return `${formatStandbySummary(inputs, state.standby, members)}${paused}`;
-  if (topology.primary.kind === 'absent') return `No primary: ${topology.primary.reason}.${paused}`;
+  const pausedText = state.paused ? ' Paused: there are no automatic actions.' : '';
+  if (state.standby) return `${formatStandbySummary(inputs, state.standby, members)}${pausedText}`;
+  if (topology.primary.kind === 'absent') return `No primary: ${topology.primary.reason}.${pausedText}`;
   const primary = topology.primary.server.id;
-  if (inputs.storeContact && hasLostStore(inputs)) {
-    const since = Number.isFinite(inputs.storeContact.sinceContactMs)
+  if (inputs.storeContact && hasLostStoreContact(inputs)) {
+    const durationText = Number.isFinite(inputs.storeContact.sinceContactMs)
       ? ` for ${formatDuration(Math.floor(inputs.storeContact.sinceContactMs / 1000) * 1000)}`
       : '';
-    return `${inputs.storeContact.member} has heard nothing from etcd${since}. Before that, ${primary} was the primary of term ${topology.term}. This member does not know whether it still is. Without etcd there is no failover.${paused}`;
+    return `${inputs.storeContact.member} has heard nothing from etcd${durationText}. Before that, ${primary} was the primary of term ${topology.term}. This member does not know whether it still is. Without etcd there is no failover.${pausedText}`;
   }
   if (topology.primary.kind === 'unconfirmed')
-    return `No primary: ${primary} was elected in term ${topology.term} and is waiting for its replicas.${paused}`;
+    return `No primary: ${primary} was elected in term ${topology.term} and is waiting for its replicas.${pausedText}`;
   const replicas = members.filter(m => m.role === 'replica' && m.state === 'running').length;
-  const lead = `${primary} is the primary of term ${topology.term} with ${replicas} replica${replicas === 1 ? '' : 's'}`;
-  if (verdict === 'healthy') return `${lead}; ${describeProtection(state)}.${paused}`;
+  const headline = `${primary} is the primary of term ${topology.term} with ${replicas} replica${replicas === 1 ? '' : 's'}`;
+  if (verdict === 'healthy') return `${headline}; ${describeDurability(state)}.${pausedText}`;
   const problems = members.filter(m => !isMemberHealthy(inputs, m)).map(m => `${m.id} is ${m.detail ?? m.state}`);
-  return `${lead}; ${[...problems, describeProtection(state)].join('; ')}.${paused}`;
+  return `${headline}; ${[...problems, describeDurability(state)].join('; ')}.${pausedText}`;
 }
 
-function describeProtection(state: ClusterState): string {
+function describeDurability(state: ClusterState): string {
   const acks = state.rule?.acks ?? 0;
   if (acks > 0) return `every commit is on ${acks + 1} servers before it is acknowledged`;
   return state.durability.mode === 'async'
@@ -141,7 +156,7 @@ function memberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: MemberI
   const latest = inputs.reports.get(spec.id);
   const server = latest?.report.server;
   const isUnreachable =
-    !latest || latest.agentEnded || latest.ageMs > inputs.unreachableMs + (latest.report.restMs ?? 0);
+    !latest || latest.hasAgentExited || latest.ageMs > inputs.unreachableAfterMs + (latest.report.restMs ?? 0);
   const lag = computeLag(inputs, spec.id, server);
   const stages = isUnreachable || server?.kind !== 'replica' ? null : computeLagStages(inputs, spec.id);
   return {
@@ -169,7 +184,7 @@ function memberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: MemberI
     ...(inputs.state.standby && inputs.state.rule?.primary === spec.id ? { standbyLeader: true as const } : {}),
     inCohort: inputs.state.rule?.cohort.includes(spec.id) ?? false,
     ...(isUnreachable ? {} : startupProgress(latest.report)),
-    detail: latest?.agentEnded
+    detail: latest?.hasAgentExited
       ? 'without its agent, which is restarting'
       : isUnreachable
         ? 'not responding'
@@ -185,7 +200,10 @@ function startupProgress({ operation, server }: MemberReport): Pick<MemberStatus
   return server.kind === 'starting' && server.replaying !== undefined ? { replaying: server.replaying } : {};
 }
 
-/** Returns the running version and what a restart would change: the installed version and the settings that are pending a restart. */
+/**
+ * Returns the running version and what a restart would change: the installed version and the settings that are pending
+ * a restart.
+ */
 function restartStatus(
   report: MemberReport | undefined,
 ): Pick<MemberStatus, 'version' | 'installedVersion' | 'pendingRestart'> {
@@ -207,7 +225,7 @@ function formatVersion(version: number): string {
 
 function streamsFrom({ state }: StatusInputs, server: ServerReport | undefined): MemberId | null {
   if (server?.kind !== 'replica' || !server.receiver?.streaming) return null;
-  const name = parseReplicationName(server.receiver.applicationName);
+  const name = parseAnyApplicationName(server.receiver.applicationName);
   if (name === null || name.upstream === 'source') return null;
   return name.upstream?.member ?? state.rule?.primary ?? null;
 }
@@ -217,23 +235,25 @@ function computeLag(
   id: MemberId,
   server: ServerReport | undefined,
 ): { bytes: number; ms: number } | null {
-  const primary = inputs.state.standby
+  const referenceLsn = inputs.state.standby
     ? (latestSourcePosition(inputs)?.lsn ?? null)
     : (primaryServer(inputs)?.flushLsn ?? null);
   const replayed = visibleLsn(server);
   if (server?.kind === 'primary' && inputs.state.rule?.primary === id) return { bytes: 0, ms: 0 };
-  if (primary === null || replayed === null) return null;
-  return { bytes: lagBytes(primary, replayed), ms: lagMs(inputs, id, replayed) };
+  if (referenceLsn === null || replayed === null) return null;
+  return { bytes: lagBytes(referenceLsn, replayed), ms: computeLagMs(inputs, id, replayed) };
 }
 
 /** Returns the replica's lag at each replication stage, as reported by the primary's walsender. */
-function computeLagStages(inputs: StatusInputs, id: MemberId): LagStages | null {
+function computeLagStages(inputs: StatusInputs, id: MemberId): ReplicationLagByStage | null {
   const primary = primaryServer(inputs);
-  const sender = primary?.senders.find(({ applicationName }) => parseStreamName(applicationName)?.id === id);
+  const sender = primary?.senders.find(
+    ({ applicationName }) => parseReplicaApplicationName(applicationName)?.id === id,
+  );
   const primaryId = inputs.state.rule?.primary;
   if (!primary || !sender || primaryId === undefined) return null;
-  const stage = (lsn: Lsn | null): StageLag | null =>
-    lsn === null ? null : { bytes: lagBytes(primary.flushLsn, lsn), ms: lagMs(inputs, primaryId, lsn) };
+  const stage = (lsn: Lsn | null): ReplicationStageLag | null =>
+    lsn === null ? null : { bytes: lagBytes(primary.flushLsn, lsn), ms: computeLagMs(inputs, primaryId, lsn) };
   return {
     sent: stage(sender.sentLsn),
     written: stage(sender.writeLsn),
@@ -243,7 +263,7 @@ function computeLagStages(inputs: StatusInputs, id: MemberId): LagStages | null 
 }
 
 /** Returns the latest server report of the current primary, or null if it is not running as a primary. */
-function primaryServer({ state, reports }: StatusInputs): PrimaryServer | null {
+function primaryServer({ state, reports }: StatusInputs): PrimaryServerReport | null {
   const server = state.rule ? reports.get(state.rule.primary)?.report.server : undefined;
   return server?.kind === 'primary' ? server : null;
 }
@@ -284,8 +304,8 @@ function memberState(report: MemberReport): MemberStatus['state'] {
 function describeMember(report: MemberReport, spec: MemberSpec): string | null {
   const { operation, server } = report;
   if (operation?.kind === 'cloning') {
-    const done = megabytes(operation.bytesDone);
-    return operation.bytesTotal ? `cloning, ${done} of ${megabytes(operation.bytesTotal)}` : `cloning, ${done}`;
+    const done = formatMegabytes(operation.bytesDone);
+    return operation.bytesTotal ? `cloning, ${done} of ${formatMegabytes(operation.bytesTotal)}` : `cloning, ${done}`;
   }
   if (report.diskFullForMs !== undefined) return 'out of disk space';
   if (operation && !(operation.kind === 'starting' && server.kind === 'starting')) return operation.kind;
@@ -308,12 +328,12 @@ function describeMember(report: MemberReport, spec: MemberSpec): string | null {
   }
 }
 
-function megabytes(bytes: number): string {
+function formatMegabytes(bytes: number): string {
   return `${(bytes / 1_048_576).toFixed(1)} MB`;
 }
 
 /** Returns how long a member may go without reporting before it is shown as unreachable. */
-export function unreachableMs({ failover }: Settings): number {
+export function unreachableAfterMs({ failover }: Settings): number {
   return Math.max(2000, failover.leaseMs * 2);
 }
 

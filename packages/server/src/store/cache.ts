@@ -18,7 +18,7 @@ export class StoreCache {
     return this.#current;
   }
 
-  get reporters(): Iterable<MemberId> {
+  get reportedMemberIds(): Iterable<MemberId> {
     return this.#reports.keys();
   }
 
@@ -27,23 +27,26 @@ export class StoreCache {
    */
   watch(listener: StoreListener): () => void {
     this.#listeners.add(listener);
-    if (this.#current) listener.state(this.#current);
-    for (const report of this.#reports.values()) if (this.#current?.state.members[report.id]) listener.report(report);
+    if (this.#current) listener.onState(this.#current);
+    for (const report of this.#reports.values()) if (this.#current?.state.members[report.id]) listener.onReport(report);
     return () => this.#listeners.delete(listener);
   }
 
-  /** Caches a newer state and notifies the listeners. A listener may change the state again from within its callback. All listeners then receive that newest state first, so the remaining ones are not called with the outdated one. */
+  /**
+   * Caches a newer state and notifies the listeners. A listener may change the state again from within its callback.
+   * All listeners then receive that newest state first, so the remaining ones are not called with the outdated one.
+   */
   applyState(versioned: VersionedState): void {
     if (versioned.revision <= (this.#current?.revision ?? 0)) return;
     this.#current = versioned;
     notifyListeners(this.#listeners, listener => {
-      if (this.#current === versioned) listener.state(versioned);
+      if (this.#current === versioned) listener.onState(versioned);
     });
   }
 
   applyReport(report: MemberReport): void {
     this.#reports.set(report.id, report);
-    notifyListeners(this.#listeners, listener => listener.report(report));
+    notifyListeners(this.#listeners, listener => listener.onReport(report));
   }
 
   removeReport(id: MemberId): void {

@@ -3,6 +3,6 @@
 import type { Store, VersionedState } from '@understudy/core/cluster';
 
 /** A store that also exposes the latest state that it has received. */
-export interface CachedStore extends Store {
+export interface StoreWithCurrentState extends Store {
   readonly current: VersionedState;
 }

@@ -25,12 +25,16 @@ export function writeFileDurably(path: string, content: string, mode = 0o600): v
   }
 }
 
-/** Creates the file with O_EXCL, which does not follow symbolic links. PostgreSQL's system account may be able to write to the directory, and could otherwise redirect this write to another file. */
+/**
+ * Creates the file with O_EXCL, which does not follow symbolic links. PostgreSQL's system account may be able to write
+ * to the directory, and could otherwise redirect this write to another file.
+ */
 function writeTempFile(tempPath: string, content: string, mode: number): void {
   rmSync(tempPath, { force: true, recursive: true });
   const fd = openSync(tempPath, 'wx', mode);
   try {
-    // `writeFileSync` writes everything or throws. A single `writeSync` could write only part of the data on a full disk, without failing.
+    // `writeFileSync` writes everything or throws. A single `writeSync` could write only part of the data on a full
+    // disk, without failing.
     writeFileSync(fd, content);
     fsyncSync(fd);
   } finally {

@@ -4,11 +4,11 @@ import { existsSync, readFileSync, renameSync, rmSync, writeFileSync } from 'nod
 import {
   type ClusterState,
   type CompareAndSwapResult,
-  decodeState,
-  encodeState,
   type MemberReport,
+  parseJsonWithLsns,
   type Store,
   type StoreListener,
+  stringifyWithLsns,
   UnderstudyError,
   type VersionedState,
 } from '@understudy/core/cluster';
@@ -25,9 +25,9 @@ export class EmbeddedStore implements Store {
   readonly #cache: StoreCache;
   #closed = false;
 
-  private constructor(path: string, now: VersionedState) {
+  private constructor(path: string, versioned: VersionedState) {
     this.#path = path;
-    this.#cache = new StoreCache(now);
+    this.#cache = new StoreCache(versioned);
   }
 
   /** Creates the state file, which must not exist yet. */
@@ -52,22 +52,22 @@ export class EmbeddedStore implements Store {
     return Promise.resolve(this.current);
   }
 
-  change(expectedRevision: number, next: ClusterState): Promise<CompareAndSwapResult> {
+  compareAndSwap(expectedRevision: number, nextState: ClusterState): Promise<CompareAndSwapResult> {
     if (this.#closed) return Promise.reject(new Error('the store is closed'));
-    const before = this.current;
-    if (before.revision !== expectedRevision) return Promise.resolve({ kind: 'conflict', now: before });
-    const now = { revision: expectedRevision + 1, state: next };
+    const previous = this.current;
+    if (previous.revision !== expectedRevision) return Promise.resolve({ kind: 'conflict', current: previous });
+    const versioned = { revision: expectedRevision + 1, state: nextState };
     try {
-      this.#write(now);
+      this.#write(versioned);
     } catch (error) {
       return Promise.reject(error);
     }
-    setImmediate(() => this.#savePrevious(before));
-    this.#cache.applyState(now);
-    return Promise.resolve({ kind: 'done', now });
+    setImmediate(() => this.#savePrevious(previous));
+    this.#cache.applyState(versioned);
+    return Promise.resolve({ kind: 'done', current: versioned });
   }
 
-  report(report: MemberReport): Promise<void> {
+  publishReport(report: MemberReport): Promise<void> {
     if (this.#closed) return Promise.reject(new Error('the store is closed'));
     this.#cache.applyReport(report);
     return Promise.resolve();
@@ -84,19 +84,19 @@ export class EmbeddedStore implements Store {
     return Promise.resolve();
   }
 
-  #write(now: VersionedState): void {
-    writeFileDurably(this.#path, `${encodeState(now)}\n`);
+  #write(versioned: VersionedState): void {
+    writeFileDurably(this.#path, `${stringifyWithLsns(versioned)}\n`);
   }
 
   /**
    * Keeps the previous state as an aid for manual repair. This is atomic but best-effort, and changes do not wait for
    * it.
    */
-  #savePrevious(before: VersionedState): void {
+  #savePrevious(previous: VersionedState): void {
     if (this.#closed) return;
     const tempPath = `${this.#path}.previous.new`;
     try {
-      writeFileSync(tempPath, `${encodeState(before)}\n`, { mode: 0o600 });
+      writeFileSync(tempPath, `${stringifyWithLsns(previous)}\n`, { mode: 0o600 });
       renameSync(tempPath, `${this.#path}.previous`);
     } catch {
       rmSync(tempPath, { force: true });
@@ -108,7 +108,7 @@ export class EmbeddedStore implements Store {
 export function readStateFile(path: string): VersionedState {
   let document: unknown;
   try {
-    document = decodeState(readFileSync(path, 'utf8'));
+    document = parseJsonWithLsns(readFileSync(path, 'utf8'));
   } catch (error) {
     throw new UnderstudyError('state-corrupt', { path, why: (error as Error).message }, { cause: error });
   }

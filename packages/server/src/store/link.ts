@@ -21,7 +21,7 @@ export type StoreRequest =
   | { readonly kind: 'report'; readonly id: number; readonly report: MemberReport };
 
 /** A response or an update from the store to an agent. */
-export type StoreMessage =
+export type MessageFromStore =
   | { readonly kind: 'answer'; readonly id: number; readonly value: VersionedState | CompareAndSwapResult | null }
   | { readonly kind: 'error'; readonly id: number; readonly message: string }
   | { readonly kind: 'state'; readonly now: VersionedState }
@@ -29,18 +29,18 @@ export type StoreMessage =
 
 /** Multiplexes several channels over one link by tagging each message with its channel. */
 export interface ChannelEnvelope {
-  readonly openChannel: string;
+  readonly channel: string;
   readonly body: unknown;
 }
 
 /** Returns a named channel on a link. It ignores the messages of other channels. */
 export function openChannel(link: IpcLink, name: string): IpcLink {
   return {
-    send: (body, onSent) => link.send({ openChannel: name, body } satisfies ChannelEnvelope, onSent),
+    send: (body, onSent) => link.send({ channel: name, body } satisfies ChannelEnvelope, onSent),
     onMessage: listener =>
       link.onMessage(message => {
         const envelope = message as Partial<ChannelEnvelope>;
-        if (envelope.openChannel === name) listener(envelope.body);
+        if (envelope.channel === name) listener(envelope.body);
       }),
     onClose: listener => link.onClose(listener),
   };

@@ -9,10 +9,10 @@ import type {
   VersionedState,
 } from '@understudy/core/cluster';
 import { StoreCache } from './cache.ts';
-import type { IpcLink, StoreMessage, StoreRequest } from './link.ts';
+import type { IpcLink, MessageFromStore, StoreRequest } from './link.ts';
 
 /** Maximum number of requests in flight. An agent normally has only a few. */
-const PENDING_LIMIT = 256;
+const MAX_PENDING_REQUESTS = 256;
 
 interface PendingRequest {
   resolve(value: never): void;
@@ -31,19 +31,19 @@ export class RemoteStore implements Store {
 
   constructor(link: IpcLink) {
     this.#link = link;
-    link.onMessage(message => this.#receive(message as StoreMessage));
-    link.onClose(() => this.#fail(new Error('the link to the store is closed')));
+    link.onMessage(message => this.#receive(message as MessageFromStore));
+    link.onClose(() => this.#closeWithError(new Error('the link to the store is closed')));
   }
 
   read(): Promise<VersionedState> {
     return this.#request<VersionedState>({ kind: 'read' });
   }
 
-  change(expectedRevision: number, next: ClusterState): Promise<CompareAndSwapResult> {
+  compareAndSwap(expectedRevision: number, next: ClusterState): Promise<CompareAndSwapResult> {
     return this.#request<CompareAndSwapResult>({ kind: 'change', expectedRevision, next });
   }
 
-  async report(report: MemberReport): Promise<void> {
+  async publishReport(report: MemberReport): Promise<void> {
     await this.#request<null>({ kind: 'report', report });
   }
 
@@ -52,15 +52,15 @@ export class RemoteStore implements Store {
   }
 
   close(): Promise<void> {
-    this.#fail(new Error('the store was closed'));
+    this.#closeWithError(new Error('the store was closed'));
     this.#cache.close();
     return Promise.resolve();
   }
 
   #request<T>(request: RequestBody): Promise<T> {
     if (this.#closed) return Promise.reject(new Error('the link to the store is closed'));
-    if (this.#pending.size >= PENDING_LIMIT)
-      return Promise.reject(new Error(`${PENDING_LIMIT} requests to the store are unanswered`));
+    if (this.#pending.size >= MAX_PENDING_REQUESTS)
+      return Promise.reject(new Error(`${MAX_PENDING_REQUESTS} requests to the store are unanswered`));
     const id = this.#nextId++;
     return new Promise<T>((resolve, reject) => {
       this.#pending.set(id, { resolve, reject });
@@ -68,7 +68,7 @@ export class RemoteStore implements Store {
     });
   }
 
-  #receive(message: StoreMessage): void {
+  #receive(message: MessageFromStore): void {
     if (this.#closed) return;
     switch (message.kind) {
       case 'answer':
@@ -94,7 +94,7 @@ export class RemoteStore implements Store {
     return pending;
   }
 
-  #fail(error: Error): void {
+  #closeWithError(error: Error): void {
     this.#closed = true;
     for (const pending of this.#pending.values()) pending.reject(error);
     this.#pending.clear();

@@ -1,11 +1,11 @@
 // The server side of store access over IPC. `RemoteStore` is the other end.
 
 import type { MemberId, MemberReport, Store, StoreListener, VersionedState } from '@understudy/core/cluster';
-import type { IpcLink, StoreMessage, StoreRequest } from './link.ts';
+import type { IpcLink, MessageFromStore, StoreRequest } from './link.ts';
 
 /** Serves the store to the process at the other end of the link. Returns a function that stops forwarding updates. */
 export function serveStore(store: Store, link: IpcLink): () => void {
-  const send = (message: StoreMessage): void => link.send(message);
+  const send = (message: MessageFromStore): void => link.send(message);
   const stopWatching = store.watch(new UpdateForwarder(link));
   link.onMessage(message => {
     const request = message as StoreRequest;
@@ -18,39 +18,42 @@ export function serveStore(store: Store, link: IpcLink): () => void {
   return stopWatching;
 }
 
-/** Forwards updates to the other process, with one batch in flight at a time. If that process stops reading, because it is suspended or too busy, only the latest state and the latest report of each member are buffered. */
+/**
+ * Forwards updates to the other process, with one batch in flight at a time. If that process stops reading, because it
+ * is suspended or too busy, only the latest state and the latest report of each member are buffered.
+ */
 class UpdateForwarder implements StoreListener {
   readonly #link: IpcLink;
   readonly #reports = new Map<MemberId, MemberReport>();
   #state: VersionedState | null = null;
-  #unsent = 0;
+  #messagesInFlight = 0;
 
   constructor(link: IpcLink) {
     this.#link = link;
   }
 
-  state(now: VersionedState): void {
-    this.#state = now;
+  onState(versioned: VersionedState): void {
+    this.#state = versioned;
     this.#flush();
   }
 
-  report(report: MemberReport): void {
+  onReport(report: MemberReport): void {
     this.#reports.set(report.id, report);
     this.#flush();
   }
 
   #flush(): void {
-    if (this.#unsent > 0) return;
-    const updates: StoreMessage[] = this.#state ? [{ kind: 'state', now: this.#state }] : [];
+    if (this.#messagesInFlight > 0) return;
+    const updates: MessageFromStore[] = this.#state ? [{ kind: 'state', now: this.#state }] : [];
     for (const report of this.#reports.values()) updates.push({ kind: 'report', report });
     this.#state = null;
     this.#reports.clear();
-    this.#unsent = updates.length;
+    this.#messagesInFlight = updates.length;
     for (const message of updates) this.#link.send(message, () => this.#onSent());
   }
 
   #onSent(): void {
-    this.#unsent -= 1;
+    this.#messagesInFlight -= 1;
     this.#flush();
   }
 }
@@ -58,14 +61,14 @@ class UpdateForwarder implements StoreListener {
 async function handleRequest(
   store: Store,
   request: StoreRequest,
-): Promise<Extract<StoreMessage, { kind: 'answer' }>['value']> {
+): Promise<Extract<MessageFromStore, { kind: 'answer' }>['value']> {
   switch (request.kind) {
     case 'read':
       return store.read();
     case 'change':
-      return store.change(request.expectedRevision, request.next);
+      return store.compareAndSwap(request.expectedRevision, request.next);
     case 'report':
-      await store.report(request.report);
+      await store.publishReport(request.report);
       return null;
     default:
       return request satisfies never;

@@ -2,7 +2,7 @@
 
 import type { Span, SpanKind } from './spans.ts';
 
-const KINDS: Readonly<Record<SpanKind, number>> = { internal: 1, client: 3 };
+const OTLP_SPAN_KINDS: Readonly<Record<SpanKind, number>> = { internal: 1, client: 3 };
 
 /** Returns the body of an OTLP export request, with IDs in hex and 64-bit numbers as strings. */
 export function encodeOtlpRequest(
@@ -26,7 +26,7 @@ function encodeSpan({ traceId, spanId, parentSpanId, name, kind, startMs, endMs,
     spanId,
     ...(parentSpanId === null ? {} : { parentSpanId }),
     name,
-    kind: KINDS[kind],
+    kind: OTLP_SPAN_KINDS[kind],
     startTimeUnixNano: toNanoseconds(startMs),
     endTimeUnixNano: toNanoseconds(endMs),
     attributes: encodeAttributes(attributes),

@@ -29,11 +29,13 @@ export function readTraceSettings(env: Environment): TraceSettings | null {
 
 /** Parses `a=b,c=d` with percent-encoded values. Malformed entries are skipped. */
 function parseKeyValueList(text: string | undefined): Record<string, string> {
-  const found = (text ?? '').split(',').flatMap(pair => {
-    const at = pair.indexOf('=');
-    return at > 0 ? [[pair.slice(0, at).trim(), percentDecode(pair.slice(at + 1).trim())] as const] : [];
+  const entries = (text ?? '').split(',').flatMap(pair => {
+    const separatorIndex = pair.indexOf('=');
+    return separatorIndex > 0
+      ? [[pair.slice(0, separatorIndex).trim(), percentDecode(pair.slice(separatorIndex + 1).trim())] as const]
+      : [];
   });
-  return Object.fromEntries(found);
+  return Object.fromEntries(entries);
 }
 
 function percentDecode(text: string): string {

@@ -21,7 +21,10 @@ export interface Span {
 /** Returns a random ID of the given number of bytes, in hex. */
 export type TraceIdGenerator = (bytes: 8 | 16) => string;
 
-/** Returns a root span for a change of primary, and a child span for each phase. The root span ends when the new term is established (the new primary can acknowledge writes), or else at the promotion or the election. */
+/**
+ * Returns a root span for a change of primary, and a child span for each phase. The root span ends when the new term is
+ * established (the new primary can acknowledge writes), or else at the promotion or the election.
+ */
 export function buildFailoverSpans(record: TermRecord, newId: TraceIdGenerator): readonly Span[] {
   const phases = Object.entries(computePhaseDurations(record)).flatMap(([name, ms]) =>
     ms === null ? [] : [[name, ms] as const],
@@ -42,11 +45,11 @@ export function buildFailoverSpans(record: TermRecord, newId: TraceIdGenerator):
       'understudy.lost_bytes': record.lostBytes,
     },
   } satisfies Span;
-  let at = root.startMs;
+  let phaseStartMs = root.startMs;
   const children = phases.map(([name, ms]): Span => {
-    const startMs = at;
-    at += ms;
-    return { ...root, spanId: newId(8), parentSpanId: root.spanId, name, startMs, endMs: at, attributes: {} };
+    const startMs = phaseStartMs;
+    phaseStartMs += ms;
+    return { ...root, spanId: newId(8), parentSpanId: root.spanId, name, startMs, endMs: phaseStartMs, attributes: {} };
   });
   return [root, ...children];
 }
@@ -55,7 +58,10 @@ export function buildFailoverSpans(record: TermRecord, newId: TraceIdGenerator):
  * Returns, for each sampled statement, a root span from its arrival to its response, with child spans for the wait (if
  * any) and the execution.
  */
-export function buildSampleSpans({ statements, seen }: StatementSample, newId: TraceIdGenerator): readonly Span[] {
+export function buildStatementSampleSpans(
+  { statements, seen }: StatementSample,
+  newId: TraceIdGenerator,
+): readonly Span[] {
   return statements.flatMap(statement => buildStatementSpans(statement, seen / statements.length, newId));
 }
 

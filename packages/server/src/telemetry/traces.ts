@@ -3,15 +3,18 @@
 import { randomBytes } from 'node:crypto';
 import type { MemberId, TermRecord } from '@understudy/core/cluster';
 import type { ClusterFacade } from '../api/facade.ts';
-import { CompletedTermTracker } from '../api/metrics/completed-terms.ts';
+import { PrimaryChangeTracker } from '../api/metrics/completed-terms.ts';
 import { TraceExporter } from './exporter.ts';
 import type { TraceSettings } from './settings.ts';
-import { buildFailoverSpans, buildSampleSpans, type TraceIdGenerator } from './spans.ts';
+import { buildFailoverSpans, buildStatementSampleSpans, type TraceIdGenerator } from './spans.ts';
 
 export interface TraceOptions {
   readonly settings: TraceSettings;
   readonly version: string;
-  /** The ID of the local member in a multi-machine cluster. Every machine sees each failover, so only the machine of the new primary exports its trace. Null in a single-machine cluster. */
+  /**
+   * The ID of the local member in a multi-machine cluster. Every machine sees each failover, so only the machine of the
+   * new primary exports its trace. Null in a single-machine cluster.
+   */
   readonly member: MemberId | null;
   readonly warn: (message: string) => void;
 }
@@ -28,13 +31,13 @@ export function startTracing(
   { settings, version, member, warn }: TraceOptions,
 ): () => Promise<void> {
   const exporter = new TraceExporter(settings, version, warn);
-  const terms = new CompletedTermTracker(facade);
+  const terms = new PrimaryChangeTracker(facade);
   const shouldExport = (record: TermRecord): boolean => member === null || record.primary === member;
   const unsubscribe = facade.subscribe(() => {
     for (const record of terms.takeCompleted(facade.state().history))
       if (shouldExport(record)) exporter.add(buildFailoverSpans(record, newId));
   });
-  const unwatch = facade.watchStatements(sample => exporter.add(buildSampleSpans(sample, newId)));
+  const unwatch = facade.watchStatements(sample => exporter.add(buildStatementSampleSpans(sample, newId)));
   return async () => {
     unsubscribe();
     unwatch();

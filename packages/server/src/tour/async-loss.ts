@@ -2,35 +2,38 @@
 
 import { type ChapterContext, requirePrimary, requireReplicas, waitFor } from './chapter-context.ts';
 import { memberUrl, withClient } from './connections.ts';
-import { TrackedWriter, type WriterResult, whileWriting } from './tracked-writer.ts';
+import { runAndStopWriters, TrackedWriter, type TrackedWriterResult } from './tracked-writer.ts';
 
 const TIMEOUT_MS = 120_000;
-/** The number of acknowledged writes to wait for in each phase: before the primary stops sending WAL, after it stops, and on the new primary. */
-const WRITES = 20;
+/**
+ * The number of acknowledged writes to wait for in each phase: before the primary stops sending WAL, after it stops,
+ * and on the new primary.
+ */
+const WRITES_PER_PHASE = 20;
 
 /**
  * Kills the primary while two clients write, one with synchronous commits and one without. Just before, the primary
  * stops sending WAL, as if its machine had lost the network a moment before dying.
  */
 export async function runAsyncLossChapter({ facade, report }: ChapterContext): Promise<void> {
-  const before = facade.status();
-  requireReplicas(before, 1);
-  const primary = requirePrimary(before);
+  const initialStatus = facade.status();
+  requireReplicas(initialStatus, 1);
+  const primary = requirePrimary(initialStatus);
   const syncWriter = new TrackedWriter(facade.url('router'));
   const asyncWriter = new TrackedWriter(facade.url('router'), 'async');
   const waitForWrites = (writer: TrackedWriter): Promise<true> => {
-    const reached = writer.acknowledged + WRITES;
-    return waitFor('more writes', TIMEOUT_MS, () => (writer.acknowledged >= reached ? true : null));
+    const targetCount = writer.acknowledgedCount + WRITES_PER_PHASE;
+    return waitFor('more writes', TIMEOUT_MS, () => (writer.acknowledgedCount >= targetCount ? true : null));
   };
-  await whileWriting([syncWriter, asyncWriter], async () => {
+  await runAndStopWriters([syncWriter, asyncWriter], async () => {
     await Promise.all([waitForWrites(syncWriter), waitForWrites(asyncWriter)]);
     await isolateAndKill(memberUrl(facade, primary.id), primary.postmasterPid, () => waitForWrites(asyncWriter));
     report('killed', `${primary.id}, the primary, just after its replicas had stopped hearing from it`);
-    const next = await waitFor('an open primary of a new term', TIMEOUT_MS, () => {
+    const statusAfterFailover = await waitFor('an open primary of a new term', TIMEOUT_MS, () => {
       const status = facade.status();
-      return status.term > before.term && status.verdict !== 'no-primary' ? status : null;
+      return status.term > initialStatus.term && status.verdict !== 'no-primary' ? status : null;
     });
-    report('led by', `${next.primary} in term ${next.term}`);
+    report('led by', `${statusAfterFailover.primary} in term ${statusAfterFailover.term}`);
     await Promise.all([waitForWrites(syncWriter), waitForWrites(asyncWriter)]);
     report('commits wait for a replica (the default)', formatResult(await syncWriter.finish()));
     report('commits do not wait (async)', formatResult(await asyncWriter.finish()));
@@ -46,13 +49,13 @@ async function isolateAndKill(
   postmasterPid: number | null,
   action: () => Promise<unknown>,
 ): Promise<void> {
-  const senders = await withClient(url, async client => {
+  const walsenderPids = await withClient(url, async client => {
     const { rows } = await client.query<{ pid: number }>(
       "select pid from pg_stat_activity where backend_type = 'walsender'",
     );
     return rows.map(row => row.pid);
   });
-  const signal = (pid: number, name: NodeJS.Signals): void => {
+  const sendSignal = (pid: number, name: NodeJS.Signals): void => {
     try {
       process.kill(pid, name);
     } catch (error) {
@@ -60,16 +63,18 @@ async function isolateAndKill(
       if ((error as NodeJS.ErrnoException).code !== 'ESRCH') throw error;
     }
   };
-  for (const pid of senders) signal(pid, 'SIGSTOP');
+  for (const pid of walsenderPids) sendSignal(pid, 'SIGSTOP');
   try {
     await action();
-    // Kill the postmaster first. If a walsender were killed first, the postmaster would treat that as a crash and restart the server.
-    for (const pid of [...(postmasterPid === null ? [] : [postmasterPid]), ...senders]) signal(pid, 'SIGKILL');
+    // Kill the postmaster first. If a walsender were killed first, the postmaster would treat that as a crash and
+    // restart the server.
+    for (const pid of [...(postmasterPid === null ? [] : [postmasterPid]), ...walsenderPids])
+      sendSignal(pid, 'SIGKILL');
   } finally {
-    for (const pid of senders) signal(pid, 'SIGCONT');
+    for (const pid of walsenderPids) sendSignal(pid, 'SIGCONT');
   }
 }
 
-function formatResult({ acknowledged, lost }: WriterResult): string {
+function formatResult({ acknowledged, lost }: TrackedWriterResult): string {
   return `${acknowledged} writes acknowledged, ${lost} of them lost`;
 }

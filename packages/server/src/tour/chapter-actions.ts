@@ -6,55 +6,59 @@ import pg from 'pg';
 import { computePhaseDurations } from '../api/metrics/failover-meter.ts';
 import type { RouterStatus } from '../api/types.ts';
 import { runAsyncLossChapter } from './async-loss.ts';
-import { TOUR_SCHEMA } from './blog-workload.ts';
+import { TOUR_SCHEMA_NAME } from './blog-workload.ts';
 import { type ChapterContext, healthyReplicas, requirePrimary, requireReplicas, waitFor } from './chapter-context.ts';
 import type { ChapterId } from './chapter-texts.ts';
 import { memberUrl, queryLastRoute, withClient } from './connections.ts';
 import { withReplayDelay } from './replay-delay.ts';
-import { TrackedWriter, whileWriting } from './tracked-writer.ts';
+import { runAndStopWriters, TrackedWriter } from './tracked-writer.ts';
 import { runViralPostChapter } from './viral-post.ts';
 import { measureWritesPerSecond, WRITER_COUNT } from './write-rate.ts';
 
 /** The action of each chapter, by chapter ID. */
 export const CHAPTER_ACTIONS: Readonly<Record<ChapterId, (context: ChapterContext) => Promise<void>>> = {
-  'reads-and-writes': readsAndWrites,
-  'refused-write': refusedWrite,
-  'add-replica': addReplica,
+  'reads-and-writes': runReadsAndWritesChapter,
+  'refused-write': runRefusedWriteChapter,
+  'add-replica': runAddReplicaChapter,
   'viral-post': runViralPostChapter,
-  lag,
-  'stale-read': staleRead,
-  failover,
+  lag: runLagChapter,
+  'stale-read': runStaleReadChapter,
+  failover: runFailoverChapter,
   'async-loss': runAsyncLossChapter,
-  return: comeBack,
-  'kill-two': killTwo,
-  names,
+  return: runOldPrimaryRejoinsChapter,
+  'kill-two': runKillTwoServersChapter,
+  names: runRoleNamesChapter,
 };
 
 /** The number of reads to wait for, so that each member's share is meaningful. */
 const READ_SAMPLE_SIZE = 150;
-const COUNT_TIMEOUT_MS = 60_000;
+const TRAFFIC_TIMEOUT_MS = 60_000;
 const RECOVERY_TIMEOUT_MS = 120_000;
 const ADD_REPLICA_TIMEOUT_MS = 600_000;
 /** The number of acknowledged writes to wait for before the primary is killed, and again after the failover. */
 const WRITES_AROUND_FAILOVER = 20;
-const EVENTUAL_TRIES = 400;
+const STALE_READ_ATTEMPTS = 400;
 const BULK_ROWS = 4000;
 
-async function readsAndWrites(context: ChapterContext): Promise<void> {
+async function runReadsAndWritesChapter(context: ChapterContext): Promise<void> {
   requirePrimary(context.facade.status());
   reportReadShares(context, await countTraffic(context));
 }
 
 /** Waits until the router has served a sample of reads, and returns its counters for that period. */
 async function countTraffic({ facade }: ChapterContext): Promise<RouterStatus> {
-  const before = facade.status().router;
+  const initialCounters = facade.status().router;
   const sum = (reads: RouterStatus['reads']): number => Object.values(reads).reduce((total, count) => total + count, 0);
-  const after = await waitFor(`${READ_SAMPLE_SIZE} reads`, COUNT_TIMEOUT_MS, () => {
+  const finalCounters = await waitFor(`${READ_SAMPLE_SIZE} reads`, TRAFFIC_TIMEOUT_MS, () => {
     const { router } = facade.status();
-    return sum(router.reads) - sum(before.reads) >= READ_SAMPLE_SIZE && router.writes > before.writes ? router : null;
+    return sum(router.reads) - sum(initialCounters.reads) >= READ_SAMPLE_SIZE && router.writes > initialCounters.writes
+      ? router
+      : null;
   });
-  const reads = Object.entries(after.reads).map(([id, count]) => [id, count - (before.reads[id] ?? 0)] as const);
-  return { ...after, reads: Object.fromEntries(reads), writes: after.writes - before.writes };
+  const reads = Object.entries(finalCounters.reads).map(
+    ([id, count]) => [id, count - (initialCounters.reads[id] ?? 0)] as const,
+  );
+  return { ...finalCounters, reads: Object.fromEntries(reads), writes: finalCounters.writes - initialCounters.writes };
 }
 
 function reportReadShares({ facade, report }: ChapterContext, { reads, writes }: RouterStatus): void {
@@ -69,30 +73,30 @@ function reportReadShares({ facade, report }: ChapterContext, { reads, writes }:
   }
 }
 
-async function refusedWrite({ facade, report }: ChapterContext): Promise<void> {
+async function runRefusedWriteChapter({ facade, report }: ChapterContext): Promise<void> {
   const [replica] = requireReplicas(facade.status(), 1);
-  const insert = `insert into ${TOUR_SCHEMA}.comments(post, words) values (1, 'hello')`;
-  const refused = await withClient(memberUrl(facade, replica!.id), client =>
+  const insert = `insert into ${TOUR_SCHEMA_NAME}.comments(post, words) values (1, 'hello')`;
+  const insertError = await withClient(memberUrl(facade, replica!.id), client =>
     client.query(insert).then(
       () => null,
       (error: unknown) => error,
     ),
   );
-  if (!(refused instanceof pg.DatabaseError))
-    throw refused ?? new UnderstudyError('internal-error', { why: 'a replica took a write' });
-  report(`INSERT on ${replica!.id}`, `${refused.message} (SQLSTATE ${refused.code})`);
+  if (!(insertError instanceof pg.DatabaseError))
+    throw insertError ?? new UnderstudyError('internal-error', { why: 'a replica took a write' });
+  report(`INSERT on ${replica!.id}`, `${insertError.message} (SQLSTATE ${insertError.code})`);
   await withClient(facade.url('router'), async client => {
     await client.query(insert);
     report('INSERT through the router', `done, by ${await queryLastRoute(client)}`);
   });
 }
 
-async function addReplica(context: ChapterContext): Promise<void> {
+async function runAddReplicaChapter(context: ChapterContext): Promise<void> {
   const { facade, report } = context;
-  const clients = `to ${WRITER_COUNT} clients that write as fast as they can`;
+  const workloadDescription = `to ${WRITER_COUNT} clients that write as fast as they can`;
   report(
     `with ${healthyReplicas(facade.status()).length} replicas`,
-    `${await measureWritesPerSecond(facade)} writes a second ${clients}`,
+    `${await measureWritesPerSecond(facade)} writes a second ${workloadDescription}`,
   );
   const startedAt = performance.now();
   const { member } = await facade.perform({ kind: 'add-replica' }, ADD_REPLICA_TIMEOUT_MS);
@@ -107,22 +111,23 @@ async function addReplica(context: ChapterContext): Promise<void> {
   report('replayed by each', members.map(each => `${each.id} to ${each.replayLsn}`).join(', '));
   report(
     `with ${healthyReplicas(facade.status()).length} replicas`,
-    `${await measureWritesPerSecond(facade)} writes a second ${clients}`,
+    `${await measureWritesPerSecond(facade)} writes a second ${workloadDescription}`,
   );
   reportReadShares(context, await countTraffic(context));
 }
 
-async function lag({ facade, report }: ChapterContext): Promise<void> {
+async function runLagChapter({ facade, report }: ChapterContext): Promise<void> {
   const replica = requireReplicas(facade.status(), 1).at(-1)!;
   await withReplayDelay(facade, replica.id, async () => {
     const lagging = await withClient(facade.url('router'), async client => {
-      const comments = `insert into ${TOUR_SCHEMA}.comments(post, words) select 1, repeat('x', 500) from generate_series`;
-      // recovery_min_apply_delay delays only commit records. Commit one row first, so that replay pauses at that commit and the WAL of the bulk insert queues up behind it.
-      await client.query(`${comments}(1, 1)`);
-      await client.query(`${comments}(1, ${BULK_ROWS})`);
+      const insertCommentsSql = `insert into ${TOUR_SCHEMA_NAME}.comments(post, words) select 1, repeat('x', 500) from generate_series`;
+      // recovery_min_apply_delay delays only commit records. Commit one row first, so that replay pauses at that commit
+      // and the WAL of the bulk insert queues up behind it.
+      await client.query(`${insertCommentsSql}(1, 1)`);
+      await client.query(`${insertCommentsSql}(1, ${BULK_ROWS})`);
       return waitFor('a replica that lags', RECOVERY_TIMEOUT_MS, async () => {
         // The replica lags only as long as there are new commits.
-        await client.query(`${comments}(1, 1)`);
+        await client.query(`${insertCommentsSql}(1, 1)`);
         const member = facade.status().members.find(each => each.id === replica.id);
         return member && (member.lagBytes ?? 0) > 0 && (member.lagMs ?? 0) > 500 ? member : null;
       });
@@ -139,42 +144,43 @@ async function lag({ facade, report }: ChapterContext): Promise<void> {
   report('caught up', `${formatElapsed(performance.now() - startedAt)} after the delay was taken away`);
 }
 
-async function staleRead({ facade, report }: ChapterContext): Promise<void> {
+async function runStaleReadChapter({ facade, report }: ChapterContext): Promise<void> {
   const replica = requireReplicas(facade.status(), 1).at(-1)!;
-  const title = `select title from ${TOUR_SCHEMA}.posts where id = 1`;
-  const [before, after] = ['The draft', 'The post'];
+  const selectTitleSql = `select title from ${TOUR_SCHEMA_NAME}.posts where id = 1`;
+  const [oldTitle, newTitle] = ['The draft', 'The post'];
   await withClient(facade.url('router'), async client => {
     const write = (text: string): Promise<unknown> =>
-      client.query(`update ${TOUR_SCHEMA}.posts set title = $1 where id = 1`, [text]);
-    const read = async (): Promise<string> => (await client.query<{ title: string }>(title)).rows[0]?.title ?? '';
-    await write(before);
+      client.query(`update ${TOUR_SCHEMA_NAME}.posts set title = $1 where id = 1`, [text]);
+    const read = async (): Promise<string> =>
+      (await client.query<{ title: string }>(selectTitleSql)).rows[0]?.title ?? '';
+    await write(oldTitle);
     const { rows } = await client.query<{ lsn: string }>('select pg_current_wal_insert_lsn() as lsn');
-    const written = parseLsn(rows[0]?.lsn ?? '0/0');
+    const writeLsn = parseLsn(rows[0]?.lsn ?? '0/0');
     await waitFor(`${replica.id} with the draft`, RECOVERY_TIMEOUT_MS, () => {
       const replayed = facade.status().members.find(each => each.id === replica.id)?.replayLsn;
-      return replayed && parseLsn(replayed) >= written ? replayed : null;
+      return replayed && parseLsn(replayed) >= writeLsn ? replayed : null;
     });
     await withReplayDelay(facade, replica.id, async () => {
-      await write(after);
+      await write(newTitle);
       // Read the replica directly, because the router might send none of the reads below to it.
       const onReplica = await withClient(memberUrl(facade, replica.id), direct =>
-        direct.query<{ title: string }>(title),
+        direct.query<{ title: string }>(selectTitleSql),
       );
       await client.query("set understudy.consistency = 'eventual'");
       let reads = 0;
-      let seen = after;
-      while (seen === after && reads < EVENTUAL_TRIES) {
-        seen = await read();
+      let titleRead = newTitle;
+      while (titleRead === newTitle && reads < STALE_READ_ATTEMPTS) {
+        titleRead = await read();
         reads += 1;
       }
-      report('written', `“${after}”, acknowledged`);
+      report('written', `“${newTitle}”, acknowledged`);
       report(`read on ${replica.id}, past the router`, `gives “${onReplica.rows[0]?.title}”`);
-      if (seen === after)
+      if (titleRead === newTitle)
         report('eventual', `${reads} reads happened to get a replica that had the post; that is not promised`);
       else
         report(
           'eventual',
-          `read ${reads} gives “${seen}”: stale, from ${(await queryLastRoute(client)).split(':')[0]}`,
+          `read ${reads} gives “${titleRead}”: stale, from ${(await queryLastRoute(client)).split(':')[0]}`,
         );
       await client.query("set understudy.consistency = 'strong'");
       const startedAt = performance.now();
@@ -187,46 +193,48 @@ async function staleRead({ facade, report }: ChapterContext): Promise<void> {
   });
 }
 
-async function failover({ facade, report }: ChapterContext): Promise<void> {
+async function runFailoverChapter({ facade, report }: ChapterContext): Promise<void> {
   requireReplicas(facade.status(), 1);
   await measureFailover({ facade, report }, [requirePrimary(facade.status()).id]);
 }
 
-async function killTwo({ facade, report }: ChapterContext): Promise<void> {
+async function runKillTwoServersChapter({ facade, report }: ChapterContext): Promise<void> {
   const replicas = requireReplicas(facade.status(), 2);
   await measureFailover({ facade, report }, [requirePrimary(facade.status()).id, replicas[0]!.id]);
 }
 
 /** Kills the given members, including the primary, while a client writes, and reports the effect on that client. */
-async function measureFailover({ facade, report }: ChapterContext, victims: readonly string[]): Promise<void> {
+async function measureFailover({ facade, report }: ChapterContext, memberIdsToKill: readonly string[]): Promise<void> {
   const writer = new TrackedWriter(facade.url('router'));
-  await whileWriting([writer], () => killAndMeasure(writer, { facade, report }, victims));
+  await runAndStopWriters([writer], () => killAndMeasure(writer, { facade, report }, memberIdsToKill));
 }
 
 async function killAndMeasure(
   writer: TrackedWriter,
   { facade, report }: ChapterContext,
-  victims: readonly string[],
+  memberIdsToKill: readonly string[],
 ): Promise<void> {
-  const before = facade.status();
-  await waitFor('writes before', COUNT_TIMEOUT_MS, () => (writer.acknowledged >= WRITES_AROUND_FAILOVER ? true : null));
+  const initialStatus = facade.status();
+  await waitFor('writes before', TRAFFIC_TIMEOUT_MS, () =>
+    writer.acknowledgedCount >= WRITES_AROUND_FAILOVER ? true : null,
+  );
   const killedAt = performance.now();
-  for (const id of victims) {
-    const pid = before.members.find(member => member.id === id)?.postmasterPid;
+  for (const id of memberIdsToKill) {
+    const pid = initialStatus.members.find(member => member.id === id)?.postmasterPid;
     if (pid) process.kill(pid, 'SIGKILL');
-    report('killed', `${id}${id === before.primary ? ', the primary' : ''} (process ${pid})`);
+    report('killed', `${id}${id === initialStatus.primary ? ', the primary' : ''} (process ${pid})`);
   }
-  const open = await waitFor('an open primary of a new term', RECOVERY_TIMEOUT_MS, () => {
+  const statusAfterFailover = await waitFor('an open primary of a new term', RECOVERY_TIMEOUT_MS, () => {
     const status = facade.status();
-    return status.term > before.term && status.verdict !== 'no-primary' ? status : null;
+    return status.term > initialStatus.term && status.verdict !== 'no-primary' ? status : null;
   });
   report(
     'led by',
-    `${open.primary} in term ${open.term}, ${Math.round(performance.now() - killedAt)} ms after the kill`,
+    `${statusAfterFailover.primary} in term ${statusAfterFailover.term}, ${Math.round(performance.now() - killedAt)} ms after the kill`,
   );
-  const reached = writer.acknowledged + WRITES_AROUND_FAILOVER;
-  await waitFor('writes after', COUNT_TIMEOUT_MS, () => (writer.acknowledged >= reached ? true : null));
-  reportPhases({ facade, report }, open.term);
+  const targetCount = writer.acknowledgedCount + WRITES_AROUND_FAILOVER;
+  await waitFor('writes after', TRAFFIC_TIMEOUT_MS, () => (writer.acknowledgedCount >= targetCount ? true : null));
+  reportPhases({ facade, report }, statusAfterFailover.term);
   const { acknowledged, lost, errors, longestGapMs, reconnects } = await writer.finish();
   report('no write acknowledged for', `${longestGapMs} ms at the longest`);
   report('the client', `${acknowledged} writes acknowledged, ${errors} errors, ${reconnects} connections broken`);
@@ -243,33 +251,37 @@ function reportPhases({ facade, report }: ChapterContext, term: number): void {
   report('because', record.reason);
 }
 
-async function comeBack({ facade, report }: ChapterContext): Promise<void> {
+async function runOldPrimaryRejoinsChapter({ facade, report }: ChapterContext): Promise<void> {
   const { history } = facade.state();
-  const leader = history.at(-1)?.primary;
-  // The history has one record per term (one election). The current primary may have been re-elected, so search back to the last term that had a different primary.
-  const beforeLeader = history.findLastIndex(({ primary }) => primary !== leader);
-  const former = history[beforeLeader]?.primary;
-  const last = history[beforeLeader + 1];
-  if (!former || !last) {
+  const currentPrimary = history.at(-1)?.primary;
+  // The history has one record per term (one election). The current primary may have been re-elected, so search back to
+  // the last term that had a different primary.
+  const formerTermIndex = history.findLastIndex(({ primary }) => primary !== currentPrimary);
+  const formerPrimary = history[formerTermIndex]?.primary;
+  const takeoverTerm = history[formerTermIndex + 1];
+  if (!formerPrimary || !takeoverTerm) {
     throw new UnderstudyError('intent-refused', {
       why: 'No primary has been replaced yet: play the chapter “The primary dies” first.',
     });
   }
-  const rejoined = await waitFor(`${former} as a replica`, RECOVERY_TIMEOUT_MS, () => {
-    const member = facade.status().members.find(each => each.id === former);
+  const rejoined = await waitFor(`${formerPrimary} as a replica`, RECOVERY_TIMEOUT_MS, () => {
+    const member = facade.status().members.find(each => each.id === formerPrimary);
     return member?.role === 'replica' && member.state === 'running' && member.detail === null ? member : null;
   });
   const events = facade
     .eventsAfter(0, Number.MAX_SAFE_INTEGER)
-    .filter(event => event.member === former && event.atMs >= last.raisedAtMs);
+    .filter(event => event.member === formerPrimary && event.atMs >= takeoverTerm.raisedAtMs);
   for (const { kind, message, atMs } of events) {
-    const shown = ['server-exited', 'wal-archived', 'rewind-finished', 'clone-finished', 'following'].includes(kind);
-    if (shown) report(`${kind}, ${formatElapsed(atMs - last.raisedAtMs)} after the election began`, message);
+    const isRelevant = ['server-exited', 'wal-archived', 'rewind-finished', 'clone-finished', 'following'].includes(
+      kind,
+    );
+    if (isRelevant)
+      report(`${kind}, ${formatElapsed(atMs - takeoverTerm.raisedAtMs)} after the election began`, message);
   }
-  report(former, `replica on timeline ${rejoined.timeline}, ${formatBytes(rejoined.lagBytes ?? 0)} behind`);
+  report(formerPrimary, `replica on timeline ${rejoined.timeline}, ${formatBytes(rejoined.lagBytes ?? 0)} behind`);
 }
 
-async function names({ facade, report }: ChapterContext): Promise<void> {
+async function runRoleNamesChapter({ facade, report }: ChapterContext): Promise<void> {
   const status = facade.status();
   const primary = requirePrimary(status);
   for (const { id } of [primary, ...healthyReplicas(status)]) {
@@ -280,8 +292,8 @@ async function names({ facade, report }: ChapterContext): Promise<void> {
     const label = inRecovery ? 'replica (once: slave, follower, standby)' : 'primary (once: master, leader)';
     report(id, `pg_is_in_recovery() = ${inRecovery}: ${label}`);
   }
-  const leaders = facade.state().history.map(({ term, primary: id }) => `term ${term}: ${id}`);
-  report('who has led', leaders.slice(-8).join(', '));
+  const primariesByTerm = facade.state().history.map(({ term, primary: id }) => `term ${term}: ${id}`);
+  report('who has led', primariesByTerm.slice(-8).join(', '));
 }
 
 function formatElapsed(ms: number): string {

@@ -13,13 +13,16 @@ export interface ChapterContext {
   report(label: string, value: string): void;
 }
 
-/** Polls until `probe` returns a value other than null. Throws `timed-out` after `limitMs`, with `what` as the description of the awaited condition. */
+/**
+ * Polls until `probe` returns a value other than null. Throws `timed-out` after `limitMs`, with `what` as the
+ * description of the awaited condition.
+ */
 export async function waitFor<T>(what: string, limitMs: number, probe: () => Promise<T | null> | T | null): Promise<T> {
-  const end = performance.now() + limitMs;
+  const deadlineMs = performance.now() + limitMs;
   for (;;) {
     const result = await probe();
     if (result !== null) return result;
-    if (performance.now() > end) throw new UnderstudyError('timed-out', { what, limitMs });
+    if (performance.now() > deadlineMs) throw new UnderstudyError('timed-out', { what, limitMs });
     await pause(POLL_INTERVAL_MS);
   }
 }

@@ -4,7 +4,10 @@ import pg from 'pg';
 import type { ClusterFacade } from '../api/facade.ts';
 
 const CONNECT_TIMEOUT_MS = 10_000;
-/** Longer than the time for which the router queues a statement during a failover, so that the tour's queries survive one. */
+/**
+ * Longer than the time for which the router queues a statement during a failover, so that the tour's queries survive
+ * one.
+ */
 const QUERY_TIMEOUT_MS = 60_000;
 
 /** Runs `use` on a new connection and closes it afterwards. Server errors propagate. */
@@ -15,7 +18,8 @@ export async function withClient<T>(url: string, use: (client: pg.Client) => Pro
     connectionTimeoutMillis: CONNECT_TIMEOUT_MS,
     query_timeout: QUERY_TIMEOUT_MS,
   });
-  // An unhandled `error` event would crash the process. The event itself can be ignored, because a broken connection also rejects the running query.
+  // An unhandled `error` event would crash the process. The event itself can be ignored, because a broken connection
+  // also rejects the running query.
   client.on('error', () => undefined);
   await client.connect();
   try {

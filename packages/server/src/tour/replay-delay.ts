@@ -14,15 +14,16 @@ const POLL_INTERVAL_MS = 200;
  */
 export async function withReplayDelay(facade: ClusterFacade, id: string, action: () => Promise<void>): Promise<void> {
   await withClient(memberUrl(facade, id), async client => {
-    let isOver = false;
+    let isActionDone = false;
     try {
       await setDelay(client);
-      const keeper = keepDelay(client, () => isOver);
-      // Prevent an unhandled rejection while `action` runs. An error of the loop is still thrown below, once `action` has finished.
-      keeper.catch(() => undefined);
+      const reapplyLoop = reapplyDelayUntilDone(client, () => isActionDone);
+      // Prevent an unhandled rejection while `action` runs. An error of the loop is still thrown below, once `action`
+      // has finished.
+      reapplyLoop.catch(() => undefined);
       await action().finally(() => {
-        isOver = true;
-        return keeper;
+        isActionDone = true;
+        return reapplyLoop;
       });
     } finally {
       await client.query('alter system reset recovery_min_apply_delay');
@@ -36,13 +37,16 @@ async function setDelay(client: pg.Client): Promise<void> {
   await client.query('select pg_reload_conf()');
 }
 
-/** Sets the delay again whenever it disappears. The member's agent resets this ALTER SYSTEM setting within seconds (`removeOverrides`), and on a slow machine that can happen before the chapter has observed any lag. */
-async function keepDelay(client: pg.Client, isOver: () => boolean): Promise<void> {
-  while (!isOver()) {
+/**
+ * Sets the delay again whenever it disappears. The member's agent resets this ALTER SYSTEM setting within seconds
+ * (`removeAutoConfOverrides`), and on a slow machine that can happen before the chapter has observed any lag.
+ */
+async function reapplyDelayUntilDone(client: pg.Client, isActionDone: () => boolean): Promise<void> {
+  while (!isActionDone()) {
     await pause(POLL_INTERVAL_MS);
     const { rows } = await client.query<{ ms: string }>(
       "select setting as ms from pg_settings where name = 'recovery_min_apply_delay'",
     );
-    if (Number(rows[0]?.ms) !== DELAY_MS && !isOver()) await setDelay(client);
+    if (Number(rows[0]?.ms) !== DELAY_MS && !isActionDone()) await setDelay(client);
   }
 }

@@ -4,13 +4,13 @@
 import { UnderstudyError } from '@understudy/core/cluster';
 import { asUnderstudyError, toErrorResponse } from '../api/errors.ts';
 import type { ClusterFacade, TourController } from '../api/facade.ts';
-import type { TourChapter, TourDocument, TourMeasurement } from '../api/types.ts';
+import type { TourChapter, TourMeasurement, TourStatus } from '../api/types.ts';
 import { BlogWorkload } from './blog-workload.ts';
 import { CHAPTER_ACTIONS } from './chapter-actions.ts';
 import { CHAPTER_IDS, CHAPTER_TEXTS, type ChapterId } from './chapter-texts.ts';
 
 /** A chapter reports about a dozen measurements. The limit keeps a faulty chapter from exhausting memory. */
-const MAX_FINDINGS = 100;
+const MAX_MEASUREMENTS = 100;
 
 interface ChapterRun {
   state: TourChapter['state'];
@@ -22,28 +22,28 @@ interface ChapterRun {
 export class Tour implements TourController {
   readonly #facade: ClusterFacade;
   /** `here` if all members run on this machine. The tour requires that, because chapters kill processes by PID. */
-  readonly #placement: 'here' | 'elsewhere';
+  readonly #memberLocation: 'here' | 'elsewhere';
   readonly #runs = new Map<ChapterId, ChapterRun>();
-  #state: TourDocument['state'] = 'off';
+  #state: TourStatus['state'] = 'off';
   #blog: BlogWorkload | null = null;
   #playing = false;
 
-  constructor(facade: ClusterFacade, placement: 'here' | 'elsewhere') {
+  constructor(facade: ClusterFacade, memberLocation: 'here' | 'elsewhere') {
     this.#facade = facade;
-    this.#placement = placement;
+    this.#memberLocation = memberLocation;
   }
 
-  document(): TourDocument {
+  document(): TourStatus {
     return {
       state: this.#state,
-      workload: this.#blog?.workload ?? null,
-      chapters: CHAPTER_IDS.map(id => this.#chapter(id)),
+      workload: this.#blog?.stats ?? null,
+      chapters: CHAPTER_IDS.map(id => this.#describeChapter(id)),
     };
   }
 
-  async start(): Promise<TourDocument> {
+  async start(): Promise<TourStatus> {
     if (this.#state === 'on') return this.document();
-    if (this.#placement === 'elsewhere') {
+    if (this.#memberLocation === 'elsewhere') {
       const why = 'The tour kills servers, so it is played only on a cluster whose members all run on this machine.';
       throw new UnderstudyError('intent-refused', { why });
     }
@@ -74,22 +74,22 @@ export class Tour implements TourController {
       await this.start();
       this.#runs.set(chapter, run);
       const report = (label: string, value: string): void => {
-        if (run.findings.length < MAX_FINDINGS) run.findings.push({ label, value });
+        if (run.findings.length < MAX_MEASUREMENTS) run.findings.push({ label, value });
       };
       await CHAPTER_ACTIONS[chapter]({ facade: this.#facade, report });
       run.state = 'done';
     } catch (error) {
       run.state = 'failed';
-      const known = asUnderstudyError(error);
-      run.failure = toErrorResponse(known).error;
-      throw known;
+      const understudyError = asUnderstudyError(error);
+      run.failure = toErrorResponse(understudyError).error;
+      throw understudyError;
     } finally {
       this.#playing = false;
     }
-    return this.#chapter(chapter);
+    return this.#describeChapter(chapter);
   }
 
-  async stop(): Promise<TourDocument> {
+  async stop(): Promise<TourStatus> {
     if (this.#state === 'off') return this.document();
     if (this.#playing || this.#state !== 'on') throw new UnderstudyError('intent-pending', { kind: 'chapter' });
     this.#state = 'stopping';
@@ -105,7 +105,7 @@ export class Tour implements TourController {
     return this.document();
   }
 
-  #chapter(id: ChapterId): TourChapter {
+  #describeChapter(id: ChapterId): TourChapter {
     const text = CHAPTER_TEXTS.find(each => each.id === id)!;
     const { state, findings, failure } = this.#runs.get(id) ?? { state: 'ready', findings: [], failure: null };
     return { ...text, state, findings: [...findings], failure };

@@ -4,12 +4,12 @@
 import { randomUUID } from 'node:crypto';
 import { setTimeout as pause } from 'node:timers/promises';
 import pg from 'pg';
-import { TOUR_SCHEMA } from './blog-workload.ts';
+import { TOUR_SCHEMA_NAME } from './blog-workload.ts';
 import { withClient } from './connections.ts';
 
 const RECONNECT_MS = 20;
 
-export interface WriterResult {
+export interface TrackedWriterResult {
   readonly acknowledged: number;
   /** Writes that were acknowledged but are missing on the current primary. */
   readonly lost: number;
@@ -28,7 +28,7 @@ export interface WriterResult {
 export type CommitMode = 'as-configured' | 'async';
 
 /** Runs `action` while the writers write, and stops them afterwards even if it fails. */
-export async function whileWriting<T>(writers: readonly TrackedWriter[], action: () => Promise<T>): Promise<T> {
+export async function runAndStopWriters<T>(writers: readonly TrackedWriter[], action: () => Promise<T>): Promise<T> {
   try {
     return await action();
   } finally {
@@ -40,11 +40,11 @@ export async function whileWriting<T>(writers: readonly TrackedWriter[], action:
 export class TrackedWriter {
   readonly #url: string;
   readonly #commitMode: CommitMode;
-  readonly #run = randomUUID();
-  readonly #acknowledged: number[] = [];
-  readonly #done: Promise<void>;
+  readonly #runId = randomUUID();
+  readonly #acknowledgedRows: number[] = [];
+  readonly #writeLoopDone: Promise<void>;
   #stopped = false;
-  #next = 1;
+  #nextRowNumber = 1;
   #errors = 0;
   #reconnects = 0;
   #lastAckMs = performance.now();
@@ -53,30 +53,30 @@ export class TrackedWriter {
   constructor(url: string, commitMode: CommitMode = 'as-configured') {
     this.#url = url;
     this.#commitMode = commitMode;
-    this.#done = this.#writeLoop();
+    this.#writeLoopDone = this.#writeLoop();
   }
 
-  get acknowledged(): number {
-    return this.#acknowledged.length;
+  get acknowledgedCount(): number {
+    return this.#acknowledgedRows.length;
   }
 
   async stop(): Promise<void> {
     this.#stopped = true;
-    await this.#done;
+    await this.#writeLoopDone;
   }
 
   /** Stops writing and compares the acknowledged rows with those on the primary. */
-  async finish(): Promise<WriterResult> {
+  async finish(): Promise<TrackedWriterResult> {
     await this.stop();
     const result = await withClient(this.#url, client =>
-      client.query<{ n: number }>(`/* understudy:primary */ select n from ${TOUR_SCHEMA}.ledger where run = $1`, [
-        this.#run,
+      client.query<{ n: number }>(`/* understudy:primary */ select n from ${TOUR_SCHEMA_NAME}.ledger where run = $1`, [
+        this.#runId,
       ]),
     );
     const found = new Set(result.rows.map(row => row.n));
     return {
-      acknowledged: this.#acknowledged.length,
-      lost: this.#acknowledged.filter(n => !found.has(n)).length,
+      acknowledged: this.#acknowledgedRows.length,
+      lost: this.#acknowledgedRows.filter(n => !found.has(n)).length,
       errors: this.#errors,
       longestGapMs: Math.round(this.#longestGapMs),
       reconnects: this.#reconnects,
@@ -94,17 +94,17 @@ export class TrackedWriter {
   }
 
   async #write(client: pg.Client): Promise<void> {
-    const n = this.#next++;
+    const n = this.#nextRowNumber++;
     try {
-      await client.query(`insert into ${TOUR_SCHEMA}.ledger values ($1, $2)`, [this.#run, n]);
+      await client.query(`insert into ${TOUR_SCHEMA_NAME}.ledger values ($1, $2)`, [this.#runId, n]);
     } catch (error) {
       this.#errors += 1;
       if (!(error instanceof pg.DatabaseError)) throw error;
       return;
     }
     const now = performance.now();
-    if (this.#acknowledged.length > 0) this.#longestGapMs = Math.max(this.#longestGapMs, now - this.#lastAckMs);
+    if (this.#acknowledgedRows.length > 0) this.#longestGapMs = Math.max(this.#longestGapMs, now - this.#lastAckMs);
     this.#lastAckMs = now;
-    this.#acknowledged.push(n);
+    this.#acknowledgedRows.push(n);
   }
 }

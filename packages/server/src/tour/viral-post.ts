@@ -2,18 +2,21 @@
 
 import { availableParallelism } from 'node:os';
 import type pg from 'pg';
-import { TOUR_SCHEMA } from './blog-workload.ts';
+import { TOUR_SCHEMA_NAME } from './blog-workload.ts';
 import { type ChapterContext, requireReplicas } from './chapter-context.ts';
 import { queryLastRoute, withClient } from './connections.ts';
 
-const READERS = 8;
+const READER_COUNT = 8;
 const READS_PER_WRITE = 100;
-/** The number of reads that each client runs before the measurement starts. A fixed warm-up time could be too short on a busy machine, and logins and cold caches would then distort the first measurement. */
+/**
+ * The number of reads that each client runs before the measurement starts. A fixed warm-up time could be too short on a
+ * busy machine, and logins and cold caches would then distort the first measurement.
+ */
 const WARM_UP_READS = 100;
 const MEASURED_MS = 1000;
 
-const READ = `select title, body from ${TOUR_SCHEMA}.posts where id = 1`;
-const WRITE = `insert into ${TOUR_SCHEMA}.comments(post, words) values (1, 'Well said.')`;
+const READ_SQL = `select title, body from ${TOUR_SCHEMA_NAME}.posts where id = 1`;
+const WRITE_SQL = `insert into ${TOUR_SCHEMA_NAME}.comments(post, words) values (1, 'Well said.')`;
 
 /**
  * Measures the same load twice: with all reads on the primary, like a single server, and with reads on the replicas.
@@ -23,17 +26,17 @@ export async function runViralPostChapter(context: ChapterContext): Promise<void
   const replicas = requireReplicas(facade.status(), 1);
   report(
     'the crowd',
-    `${READERS} clients read one post and ask who answered, over and over; one comment for every ${READS_PER_WRITE} reads`,
+    `${READER_COUNT} clients read one post and ask who answered, over and over; one comment for every ${READS_PER_WRITE} reads`,
   );
-  const alone = await measureCrowd(facade.url('router'), 'primary');
-  report('the primary alone', formatRates(alone));
-  const spread = await measureCrowd(facade.url('router'), 'auto');
-  report(`with ${replicas.map(({ id }) => id).join(', ')}`, formatRates(spread));
+  const primaryOnly = await measureThroughput(facade.url('router'), 'primary');
+  report('the primary alone', formatRates(primaryOnly));
+  const withReplicas = await measureThroughput(facade.url('router'), 'auto');
+  report(`with ${replicas.map(({ id }) => id).join(', ')}`, formatRates(withReplicas));
   const { members, primary } = facade.status();
   for (const { id } of members)
     report(
       id === primary ? `${id}, the primary` : id,
-      `${perSecond(alone.readsBy.get(id) ?? 0)} → ${perSecond(spread.readsBy.get(id) ?? 0)} reads a second`,
+      `${perSecond(primaryOnly.readsByMember.get(id) ?? 0)} → ${perSecond(withReplicas.readsByMember.get(id) ?? 0)} reads a second`,
     );
   report(
     'keep in mind',
@@ -41,44 +44,45 @@ export async function runViralPostChapter(context: ChapterContext): Promise<void
   );
 }
 
-interface Tally {
+interface StatementCounts {
   reads: number;
   writes: number;
-  readonly readsBy: Map<string, number>;
+  readonly readsByMember: Map<string, number>;
 }
 
 const perSecond = (count: number): number => Math.round((count * 1000) / MEASURED_MS);
-const formatRates = ({ reads, writes }: Tally): string =>
+const formatRates = ({ reads, writes }: StatementCounts): string =>
   `${perSecond(reads)} reads and ${perSecond(writes)} writes a second`;
 
 /**
  * Counts the statements completed during the measurement. All clients have finished when the promise settles, even if
  * one failed.
  */
-async function measureCrowd(url: string, route: 'primary' | 'auto'): Promise<Tally> {
-  const tally: Tally = { reads: 0, writes: 0, readsBy: new Map() };
-  let coldClients = READERS;
-  let untilMs = Number.POSITIVE_INFINITY;
-  const visit = async (client: pg.Client): Promise<void> => {
+async function measureThroughput(url: string, route: 'primary' | 'auto'): Promise<StatementCounts> {
+  const counts: StatementCounts = { reads: 0, writes: 0, readsByMember: new Map() };
+  let warmingUpClients = READER_COUNT;
+  let measurementEndMs = Number.POSITIVE_INFINITY;
+  const runClient = async (client: pg.Client): Promise<void> => {
     await client.query(`set understudy.route = '${route}'`);
-    await client.query(WRITE);
-    for (let reads = 1; performance.now() < untilMs; reads++) {
-      await client.query(READ);
-      // Ask the router which server ran this read. The router's counters cannot be used, because they are reported in batches and include the blog's other readers.
+    await client.query(WRITE_SQL);
+    for (let reads = 1; performance.now() < measurementEndMs; reads++) {
+      await client.query(READ_SQL);
+      // Ask the router which server ran this read. The router's counters cannot be used, because they are reported in
+      // batches and include the blog's other readers.
       const [member = ''] = (await queryLastRoute(client)).split(':');
-      if (reads === WARM_UP_READS && --coldClients === 0) untilMs = performance.now() + MEASURED_MS;
-      if (coldClients > 0 || performance.now() > untilMs) continue;
-      tally.readsBy.set(member, (tally.readsBy.get(member) ?? 0) + 1);
-      tally.reads += 1;
-      if (tally.reads % READS_PER_WRITE !== 0) continue;
-      await client.query(WRITE);
-      tally.writes += 1;
+      if (reads === WARM_UP_READS && --warmingUpClients === 0) measurementEndMs = performance.now() + MEASURED_MS;
+      if (warmingUpClients > 0 || performance.now() > measurementEndMs) continue;
+      counts.readsByMember.set(member, (counts.readsByMember.get(member) ?? 0) + 1);
+      counts.reads += 1;
+      if (counts.reads % READS_PER_WRITE !== 0) continue;
+      await client.query(WRITE_SQL);
+      counts.writes += 1;
     }
   };
-  const visits = Array.from({ length: READERS }, () => withClient(url, visit));
-  await Promise.all(visits).finally(() => {
-    untilMs = 0;
-    return Promise.allSettled(visits);
+  const clients = Array.from({ length: READER_COUNT }, () => withClient(url, runClient));
+  await Promise.all(clients).finally(() => {
+    measurementEndMs = 0;
+    return Promise.allSettled(clients);
   });
-  return tally;
+  return counts;
 }

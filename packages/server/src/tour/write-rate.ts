@@ -3,30 +3,33 @@
 import { setTimeout as pause } from 'node:timers/promises';
 import type { ClusterFacade } from '../api/facade.ts';
 import { waitFor } from './chapter-context.ts';
-import { TrackedWriter, whileWriting } from './tracked-writer.ts';
+import { runAndStopWriters, TrackedWriter } from './tracked-writer.ts';
 
 export const WRITER_COUNT = 4;
-/** Writes are slower on new connections and with a cold cache, so the measurement starts after this warm-up. The best of several samples is then used, because other load on the machine can only lower the rate. */
+/**
+ * Writes are slower on new connections and with a cold cache, so the measurement starts after this warm-up. The best of
+ * several samples is then used, because other load on the machine can only lower the rate.
+ */
 const WARM_UP_MS = 2000;
-const SAMPLES = 4;
+const SAMPLE_COUNT = 4;
 const MEASURED_MS = 1000;
 const START_TIMEOUT_MS = 60_000;
 
 /** Returns the acknowledged writes per second of a few clients that write as fast as they can. */
 export async function measureWritesPerSecond(facade: ClusterFacade): Promise<number> {
   const writers = Array.from({ length: WRITER_COUNT }, () => new TrackedWriter(facade.url('router')));
-  const acknowledged = (): number => writers.reduce((sum, writer) => sum + writer.acknowledged, 0);
-  return await whileWriting(writers, async () => {
+  const totalAcknowledged = (): number => writers.reduce((sum, writer) => sum + writer.acknowledgedCount, 0);
+  return await runAndStopWriters(writers, async () => {
     await waitFor('a first write of each client', START_TIMEOUT_MS, () =>
-      writers.every(writer => writer.acknowledged > 0) ? true : null,
+      writers.every(writer => writer.acknowledgedCount > 0) ? true : null,
     );
     await pause(WARM_UP_MS);
-    let best = 0;
-    for (let i = 0; i < SAMPLES; i++) {
-      const [before, beganAtMs] = [acknowledged(), performance.now()];
+    let bestRate = 0;
+    for (let i = 0; i < SAMPLE_COUNT; i++) {
+      const [countAtStart, beganAtMs] = [totalAcknowledged(), performance.now()];
       await pause(MEASURED_MS);
-      best = Math.max(best, ((acknowledged() - before) * 1000) / (performance.now() - beganAtMs));
+      bestRate = Math.max(bestRate, ((totalAcknowledged() - countAtStart) * 1000) / (performance.now() - beganAtMs));
     }
-    return Math.round(best);
+    return Math.round(bestRate);
   });
 }

@@ -392,12 +392,12 @@ describe('metrics', () => {
       walBytes: 16_777_216,
       sessions: { active: 2 },
       sessionsLimit: 200,
-      blocked: 1,
-      waitingLong: 0,
-      blockers: [],
+      blockedSessions: 1,
+      longBlockedSessions: 0,
+      blockerPids: [],
       longestTransactionMs: 1500,
-      slots: [{ name: 'slot_n2', heldBytes: 4096 }],
-      conflicts: 3,
+      slots: [{ name: 'slot_n2', retainedWalBytes: 4096 }],
+      recoveryConflicts: 3,
       checkpoints: { timed: 5, requested: 6 },
     };
     cluster.currentLoad = {
@@ -530,7 +530,7 @@ describe('restarts and moves', () => {
     cluster.document = status();
     cluster.steps = [{ kind: 'restart', member: 'n2' }, { kind: 'switchover', from: 'n1', to: 'n2' }, { kind: 'done' }];
     expect((await plan('kind=restart')).steps).toHaveLength(3);
-    cluster.steps = [{ kind: 'refused', why: 'too few' }];
+    cluster.steps = [{ kind: 'refused', reason: 'too few' }];
     expect(await plan('kind=restart&all=true')).toMatchObject({
       allowed: false,
       refusal: { code: 'restart-refused', message: 'too few' },
@@ -544,7 +544,7 @@ describe('restarts and moves', () => {
       /data of n2 is copied [^]* follows n2, and applies each change 1 h later\. No commit waits for it/,
     );
     expect((await plan('kind=add-replica&follows=n9')).refusal?.code).toBe('unknown-member');
-    cluster.newMembers = 'elsewhere';
+    cluster.newMemberLocation = 'elsewhere';
     expect((await plan('kind=move&member=n2&to=n4')).steps).toHaveLength(2);
     expect((await plan('kind=move&member=n9&to=n4')).steps).toEqual(['Nothing: n9 is no longer a member.']);
   });

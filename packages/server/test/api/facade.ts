@@ -7,21 +7,21 @@ import {
   type TermRecord,
   UnderstudyError,
 } from '@understudy/core/cluster';
-import type { PromotionCheck, RestartStep } from '@understudy/core/failover';
+import type { ClusterPromotionCheck, RestartStep } from '@understudy/core/failover';
 import type { StatementSample, Topology } from '@understudy/core/routing';
-import type { ClusterLoad } from '../../src/api/facade.ts';
+import type { ClusterResourceUsage } from '../../src/api/facade.ts';
 import type {
   ClusterFacade,
   OperationRequest,
   StatusDocument,
   TourController,
-  TourDocument,
+  TourStatus,
 } from '../../src/api/index.ts';
 import { toStatusSample } from '../../src/api/status-samples.ts';
 import type { StatusSample } from '../../src/api/types.ts';
 import { status } from '../support/status.ts';
 
-const TOUR: TourDocument = {
+const TOUR: TourStatus = {
   state: 'off',
   workload: null,
   chapters: [
@@ -44,7 +44,7 @@ const TOUR: TourDocument = {
 /** A cluster made of plain data. Tests set its fields and inspect the requests that it has recorded. */
 export class FakeClusterFacade implements ClusterFacade {
   readonly token = 'right-token';
-  newMembers: 'here' | 'elsewhere' = 'here';
+  newMemberLocation: 'here' | 'elsewhere' = 'here';
   readonly requests: { readonly request: OperationRequest; readonly timeoutMs: number }[] = [];
   readonly events: ClusterEvent[] = [];
   readonly listeners = new Set<(event: ClusterEvent) => void>();
@@ -66,7 +66,7 @@ export class FakeClusterFacade implements ClusterFacade {
     return this.currentTopology;
   }
 
-  samples(): readonly StatusSample[] {
+  statusSamples(): readonly StatusSample[] {
     return [toStatusSample(this.document, 1000)];
   }
 
@@ -119,19 +119,19 @@ export class FakeClusterFacade implements ClusterFacade {
 
   steps: readonly RestartStep[] = [];
 
-  releaseRefusal(): null {
+  findReleaseRefusal(): null {
     return null;
   }
 
-  restartSteps(): readonly RestartStep[] {
+  planRestart(): readonly RestartStep[] {
     return this.steps;
   }
 
-  verdict: PromotionCheck = { kind: 'refused', why: 'This is no standby cluster', remedy: 'Nothing.' };
+  verdict: ClusterPromotionCheck = { kind: 'refused', reason: 'This is no standby cluster', remedy: 'Nothing.' };
 
-  promotion(): Extract<PromotionCheck, { kind: 'ready' }> {
+  checkPromotion(): Extract<ClusterPromotionCheck, { kind: 'ready' }> {
     if (this.verdict.kind === 'ready') return this.verdict;
-    throw new UnderstudyError('promotion-refused', { why: this.verdict.why, remedy: '' });
+    throw new UnderstudyError('promotion-refused', { why: this.verdict.reason, remedy: '' });
   }
 
   checkDemotion(): void {}
@@ -149,19 +149,19 @@ export class FakeClusterFacade implements ClusterFacade {
     return `postgres://postgres:secret@127.0.0.1:5432/postgres?role=${role}`;
   }
 
-  async currentUrl(role: 'router' | 'primary' | 'replica' | 'agent'): Promise<string> {
+  async verifiedUrl(role: 'router' | 'primary' | 'replica' | 'agent'): Promise<string> {
     return `postgres://postgres:secret@127.0.0.1:5432/postgres?role=${role}`;
   }
 
-  currentLoad: ClusterLoad = { members: new Map(), disk: null, certificates: [], etcd: [] };
+  currentLoad: ClusterResourceUsage = { members: new Map(), disk: null, certificates: [], etcd: [] };
 
-  async load(): Promise<ClusterLoad> {
+  async resourceUsage(): Promise<ClusterResourceUsage> {
     return this.currentLoad;
   }
 
   lost: readonly string[] = [];
 
-  async losses(): Promise<readonly string[]> {
+  async describeUnreplicatedData(): Promise<readonly string[]> {
     return this.lost;
   }
 

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { connect } from 'node:tls';
 import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest';
 import { HttpsApiFixture } from '../../../../test/support/https-api.ts';
-import { createAuthority } from '../../src/certificates/authority.ts';
+import { createCertificateAuthority } from '../../src/certificates/authority.ts';
 import { createFetch } from '../../src/cli/client/https-fetch.ts';
 import { createLocalClient } from '../../src/cli/client/target.ts';
 import { runCommandLine } from '../../src/cli/main.ts';
@@ -31,7 +31,7 @@ async function understudy(
     env,
     cwd: '/',
     confirm: null,
-    ask: null,
+    prompt: null,
     trapInterrupts: () => new AbortController().signal,
   };
   const code = await runCommandLine(args, context);
@@ -66,7 +66,7 @@ describe('commands against an HTTPS API', () => {
 
   test('do not send the token to a server with an untrusted certificate, and report that', async () => {
     const other = join(testDirectory(), 'other.crt');
-    writeFileSync(other, (await createAuthority('main', Date.now())).cert);
+    writeFileSync(other, (await createCertificateAuthority('main', Date.now())).cert);
     const asked = api.cluster.requests.length;
     for (const trust of [['--ca', other], []]) {
       const { code, err } = await understudy(['pause', '--url', api.url, ...trust], {

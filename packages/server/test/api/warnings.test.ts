@@ -1,21 +1,21 @@
 import { expect, test } from 'vitest';
-import type { ClusterLoad } from '../../src/api/facade.ts';
+import type { ClusterResourceUsage } from '../../src/api/facade.ts';
 import { findResourceWarnings } from '../../src/api/warnings.ts';
-import type { ServerLoad } from '../../src/postgres/instance/server-load.ts';
+import type { ServerStatistics } from '../../src/postgres/instance/statistics.ts';
 
 const DAY_MS = 86_400_000;
 const NOW_MS = 1000 * DAY_MS;
-const HEALTHY: ServerLoad = {
+const HEALTHY: ServerStatistics = {
   databases: [{ name: 'shop', bytes: 10 ** 12, transactionIdAge: 200_000_000 }],
   walBytes: 10 ** 9,
   sessions: { active: 10, idle: 70 },
   sessionsLimit: 100,
-  blocked: 2,
-  waitingLong: 0,
-  blockers: [],
+  blockedSessions: 2,
+  longBlockedSessions: 0,
+  blockerPids: [],
   longestTransactionMs: 60_000,
-  slots: [{ name: 'n2', heldBytes: 1000 }],
-  conflicts: 5,
+  slots: [{ name: 'n2', retainedWalBytes: 1000 }],
+  recoveryConflicts: 5,
   checkpoints: { timed: 1, requested: 100 },
 };
 const node = {
@@ -29,11 +29,11 @@ const node = {
 } as const;
 
 function warningCodes(
-  load: Partial<ClusterLoad>,
-  server: Partial<ServerLoad> = {},
+  load: Partial<ClusterResourceUsage>,
+  server: Partial<ServerStatistics> = {},
   lastBackupAtMs: number | null = null,
 ): readonly string[] {
-  const clusterLoad: ClusterLoad = {
+  const clusterLoad: ClusterResourceUsage = {
     members: new Map([['n1', { ...HEALTHY, ...server }]]),
     disk: { freeBytes: 50, sizeBytes: 100 },
     certificates: [{ file: 'machine.crt', endsAtMs: NOW_MS + 100 * DAY_MS }],
@@ -55,9 +55,9 @@ test.each([
   ['- etcd-fills', { etcd: [{ ...node, alarms: ['NOSPACE'] }] }, {}],
   ['n1 sessions-near-limit', {}, { sessions: { active: 91 } }],
   ['n1 long-transaction', {}, { longestTransactionMs: 2 * 3_600_000 }],
-  ['n1 sessions-blocked', {}, { waitingLong: 1, blockers: [42] }],
+  ['n1 sessions-blocked', {}, { longBlockedSessions: 1, blockerPids: [42] }],
   ['n1 transaction-ids', {}, { databases: [{ name: 'shop', bytes: 1, transactionIdAge: 1_100_000_000 }] }],
-  ['n1 slot-holds-wal', {}, { slots: [{ name: 'left', heldBytes: 3 * 1024 ** 3 }] }],
+  ['n1 slot-holds-wal', {}, { slots: [{ name: 'left', retainedWalBytes: 3 * 1024 ** 3 }] }],
 ])('%s', (code, load, server) => {
   expect(warningCodes(load, server)).toEqual([code]);
 });

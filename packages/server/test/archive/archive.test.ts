@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { Archive } from '../../src/archive/archive.ts';
 import { openArchiveStorage } from '../../src/archive/storage/open.ts';
-import { WalWriter } from '../../src/archive/wal-writer.ts';
+import { WalArchiveWriter } from '../../src/archive/wal-writer.ts';
 
 const SEGMENT = 1024 * 1024;
 
@@ -16,13 +16,13 @@ describe('an archive that is written to while it is read', () => {
   beforeAll(async () => {
     directory = mkdtempSync(join(tmpdir(), 'understudy-archive-'));
     const owner = { schema: 1, id: 'a', cluster: 'main', systemId: '1', segmentBytes: SEGMENT } as const;
-    archive = await Archive.claim(await openArchiveStorage(directory), owner, true);
+    archive = await Archive.openOrCreate(await openArchiveStorage(directory), owner, true);
   });
   afterAll(() => rmSync(directory, { recursive: true, force: true }));
 
   it('finds a segment after its listed parts were merged', async () => {
     const content = randomBytes(SEGMENT);
-    const writer = new WalWriter(archive, { timeline: 1, lsn: 0n, parts: [] });
+    const writer = new WalArchiveWriter(archive, { timeline: 1, lsn: 0n, parts: [] });
     const write = async (from: number, to: number): Promise<void> => {
       writer.write(BigInt(from), content.subarray(from, to));
       writer.flush();

@@ -8,7 +8,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { openArchiveStorage } from '../../src/archive/storage/open.ts';
 import { parseS3Address } from '../../src/archive/storage/s3-address.ts';
 import type { ArchiveStorage } from '../../src/archive/storage/storage.ts';
-import { TimeoutStorage } from '../../src/archive/storage/timeout.ts';
+import { StorageWithTimeout } from '../../src/archive/storage/timeout.ts';
 import { type S3TestServer, startS3TestServer } from '../support/s3-server.ts';
 
 let directory: string;
@@ -136,7 +136,7 @@ describe('storage that hangs', () => {
         answer = resolve;
       });
     };
-    const storage = new TimeoutStorage({ ...hanging, displayName: 'the share', read }, 10);
+    const storage = new StorageWithTimeout({ ...hanging, displayName: 'the share', read }, 10);
     await expect(storage.read('a')).rejects.toMatchObject({
       code: 'archive-unreachable',
       message: 'the share has not answered for 0.01 s',

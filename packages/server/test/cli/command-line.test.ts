@@ -26,7 +26,7 @@ async function understudy(args: readonly string[], env: Record<string, string> =
     env,
     cwd: directory,
     confirm: null,
-    ask: null,
+    prompt: null,
     trapInterrupts: () => new AbortController().signal,
   };
   const code = await runCommandLine(args, context);
@@ -227,9 +227,9 @@ describe('with a remote cluster', () => {
       ]);
     }
     cluster.document = status();
-    cluster.newMembers = 'elsewhere';
+    cluster.newMemberLocation = 'elsewhere';
     expect((await withToken('replica', 'add', '--dry-run')).code).not.toBe(0);
-    cluster.newMembers = 'here';
+    cluster.newMemberLocation = 'here';
   });
 
   it('shows events, as lines and as JSON', async () => {

@@ -5,8 +5,8 @@ import { completionScript, listCompletionEntries, SHELLS } from '../../src/cli/c
 import { parsePsqlArguments } from '../../src/cli/commands/psql-fallback.ts';
 import type { CommandContext } from '../../src/cli/context/command-context.ts';
 import { formatCommand } from '../../src/cli/context/command-hints.ts';
-import { contextForCluster, withCommandHints } from '../../src/cli/context/hint-terminal.ts';
-import { createProgressView, formatStep } from '../../src/cli/output/progress-view.ts';
+import { withCommandHints, withHintsForCluster } from '../../src/cli/context/hint-terminal.ts';
+import { createProgressView, formatProgressStep } from '../../src/cli/output/progress-view.ts';
 import { formatTable, wrapText } from '../../src/cli/output/table.ts';
 import { createProgram } from '../../src/cli/program/program.ts';
 import { status } from '../support/status.ts';
@@ -14,9 +14,9 @@ import { RecordedTerminal } from '../support/terminal.ts';
 
 describe('formatTable', () => {
   const columns = [
-    { title: 'A', align: 'left', rank: 0, cell: (row: string) => row },
-    { title: 'WIDE', align: 'right', rank: 2, cell: () => 'xxxxxxxxxx' },
-    { title: 'B', align: 'right', rank: 1, cell: () => '1' },
+    { title: 'A', align: 'left', dropPriority: 0, cell: (row: string) => row },
+    { title: 'WIDE', align: 'right', dropPriority: 2, cell: () => 'xxxxxxxxxx' },
+    { title: 'B', align: 'right', dropPriority: 1, cell: () => '1' },
   ] as const;
 
   it('leaves out columns, the highest rank first, until it fits', () => {
@@ -56,15 +56,15 @@ describe('readSseMessages', () => {
 describe('a command that refers to another cluster', () => {
   it('suggests commands for that cluster, not the one it was invoked for', () => {
     const terminal = new RecordedTerminal();
-    const caller = { program: 'understudy', data: '/srv/shop' };
+    const invocation = { program: 'understudy', dataDirectory: '/srv/shop' };
     const context = {
-      terminal: withCommandHints(terminal, caller),
-      caller,
+      terminal: withCommandHints(terminal, invocation),
+      invocation,
     } as Partial<CommandContext> as CommandContext;
-    const copy = contextForCluster(context, '/srv/copy');
+    const copy = withHintsForCluster(context, '/srv/copy');
     copy.terminal.err('Stop it with `understudy down`.');
     expect(terminal.errText).toBe('Stop it with `understudy down --data /srv/copy`.');
-    expect(formatCommand(copy.caller, 'down')).toBe('understudy down --data /srv/copy');
+    expect(formatCommand(copy.invocation, 'down')).toBe('understudy down --data /srv/copy');
   });
 });
 
@@ -92,10 +92,10 @@ describe('progress', () => {
 
   it('draws a bar where the length is known', () => {
     const bytes = { bytesDone: 12 * 1024 ** 2, bytesTotal: 24 * 1024 ** 2 };
-    expect(formatStep({ ...copy, state: 'progress', ...bytes })).toBe(
+    expect(formatProgressStep({ ...copy, state: 'progress', ...bytes })).toBe(
       'n2: copying the primary  ██████████░░░░░░░░░░ 12 MB of 24 MB',
     );
-    expect(formatStep({ ...copy, state: 'progress', bytesDone: 512 })).toBe('n2: copying the primary  512 B');
+    expect(formatProgressStep({ ...copy, state: 'progress', bytesDone: 512 })).toBe('n2: copying the primary  512 B');
   });
 });
 
@@ -113,9 +113,9 @@ describe('the final output of up', () => {
         terminal,
         env: {},
         cwd: '/',
-        caller: { program: 'npx understudy', data: null },
+        invocation: { program: 'npx understudy', dataDirectory: null },
         confirm: null,
-        ask: null,
+        prompt: null,
         trapInterrupts: () => new AbortController().signal,
       },
       json,

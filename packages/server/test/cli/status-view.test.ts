@@ -1,7 +1,7 @@
 import { stripVTControlCharacters } from 'node:util';
 import pc from 'picocolors';
 import { describe, expect, it } from 'vitest';
-import { renderStatus, verdictExitCode } from '../../src/cli/output/status-view.ts';
+import { exitCodeForHealth, renderStatus } from '../../src/cli/output/status-view.ts';
 import { member, status } from '../support/status.ts';
 
 const plain = pc.createColors(false);
@@ -87,7 +87,7 @@ describe('verdictExitCode', () => {
     ['healthy', 0],
     ['degraded', 3],
     ['no-primary', 4],
-  ] as const)('%s -> %i', (verdict, code) => expect(verdictExitCode(verdict)).toBe(code));
+  ] as const)('%s -> %i', (verdict, code) => expect(exitCodeForHealth(verdict)).toBe(code));
 });
 
 describe('cascading replicas', () => {

@@ -5,10 +5,10 @@ import {
   type DirectoryMarker,
   ensureDirectory,
   hasMemberData,
-  inspectDirectory,
+  inspectClusterDirectory,
   requireDiskSpace,
   requireMajorVersion,
-  writeMarker,
+  writeDirectoryMarker,
 } from '../../src/cluster-dir/directory.ts';
 import { clusterPaths } from '../../src/cluster-dir/paths.ts';
 import { testDirectory } from '../store/fixture.ts';
@@ -28,25 +28,25 @@ const paths = () => clusterPaths(join(testDirectory(), 'data'));
 describe('inspecting a directory', () => {
   test('new: missing, empty, or with only the log and run directories', () => {
     const p = paths();
-    expect(inspectDirectory(p)).toEqual({ kind: 'new' });
+    expect(inspectClusterDirectory(p)).toEqual({ kind: 'new' });
     ensureDirectory(p.root);
-    expect(inspectDirectory(p)).toEqual({ kind: 'new' });
+    expect(inspectClusterDirectory(p)).toEqual({ kind: 'new' });
     for (const folder of [p.log, p.run]) ensureDirectory(folder);
-    expect(inspectDirectory(p)).toEqual({ kind: 'new' });
+    expect(inspectClusterDirectory(p)).toEqual({ kind: 'new' });
   });
 
   test('ours: it has the marker', () => {
     const p = paths();
     ensureDirectory(p.root);
-    writeMarker(p, MARKER);
-    expect(inspectDirectory(p)).toEqual({ kind: 'ours', marker: MARKER });
+    writeDirectoryMarker(p, MARKER);
+    expect(inspectClusterDirectory(p)).toEqual({ kind: 'ours', marker: MARKER });
   });
 
   test.each(['file', '.hidden', 'members'])('not ours: it holds %s and no marker', name => {
     const p = paths();
     ensureDirectory(p.root);
     writeFileSync(join(p.root, name), 'precious');
-    expect(() => inspectDirectory(p)).toThrow(expect.objectContaining({ code: 'not-our-directory' }));
+    expect(() => inspectClusterDirectory(p)).toThrow(expect.objectContaining({ code: 'not-our-directory' }));
     expect(readdirSync(p.root)).toEqual([name]);
   });
 
@@ -54,13 +54,13 @@ describe('inspecting a directory', () => {
     const p = paths();
     ensureDirectory(p.root);
     writeFileSync(join(p.root, 'PG_VERSION'), '15');
-    expect(() => inspectDirectory(p)).toThrow(expect.objectContaining({ code: 'plain-data-directory' }));
+    expect(() => inspectClusterDirectory(p)).toThrow(expect.objectContaining({ code: 'plain-data-directory' }));
   });
 
   test('not ours: it is a file', () => {
     const p = paths();
     writeFileSync(p.root, 'precious');
-    expect(() => inspectDirectory(p)).toThrow(expect.objectContaining({ code: 'not-our-directory' }));
+    expect(() => inspectClusterDirectory(p)).toThrow(expect.objectContaining({ code: 'not-our-directory' }));
   });
 
   test.each<[string, string, string]>([
@@ -74,7 +74,7 @@ describe('inspecting a directory', () => {
     const p = paths();
     ensureDirectory(p.root);
     writeFileSync(p.marker, content);
-    expect(() => inspectDirectory(p)).toThrow(expect.objectContaining({ code }));
+    expect(() => inspectClusterDirectory(p)).toThrow(expect.objectContaining({ code }));
     expect(readFileSync(p.marker, 'utf8')).toBe(content);
   });
 });

@@ -4,7 +4,7 @@ import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { expect, onTestFinished, test } from 'vitest';
-import { findLockHolder, isProcessAlive, lockDirectory } from '../../src/cluster-dir/lock.ts';
+import { findLockHolderPid, isProcessAlive, lockDirectory } from '../../src/cluster-dir/lock.ts';
 import { testDirectory } from '../store/fixture.ts';
 
 /** Returns an unused PID: that of a child that has exited and was reaped. */
@@ -16,15 +16,15 @@ async function deadPid(): Promise<number> {
 
 test('a lock is taken once, names its process and is free again after release', () => {
   const path = join(testDirectory(), 'lock');
-  expect(findLockHolder(path)).toBeNull();
+  expect(findLockHolderPid(path)).toBeNull();
   const lock = lockDirectory(path);
-  expect(findLockHolder(path)).toBe(process.pid);
+  expect(findLockHolderPid(path)).toBe(process.pid);
   expect(statSync(path).mode & 0o777).toBe(0o600);
   expect(() => lockDirectory(path)).toThrow(
     expect.objectContaining({ code: 'already-running', details: { pid: process.pid } }),
   );
   lock.release();
-  expect(findLockHolder(path)).toBeNull();
+  expect(findLockHolderPid(path)).toBeNull();
   lockDirectory(path).release();
   expect(readdirSync(join(path, '..'))).toEqual([]);
 });
@@ -39,9 +39,9 @@ test.each<[string, () => Promise<string> | string]>([
 ])('a lock of %s is taken over', async (_what, content) => {
   const path = join(testDirectory(), 'lock');
   writeFileSync(path, await content());
-  expect(findLockHolder(path)).toBeNull();
+  expect(findLockHolderPid(path)).toBeNull();
   lockDirectory(path);
-  expect(findLockHolder(path)).toBe(process.pid);
+  expect(findLockHolderPid(path)).toBe(process.pid);
 });
 
 test('a lock of a live process without a recorded start time is respected', () => {

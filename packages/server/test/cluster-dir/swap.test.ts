@@ -2,7 +2,7 @@ import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from '
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import { type ClusterPaths, clusterPaths } from '../../src/cluster-dir/paths.ts';
-import { beginSwap, commitSwap, rollBackSwap } from '../../src/cluster-dir/swap.ts';
+import { beginDataSwap, commitDataSwap, rollBackDataSwap } from '../../src/cluster-dir/swap.ts';
 import { testDirectory } from '../store/fixture.ts';
 
 /** Creates a cluster with members n1 and n2, and staged restore data. */
@@ -32,26 +32,26 @@ const expectRolledBack = (paths: ClusterPaths): void => {
 
 test('an uncommitted swap is rolled back, including the state', () => {
   const paths = clusterWithEarlierData();
-  beginSwap(paths, next(paths), keptOf(paths));
+  beginDataSwap(paths, next(paths), keptOf(paths));
   expect(dataOf(paths)).toBe('earlier');
   writeFileSync(paths.state, 'earlier');
-  rollBackSwap(paths);
+  rollBackDataSwap(paths);
   expectRolledBack(paths);
 });
 
 test('a swap that failed midway is rolled back', () => {
   const paths = clusterWithEarlierData();
   renameSync(paths.restoreStaging, `${paths.restoreStaging}-gone`);
-  expect(() => beginSwap(paths, next(paths), keptOf(paths))).toThrow(/ENOENT/);
-  rollBackSwap(paths);
+  expect(() => beginDataSwap(paths, next(paths), keptOf(paths))).toThrow(/ENOENT/);
+  rollBackDataSwap(paths);
   expectRolledBack(paths);
 });
 
 test('a committed swap is not rolled back', async () => {
   const paths = clusterWithEarlierData();
-  beginSwap(paths, next(paths), keptOf(paths));
-  await commitSwap(paths);
-  rollBackSwap(paths);
+  beginDataSwap(paths, next(paths), keptOf(paths));
+  await commitDataSwap(paths);
+  rollBackDataSwap(paths);
   expect(dataOf(paths)).toBe('earlier');
   expect(existsSync(join(keptOf(paths), 'members', 'n2'))).toBe(true);
 });

@@ -1,9 +1,9 @@
-import { EVENT_KINDS, type EventDraft, type EventKind, getEventLogLevel } from '@understudy/core/cluster';
+import { EVENT_KINDS, type EventKind, getEventLogLevel, type UnsavedEvent } from '@understudy/core/cluster';
 import { describe, expect, it } from 'vitest';
 import { Logger, type LogOptions } from '../../src/log/log.ts';
 import { redactSecrets } from '../../src/log/redact.ts';
 
-const draft = (kind: EventKind, message: string = kind): EventDraft => ({
+const draft = (kind: EventKind, message: string = kind): UnsavedEvent => ({
   kind,
   message,
   member: 'n1',
@@ -17,7 +17,7 @@ function logged(change: Partial<LogOptions>, isTty: boolean, writeLines: (log: L
   const sink = {
     isTty,
     write: (line: string) => void (text += line),
-    formatEvent: ({ kind, message }: EventDraft) => `${kind}  ${message}`,
+    formatEvent: ({ kind, message }: UnsavedEvent) => `${kind}  ${message}`,
   };
   writeLines(new Logger({ level: 'info', format: 'auto', name: 'member n1', ...change }, sink));
   return text;

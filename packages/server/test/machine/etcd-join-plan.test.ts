@@ -20,38 +20,42 @@ const ALL = [node(1), node(2), node(3)];
 
 describe('planning how a machine joins etcd', () => {
   test('nothing is needed for a joint bootstrap or for a node that has data', () => {
-    expect(planEtcdJoin(own(), null, false)).toEqual({ kind: 'stay' });
-    expect(planEtcdJoin(own({ hasData: true }), ALL, false)).toEqual({ kind: 'stay' });
+    expect(planEtcdJoin(own(), null, false)).toEqual({ kind: 'no-change' });
+    expect(planEtcdJoin(own({ hasData: true }), ALL, false)).toEqual({ kind: 'no-change' });
   });
 
   test('the last node of a new cluster is already registered', () => {
     expect(planEtcdJoin(own(), [node(1), node(2, { clientURLs: [] }), node(3)], false)).toEqual({
-      kind: 'enter',
-      remove: null,
-      add: false,
+      kind: 'join-existing',
+      nodeToRemove: null,
+      mustAdd: false,
     });
   });
 
   test('a node that was added but never started is not added again', () => {
     const { name: _name, clientURLs: _urls, ...added } = node(2);
-    expect(planEtcdJoin(own(), [node(1), node(3), added], false)).toEqual({ kind: 'enter', remove: null, add: false });
+    expect(planEtcdJoin(own(), [node(1), node(3), added], false)).toEqual({
+      kind: 'join-existing',
+      nodeToRemove: null,
+      mustAdd: false,
+    });
   });
 
   test('a reinstalled machine replaces its previous node', () => {
-    expect(planEtcdJoin(own(), ALL, false)).toEqual({ kind: 'enter', remove: node(2), add: true });
+    expect(planEtcdJoin(own(), ALL, false)).toEqual({ kind: 'join-existing', nodeToRemove: node(2), mustAdd: true });
   });
 
   test('a machine takes over a node name only if replacing is allowed', () => {
     const moved = own({ peerUrl: peer(4) });
-    expect(planEtcdJoin(moved, ALL, false)).toEqual({ kind: 'taken', by: node(2) });
-    expect(planEtcdJoin(moved, ALL, true)).toEqual({ kind: 'enter', remove: node(2), add: true });
+    expect(planEtcdJoin(moved, ALL, false)).toEqual({ kind: 'name-conflict', existingNode: node(2) });
+    expect(planEtcdJoin(moved, ALL, true)).toEqual({ kind: 'join-existing', nodeToRemove: node(2), mustAdd: true });
   });
 
   test('an additional machine is added', () => {
     expect(planEtcdJoin(own({ name: 'e4', peerUrl: peer(4) }), ALL, false)).toEqual({
-      kind: 'enter',
-      remove: null,
-      add: true,
+      kind: 'join-existing',
+      nodeToRemove: null,
+      mustAdd: true,
     });
   });
 });

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { expect, test } from 'vitest';
 import { type ClusterLayout } from '../../src/machine/config-files.ts';
-import { prepareMachines } from '../../src/machine/prepare-machines.ts';
+import { generateMachineDirectories } from '../../src/machine/prepare-machines.ts';
 import { loadServiceSettings } from '../../src/settings/service.ts';
 import { testDirectory } from '../store/fixture.ts';
 
@@ -20,9 +20,9 @@ const LAYOUT: ClusterLayout = {
 
 test('each address gets the files of its components, and a certificate from the shared authority', async () => {
   const directory = testDirectory();
-  expect(await prepareMachines(directory, LAYOUT, 'new')).toEqual({
+  expect(await generateMachineDirectories(directory, LAYOUT, 'new')).toEqual({
     addresses: ['10.0.0.1', '10.0.0.2', '10.0.0.3', 'db3.example'],
-    kept: [],
+    editedFiles: [],
   });
   const trust = ['ca.crt', 'machine.crt', 'machine.key', 'secrets.json'];
   expect(readdirSync(join(directory, '10.0.0.1')).sort()).toEqual(
@@ -44,7 +44,7 @@ test('each address gets the files of its components, and a certificate from the 
 
 test('the services accept the generated files and agree on the cluster', async () => {
   const directory = testDirectory();
-  await prepareMachines(directory, LAYOUT, 'new');
+  await generateMachineDirectories(directory, LAYOUT, 'new');
   const member = loadServiceSettings(join(directory, 'db3.example'), 'member.yaml', {});
   const proxy = loadServiceSettings(join(directory, '10.0.0.2'), 'proxy.yaml', {});
   expect(member).toMatchObject({
@@ -57,38 +57,38 @@ test('the services accept the generated files and agree on the cluster', async (
     settings: { host: '10.0.0.2', port: 5432, data: '/var/lib/understudy/p2' },
   });
   expect(proxy.etcd.endpoints).toEqual(member.etcd.endpoints);
-  expect(readFileSync(proxy.secrets)).toEqual(readFileSync(member.secrets));
+  expect(readFileSync(proxy.secretsPath)).toEqual(readFileSync(member.secretsPath));
 });
 
 test('an existing authority is never overwritten, and renewing keeps it and the secrets', async () => {
   const directory = testDirectory();
-  await expect(prepareMachines(directory, LAYOUT, 'renew')).rejects.toThrow(UnderstudyError);
-  await prepareMachines(directory, LAYOUT, 'new');
+  await expect(generateMachineDirectories(directory, LAYOUT, 'renew')).rejects.toThrow(UnderstudyError);
+  await generateMachineDirectories(directory, LAYOUT, 'new');
   const read = (file: string): string => readFileSync(join(directory, file), 'utf8');
   const kept = ['ca/ca.crt', 'ca/ca.key', 'ca/secrets.json', '10.0.0.1/member.yaml'];
   const before = kept.map(read);
   const certificate = read('10.0.0.1/machine.crt');
-  await expect(prepareMachines(directory, LAYOUT, 'new')).rejects.toThrow(UnderstudyError);
-  await prepareMachines(directory, LAYOUT, 'renew');
+  await expect(generateMachineDirectories(directory, LAYOUT, 'new')).rejects.toThrow(UnderstudyError);
+  await generateMachineDirectories(directory, LAYOUT, 'renew');
   expect(kept.map(read)).toEqual(before);
   expect(read('10.0.0.1/machine.crt')).not.toBe(certificate);
 });
 
 test('renewing overwrites unedited files, and writes .new files next to edited ones', async () => {
   const directory = testDirectory();
-  await prepareMachines(directory, LAYOUT, 'new');
+  await generateMachineDirectories(directory, LAYOUT, 'new');
   const read = (file: string): string => readFileSync(join(directory, file), 'utf8');
   const edited = `${read('10.0.0.1/member.yaml')}postgres:\n  max_connections: 300\n`;
   writeFileSync(join(directory, '10.0.0.1/member.yaml'), edited);
   // One etcd machine is lost and replaced by another.
   const layout = { ...LAYOUT, etcd: ['10.0.0.1', '10.0.0.2', '10.0.0.4'] };
-  const { kept } = await prepareMachines(directory, layout, 'renew');
-  expect(kept).toEqual(['10.0.0.1/member.yaml']);
+  const { editedFiles } = await generateMachineDirectories(directory, layout, 'renew');
+  expect(editedFiles).toEqual(['10.0.0.1/member.yaml']);
   expect(read('10.0.0.1/member.yaml')).toBe(edited);
   for (const file of ['10.0.0.1/member.yaml.new', '10.0.0.2/member.yaml', '10.0.0.1/proxy.yaml']) {
     expect(read(file), file).toContain('https://10.0.0.4:2379');
     expect(read(file), file).not.toContain('10.0.0.3');
   }
   expect(read('.gitignore')).toBe('*\n');
-  expect((await prepareMachines(directory, layout, 'renew')).kept).toEqual(['10.0.0.1/member.yaml']);
+  expect((await generateMachineDirectories(directory, layout, 'renew')).editedFiles).toEqual(['10.0.0.1/member.yaml']);
 });

@@ -1,19 +1,22 @@
 import { UnderstudyError } from '@understudy/core/cluster';
 import { describe, expect, it } from 'vitest';
-import { evaluateServerChecks, type ServerCheck } from '../../src/node/server-check.ts';
-import { parseUsers } from '../../src/settings/users-file.ts';
+import { type ExternalServerCheck, evaluateServerChecks } from '../../src/node/server-check.ts';
+import { parseUsersFile } from '../../src/settings/users-file.ts';
 
-const answer = (server: string, part: Partial<Extract<ServerCheck, { kind: 'connected' }>> = {}): ServerCheck => ({
+const answer = (
+  server: string,
+  part: Partial<Extract<ExternalServerCheck, { kind: 'connected' }>> = {},
+): ExternalServerCheck => ({
   server,
   kind: 'connected',
   version: '16.4',
   systemIdentifier: '7',
-  secrets: 'function',
+  verifierSource: 'function',
   ...part,
 });
-const unreachable: ServerCheck = { server: 'c:5432', kind: 'unreachable', why: 'connect ECONNREFUSED' };
+const unreachable: ExternalServerCheck = { server: 'c:5432', kind: 'unreachable', reason: 'connect ECONNREFUSED' };
 
-function refusalOf(checks: readonly ServerCheck[]): string {
+function refusalOf(checks: readonly ExternalServerCheck[]): string {
   try {
     evaluateServerChecks(checks, 'r', null);
   } catch (error) {
@@ -28,12 +31,14 @@ describe('the startup check of external servers', () => {
     expect(evaluateServerChecks([unreachable, answer('a:5432')], 'r', null)).toEqual(ready);
     expect(evaluateServerChecks([unreachable], 'r', null)).toEqual({
       kind: 'wait',
-      why: 'c:5432: connect ECONNREFUSED',
+      reason: 'c:5432: connect ECONNREFUSED',
     });
   });
 
   it('a replica that has not replayed the function yet does not delay the start', () => {
-    expect(evaluateServerChecks([answer('a:5432', { secrets: null }), answer('b:5432')], 'r', null)).toMatchObject({
+    expect(
+      evaluateServerChecks([answer('a:5432', { verifierSource: null }), answer('b:5432')], 'r', null),
+    ).toMatchObject({
       secrets: { kind: 'function' },
     });
   });
@@ -44,10 +49,10 @@ describe('the startup check of external servers', () => {
     );
   });
 
-  it.each<[string, ServerCheck[]]>([
+  it.each<[string, ExternalServerCheck[]]>([
     [
       'router-refused: The servers rejected the login of the role r: b:5432: no.',
-      [answer('a:5432'), { server: 'b:5432', kind: 'rejected', why: 'no' }],
+      [answer('a:5432'), { server: 'b:5432', kind: 'rejected', reason: 'no' }],
     ],
     [
       'different-clusters: The servers belong to different clusters: a:5432 7, b:5432 8.',
@@ -56,7 +61,7 @@ describe('the startup check of external servers', () => {
     ['server-too-old: a:5432 runs PostgreSQL 13.9.', [answer('a:5432', { version: '13.9' })]],
     [
       'no-user-secrets: The role r may not read the password verifiers of the other roles.',
-      [answer('a:5432', { secrets: null })],
+      [answer('a:5432', { verifierSource: null })],
     ],
   ])('%s', (refusal, checks) => {
     expect(refusalOf(checks)).toBe(refusal);
@@ -69,7 +74,7 @@ describe('the users file', () => {
 
   it("has one role and password per line, in PgBouncer's format", () => {
     const text = `; a comment\n# another\n\n"app" "secret"\r\n"o""brien" "a ""quoted"" one" more\n"svc" "${VERIFIER}"\n`;
-    expect(parseUsers(text)).toEqual({ app: 'secret', 'o"brien': 'a "quoted" one', svc: VERIFIER });
+    expect(parseUsersFile(text)).toEqual({ app: 'secret', 'o"brien': 'a "quoted" one', svc: VERIFIER });
   });
 
   it.each([
@@ -81,6 +86,6 @@ describe('the users file', () => {
     ['"app" "SCRAM-SHA-256$x"', 'line 1 has a SCRAM-SHA-256 verifier that is none'],
     ['; nobody', 'it lists no role'],
   ])('%s is refused: %s', (text, why) => {
-    expect(parseUsers(text)).toBe(why);
+    expect(parseUsersFile(text)).toBe(why);
   });
 });

@@ -15,7 +15,7 @@ function progressLines(...reports: readonly Partial<MemberReport>[]): readonly s
     const bytes = event.bytesDone === undefined ? '' : ` ${event.bytesDone}/${event.bytesTotal ?? '?'}`;
     lines.push(`${event.state} ${event.step}${bytes}: ${event.message}`);
   });
-  for (const report of reports) reporter.report(makeReport('n2', report));
+  for (const report of reports) reporter.onMemberReport(makeReport('n2', report));
   return lines;
 }
 
@@ -73,8 +73,8 @@ test('a failed initdb or start is reported as failed', () => {
 test('members are tracked separately', () => {
   const lines: string[] = [];
   const reporter = new ProgressReporter(({ member, state, step }) => lines.push(`${member} ${state} ${step}`));
-  reporter.report(makeReport('n1', { operation: { kind: 'initdb' } }));
-  reporter.report(makeReport('n2', { server: absent, operation: { kind: 'initdb' } }));
-  reporter.report(makeReport('n1'));
+  reporter.onMemberReport(makeReport('n1', { operation: { kind: 'initdb' } }));
+  reporter.onMemberReport(makeReport('n2', { server: absent, operation: { kind: 'initdb' } }));
+  reporter.onMemberReport(makeReport('n1'));
   expect(lines).toEqual(['n1 begin initdb', 'n2 begin initdb', 'n1 done initdb']);
 });

@@ -1,14 +1,14 @@
 import { join } from 'node:path';
-import type { ClusterState, ReplicationRule } from '@understudy/core/cluster';
+import type { ClusterState, QuorumRule } from '@understudy/core/cluster';
 import { parseSettings } from '@understudy/core/schemas';
 import { describe, expect, test } from 'vitest';
-import { Operator } from '../../src/operations/operator.ts';
+import { ClusterOperator } from '../../src/operations/operator.ts';
 import { EventLog } from '../../src/status/event-log.ts';
 import { EmbeddedStore } from '../../src/store/embedded.ts';
 import { testDirectory, threeMembers, until } from '../store/fixture.ts';
 import { member, status } from '../support/status.ts';
 
-const RULE: ReplicationRule = {
+const RULE: QuorumRule = {
   term: 1,
   primary: 'n1',
   cohort: ['n2', 'n3'],
@@ -30,17 +30,17 @@ function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1') {
   const store = EmbeddedStore.create(join(directory, 'state.json'), { ...threeMembers(), rule: RULE, ...change });
   const events = new EventLog(join(directory, 'events.jsonl'));
   const secrets = { superuser: 'p/w', superuserRole: 'postgres', replication: 'r', router: 'x', token: 't' };
-  const made = new Operator({
+  const made = new ClusterOperator({
     store,
     events,
     secrets: () => secrets,
     major: 18,
     directory: '/',
     machineTls: null,
-    dependencies: { certificates: () => [], etcd: async () => [] },
+    infrastructureProbes: { certificates: () => [], etcd: async () => [] },
     settings: settingsOf({ host, memberPort: 30_000 + Math.floor(Math.random() * 20_000) }),
-    router: () => ({ host, port: 5432 }),
-    newMembers: { where: 'here', takenPorts: () => [] },
+    routerAddress: () => ({ host, port: 5432 }),
+    memberPlacement: { where: 'here', reservedPorts: () => [] },
     // Nothing listens on port 1.
     status: () =>
       status({
@@ -68,9 +68,9 @@ async function settle(
   await until(() => store.current.state.intent !== null, 'the wish');
   const { revision, state } = store.current;
   const after = { ...next(state), intent: null };
-  await store.change(revision, after);
+  await store.compareAndSwap(revision, after);
   await new Promise(resolve => setTimeout(resolve, eventDelayMs));
-  events.appendChange(state, after, reason);
+  events.appendStateChange(state, after, reason);
 }
 
 describe('a change of the primary', () => {
@@ -99,7 +99,7 @@ describe('a change of the primary', () => {
     const pending = made.operator.perform(SWITCHOVER, 10_000);
     await until(() => made.store.current.state.intent !== null, 'the wish');
     const { revision, state } = made.store.current;
-    await made.store.change(revision, {
+    await made.store.compareAndSwap(revision, {
       ...state,
       intent: null,
       rule: { ...RULE, term: 2, primary: 'n2', cohort: ['n3'] },
@@ -111,7 +111,7 @@ describe('a change of the primary', () => {
     const made = operator();
     await expect(made.operator.perform(SWITCHOVER, 30)).rejects.toMatchObject({ code: 'timed-out' });
     expect(made.store.current.state.intent).toBeNull();
-    expect(made.events.after(0, 10).map(({ kind }) => kind)).toEqual(['switchover-requested', 'intent-refused']);
+    expect(made.events.eventsAfter(0, 10).map(({ kind }) => kind)).toEqual(['switchover-requested', 'intent-refused']);
   });
 
   test('is not withdrawn on timeout once its election has begun', async () => {
@@ -121,7 +121,7 @@ describe('a change of the primary', () => {
     await until(() => made.store.current.state.intent !== null, 'the wish');
     const { revision, state } = made.store.current;
     const proposal = { term: 2, by: 'n1', trigger: 'switchover', atMs: 0, noticedMs: 0 } as const;
-    await made.store.change(revision, { ...state, proposal });
+    await made.store.compareAndSwap(revision, { ...state, proposal });
     await late;
     expect(made.store.current.state.intent).not.toBeNull();
   });
@@ -175,7 +175,7 @@ describe('members', () => {
     await until(() => made.store.current.state.members['n3']?.lifecycle === 'leaving', 'the mark');
     const { revision, state } = made.store.current;
     const { n3: _gone, ...members } = state.members;
-    await made.store.change(revision, { ...state, members });
+    await made.store.compareAndSwap(revision, { ...state, members });
     expect(await removal).toMatchObject({ member: 'n3' });
   });
 });
@@ -184,7 +184,7 @@ test('pause and resume are idempotent', async () => {
   const made = operator();
   for (const kind of ['pause', 'pause', 'resume', 'resume'] as const) await made.operator.perform({ kind }, 0);
   expect(made.store.current.state.paused).toBeNull();
-  expect(made.events.after(0, 10).map(({ kind }) => kind)).toEqual(['paused', 'resumed']);
+  expect(made.events.eventsAfter(0, 10).map(({ kind }) => kind)).toEqual(['paused', 'resumed']);
 });
 
 test('addresses and passwords are escaped in URLs', () => {

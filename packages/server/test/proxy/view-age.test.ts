@@ -2,7 +2,7 @@ import type { ClusterState, MemberReport, Store, StoreListener } from '@understu
 import { DEFAULT_FAILOVER_CONFIG } from '@understudy/core/cluster';
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest';
 import { standbyNamesMatchTerm } from '../../src/proxy/topology/leadership-proof.ts';
-import { StoreTopology } from '../../src/proxy/topology/store-topology.ts';
+import { StoreTopologySource } from '../../src/proxy/topology/store-topology.ts';
 import { makeReport, threeMembers } from '../store/fixture.ts';
 
 const TTL_MS = 1000;
@@ -35,14 +35,19 @@ class FakeStore implements Pick<Store, 'watch'> {
   }
 }
 
-function routerWith(prove: () => Promise<boolean>): StoreTopology {
+function routerWith(isStillPrimary: () => Promise<boolean>): StoreTopologySource {
   const store = new FakeStore();
-  const topology = new StoreTopology(store as unknown as Store, DEFAULT_FAILOVER_CONFIG, () => performance.now(), {
-    membersDirectory: null,
-    confirmation: { ttlMs: TTL_MS, prove },
-  });
-  store.listener!.state({ revision: 1, state: establishedState });
-  store.listener!.report(primary);
+  const topology = new StoreTopologySource(
+    store as unknown as Store,
+    DEFAULT_FAILOVER_CONFIG,
+    () => performance.now(),
+    {
+      membersDirectory: null,
+      confirmation: { ttlMs: TTL_MS, isStillPrimary },
+    },
+  );
+  store.listener!.onState({ revision: 1, state: establishedState });
+  store.listener!.onReport(primary);
   return topology;
 }
 
@@ -57,7 +62,7 @@ describe('the view of a router', () => {
     expect(topology.current().isStale).toBeUndefined();
     await vi.advanceTimersByTimeAsync(TTL_MS / 5);
     expect(topology.current()).toMatchObject({ isStale: true, primary: { kind: 'unconfirmed', server: { id: 'n1' } } });
-    topology.confirm(performance.now());
+    topology.confirmUpToDate(performance.now());
     expect(topology.current()).toMatchObject({ primary: { kind: 'open' } });
     expect(topology.current().isStale).toBeUndefined();
     topology.stop();
@@ -68,7 +73,7 @@ describe('the view of a router', () => {
     const topology = routerWith(prove);
     for (let i = 0; i < 40; i++) {
       await vi.advanceTimersByTimeAsync(TTL_MS / 5);
-      topology.confirm(performance.now() - TTL_MS / 10);
+      topology.confirmUpToDate(performance.now() - TTL_MS / 10);
     }
     expect(topology.current().isStale).toBeUndefined();
     expect(prove).not.toHaveBeenCalled();

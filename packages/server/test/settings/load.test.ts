@@ -73,13 +73,13 @@ describe('loadSettings', () => {
     );
     expect(errorOf({ env: { UNDERSTUDY_HTTP_PORT: 'x' } }).message).toContain('UNDERSTUDY_HTTP_PORT: must be');
     const inFile = errorOf({ cwd: directoryWith('durability: sync\n') });
-    expect([inFile.code, inFile.exit]).toEqual(['bad-config', 2]);
+    expect([inFile.code, inFile.exitCode]).toEqual(['bad-config', 2]);
     expect(inFile.message).toContain('durability must be one of quorum, async');
   });
 
   it('refuses unknown keys with the nearest name', () => {
     const inFile = errorOf({ cwd: directoryWith('replica: 3\n') });
-    expect([inFile.code, inFile.exit]).toEqual(['unknown-key', 2]);
+    expect([inFile.code, inFile.exitCode]).toEqual(['unknown-key', 2]);
     expect(inFile.message).toMatch(/Unknown setting replica in .*understudy\.yaml\. Did you mean replicas\?/);
     expect(errorOf({ cwd: directoryWith('failover:\n  hangTimoutMs: 3\n') }).message).toContain(
       'Did you mean failover.hangTimeoutMs?',

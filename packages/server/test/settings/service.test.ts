@@ -3,8 +3,8 @@ import { join } from 'node:path';
 import { type MemberSpec, UnderstudyError } from '@understudy/core/cluster';
 import { describe, expect, test } from 'vitest';
 import { createSecrets } from '../../src/cluster-dir/secrets.ts';
-import { runMember } from '../../src/node/run-member.ts';
-import { buildMemberSpec, withMember } from '../../src/provision/membership.ts';
+import { runMemberService } from '../../src/node/run-member.ts';
+import { buildMemberSpec, withMemberUpserted } from '../../src/provision/membership.ts';
 import { exampleConfigFile } from '../../src/settings/example.ts';
 import { loadServiceSettings, type ServiceSettings } from '../../src/settings/service.ts';
 import { testDirectory, threeMembers } from '../store/fixture.ts';
@@ -31,7 +31,7 @@ describe("a service's configuration file", () => {
     const { directory, settings } = load(`${MINIMAL}data: data\nhost: 10.0.0.1\nfailover: { leaseMs: 2000 }\n`);
     expect(settings).toMatchObject({
       name: 'n1',
-      secrets: join(directory, 'secrets.json'),
+      secretsPath: join(directory, 'secrets.json'),
       machineTls: null,
       viewTtlMs: 2000,
       priority: 100,
@@ -99,8 +99,8 @@ describe("a service's configuration file", () => {
       join(directory, 'b.yaml'),
       text.replaceAll(/^# (?=[ ]*[a-zA-Z]+:( |$))/gm, '').replaceAll(/^ {2}(user|passwordFile):.*$/gm, ''),
     );
-    const { file: _a, ...asGenerated } = loadServiceSettings(directory, 'a.yaml', {});
-    const { file: _b, ...uncommented } = loadServiceSettings(directory, 'b.yaml', {});
+    const { configPath: _a, ...asGenerated } = loadServiceSettings(directory, 'a.yaml', {});
+    const { configPath: _b, ...uncommented } = loadServiceSettings(directory, 'b.yaml', {});
     expect(uncommented).toEqual(asGenerated);
   });
 });
@@ -130,25 +130,25 @@ describe('a member that starts', () => {
       ...before,
       members: { ...before.members, n1: { ...before.members['n1']!, lifecycle: 'leaving' as const } },
     };
-    expect(withMember(leaving, configuredSpec()).members['n1']).toMatchObject({
+    expect(withMemberUpserted(leaving, configuredSpec()).members['n1']).toMatchObject({
       host: '10.0.0.9',
       zone: 'west',
       lifecycle: 'leaving',
     });
-    expect(withMember(before, configuredSpec()).members['n2']).toBe(before.members['n2']);
+    expect(withMemberUpserted(before, configuredSpec()).members['n2']).toBe(before.members['n2']);
   });
 
   test('changes nothing if the state is up to date', () => {
-    const once = withMember(threeMembers(), configuredSpec());
-    expect(withMember(once, configuredSpec())).toBe(once);
+    const once = withMemberUpserted(threeMembers(), configuredSpec());
+    expect(withMemberUpserted(once, configuredSpec())).toBe(once);
   });
 
   test('is refused if the cluster has the maximum number of members', () => {
     const spec = configuredSpec();
     let state = threeMembers();
-    for (let i = 4; i <= 16; i++) state = withMember(state, { ...spec, id: `n${i}` });
-    expect(() => withMember(state, { ...spec, id: 'n17' })).toThrow(UnderstudyError);
-    expect(withMember(state, { ...spec, priority: 7 }).members['n1']?.priority).toBe(7);
+    for (let i = 4; i <= 16; i++) state = withMemberUpserted(state, { ...spec, id: `n${i}` });
+    expect(() => withMemberUpserted(state, { ...spec, id: 'n17' })).toThrow(UnderstudyError);
+    expect(withMemberUpserted(state, { ...spec, priority: 7 }).members['n1']?.priority).toBe(7);
   });
 });
 
@@ -159,7 +159,7 @@ test('a member with an invalid certificate does not start and creates no files',
   const tls = 'data: data\nhttpTls: machine\nmachineTls: { ca: ca.crt, cert: machine.crt, key: machine.key }\n';
   writeFileSync(join(directory, 'member.yaml'), `${MINIMAL}${tls}`);
   const load = (): ServiceSettings => loadServiceSettings(directory, 'member.yaml', {});
-  const context = { version: '0', stop: AbortSignal.abort(), log: null as never, info: () => undefined };
-  await expect(runMember(load(), context, load)).rejects.toThrow(/machine\.crt is not valid/);
+  const context = { version: '0', stopSignal: AbortSignal.abort(), log: null as never, info: () => undefined };
+  await expect(runMemberService(load(), context, load)).rejects.toThrow(/machine\.crt is not valid/);
   expect(existsSync(join(directory, 'data'))).toBe(false);
 });

@@ -1,11 +1,11 @@
 import { appendFileSync, mkdirSync, readFileSync, rmSync, statSync, truncateSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import type { ClusterEvent, EventDraft } from '@understudy/core/cluster';
+import type { ClusterEvent, UnsavedEvent } from '@understudy/core/cluster';
 import { describe, expect, test } from 'vitest';
 import { EventLog } from '../../src/status/event-log.ts';
 import { testDirectory, threeMembers } from '../store/fixture.ts';
 
-const draft = (message: string, change: Partial<EventDraft> = {}): EventDraft => ({
+const draft = (message: string, change: Partial<UnsavedEvent> = {}): UnsavedEvent => ({
   atMs: 1,
   kind: 'decision',
   member: null,
@@ -16,7 +16,7 @@ const draft = (message: string, change: Partial<EventDraft> = {}): EventDraft =>
 });
 
 const path = (): string => join(testDirectory(), 'events.jsonl');
-const all = (log: EventLog): readonly ClusterEvent[] => log.after(0, Number.MAX_SAFE_INTEGER);
+const all = (log: EventLog): readonly ClusterEvent[] => log.eventsAfter(0, Number.MAX_SAFE_INTEGER);
 const messages = (log: EventLog): readonly string[] => all(log).map(({ message }) => message);
 const LIMIT_BYTES = 8 * 1024 * 1024;
 
@@ -42,10 +42,10 @@ describe('events', () => {
   test('are queried by ID, and the newest are returned', () => {
     const log = new EventLog(path());
     for (let i = 1; i <= 10; i++) log.append(draft(String(i)));
-    expect(log.after(8, 100).map(({ id }) => id)).toEqual([9, 10]);
-    expect(log.after(0, 3).map(({ id }) => id)).toEqual([8, 9, 10]);
-    expect(log.after(10, 3)).toEqual([]);
-    expect(log.after(0, 0)).toEqual([]);
+    expect(log.eventsAfter(8, 100).map(({ id }) => id)).toEqual([9, 10]);
+    expect(log.eventsAfter(0, 3).map(({ id }) => id)).toEqual([8, 9, 10]);
+    expect(log.eventsAfter(10, 3)).toEqual([]);
+    expect(log.eventsAfter(0, 0)).toEqual([]);
   });
 
   test('are limited in memory', () => {
@@ -68,7 +68,7 @@ describe('events', () => {
 
   test("are derived from an operator's state change", () => {
     const log = new EventLog(path());
-    log.appendChange(threeMembers(), { ...threeMembers(), paused: { atMs: 1 } }, 'Because.');
+    log.appendStateChange(threeMembers(), { ...threeMembers(), paused: { atMs: 1 } }, 'Because.');
     expect(all(log)).toMatchObject([{ kind: 'paused', member: null, message: 'Because.' }]);
   });
 });

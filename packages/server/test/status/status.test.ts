@@ -1,9 +1,9 @@
 import type {
   ClusterState,
   MemberReport,
-  PrimaryServer,
-  ReplicaServer,
-  ReplicationRule,
+  PrimaryServerReport,
+  QuorumRule,
+  ReplicaServerReport,
   ServerReport,
 } from '@understudy/core/cluster';
 import { buildTopology, LagTracker } from '@understudy/core/routing';
@@ -11,7 +11,7 @@ import { describe, expect, test } from 'vitest';
 import { buildStatusDocument } from '../../src/status/status.ts';
 import { makeReport, threeMembers } from '../store/fixture.ts';
 
-const RULE: ReplicationRule = {
+const RULE: QuorumRule = {
   term: 1,
   primary: 'n1',
   cohort: ['n2', 'n3'],
@@ -21,7 +21,7 @@ const RULE: ReplicationRule = {
   before: [],
 };
 
-const primary = (change: Partial<PrimaryServer> = {}): PrimaryServer => ({
+const primary = (change: Partial<PrimaryServerReport> = {}): PrimaryServerReport => ({
   kind: 'primary',
   timeline: 1,
   history: [],
@@ -33,7 +33,7 @@ const primary = (change: Partial<PrimaryServer> = {}): PrimaryServer => ({
   ...change,
 });
 
-const replica = (id: string, change: Partial<ReplicaServer> = {}): ReplicaServer => ({
+const replica = (id: string, change: Partial<ReplicaServerReport> = {}): ReplicaServerReport => ({
   kind: 'replica',
   timeline: 1,
   history: [],
@@ -82,15 +82,18 @@ function statusOf({
     state,
     topology: buildTopology(state, latest, drain),
     reports: new Map(
-      [...latest].map(([id, report]) => [id, { report, ageMs: ages[id] ?? 10, agentEnded: agentsEnded.includes(id) }]),
+      [...latest].map(([id, report]) => [
+        id,
+        { report, ageMs: ages[id] ?? 10, hasAgentExited: agentsEnded.includes(id) },
+      ]),
     ),
     agentPids: new Map([['n1', 77]]),
     router: { clients: 1, reads: {}, writes: 2, held: 0, pid: 5 },
     isRouterDown,
     endpoints: { router: 'postgres://x', http: 'http://y' },
-    lag,
+    lagTracker: lag,
     nowMs: 10_000,
-    unreachableMs: 2000,
+    unreachableAfterMs: 2000,
     supervisorPid: 1,
     dataDirectory: '/data',
     archive: null,
@@ -288,8 +291,8 @@ describe('a member', () => {
 
   test('has a lag in bytes and in time, which is never negative', () => {
     const lag = new LagTracker();
-    lag.sample(0x3000000n, 1000);
-    lag.sample(0x3000060n, 9000);
+    lag.recordPrimaryLsn(0x3000000n, 1000);
+    lag.recordPrimaryLsn(0x3000060n, 9000);
     const behind = replica('n2', { replayLsn: 0x3000000n });
     // The lag is computed as of the report, which is 10 ms old.
     expect(memberOf({ servers: { n2: behind }, lag }, 'n2')).toMatchObject({ lagBytes: 0x60, lagMs: 990 });
@@ -310,8 +313,8 @@ describe('a member', () => {
 
 test("a streaming replica has per-stage lag from the primary's view, and paused replay is shown", () => {
   const lag = new LagTracker();
-  lag.sample(0x3000000n, 1000);
-  lag.sample(0x3000060n, 9000);
+  lag.recordPrimaryLsn(0x3000000n, 1000);
+  lag.recordPrimaryLsn(0x3000060n, 9000);
   const sender = {
     applicationName: 'n2_t1',
     state: 'streaming',
@@ -350,7 +353,7 @@ describe('a delayed replica', () => {
   };
 
   test('is healthy despite its lag, and without streaming while it has local WAL to apply', () => {
-    const shown = (n3: Partial<ReplicaServer>) => statusOf({ state, servers: { n3: replica('n3', n3) } });
+    const shown = (n3: Partial<ReplicaServerReport>) => statusOf({ state, servers: { n3: replica('n3', n3) } });
     const lags = shown({ replayLsn: 0x1000000n });
     expect([lags.verdict, lags.members[2]]).toMatchObject([
       'healthy',

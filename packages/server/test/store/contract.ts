@@ -9,11 +9,11 @@ export class RecordingListener {
   readonly states: VersionedState[] = [];
   readonly reports: MemberReport[] = [];
 
-  state(now: VersionedState): void {
+  onState(now: VersionedState): void {
     this.states.push(now);
   }
 
-  report(report: MemberReport): void {
+  onReport(report: MemberReport): void {
     this.reports.push(report);
   }
 
@@ -30,10 +30,10 @@ export function testStoreContract(makeStore: () => Promise<Store> | Store): void
     const store = await makeStore();
     const { revision, state } = await store.read();
     const next = paused(state, 7);
-    const result = await store.change(revision, next);
-    expect(result).toEqual({ kind: 'done', now: { revision: expect.any(Number) as number, state: next } });
-    expect(result.now.revision).toBeGreaterThan(revision);
-    expect(await store.read()).toEqual(result.now);
+    const result = await store.compareAndSwap(revision, next);
+    expect(result).toEqual({ kind: 'done', current: { revision: expect.any(Number) as number, state: next } });
+    expect(result.current.revision).toBeGreaterThan(revision);
+    expect(await store.read()).toEqual(result.current);
   });
 
   test('unknown keys from a later release survive other changes', async () => {
@@ -41,28 +41,28 @@ export function testStoreContract(makeStore: () => Promise<Store> | Store): void
     const { revision, state } = await store.read();
     const { n1, ...others } = state.members;
     const later = { ...state, quota: { bytes: 5 }, members: { ...others, n1: { ...n1!, colour: 'blue' } } };
-    const { now } = await store.change(revision, later);
-    await store.change(now.revision, paused((await store.read()).state, 7));
+    const { current } = await store.compareAndSwap(revision, later);
+    await store.compareAndSwap(current.revision, paused((await store.read()).state, 7));
     expect((await store.read()).state).toEqual(paused(later, 7));
   });
 
   test('a change based on another revision conflicts and returns the current state', async () => {
     const store = await makeStore();
     const { revision, state } = await store.read();
-    const { now } = await store.change(revision, paused(state, 7));
-    expect(await store.change(revision, paused(state, 8))).toEqual({ kind: 'conflict', now });
-    expect(await store.change(now.revision + 1, paused(state, 8))).toEqual({ kind: 'conflict', now });
-    expect(await store.read()).toEqual(now);
+    const { current } = await store.compareAndSwap(revision, paused(state, 7));
+    expect(await store.compareAndSwap(revision, paused(state, 8))).toEqual({ kind: 'conflict', current });
+    expect(await store.compareAndSwap(current.revision + 1, paused(state, 8))).toEqual({ kind: 'conflict', current });
+    expect(await store.read()).toEqual(current);
   });
 
   test('of many changes at once exactly one wins, and the others see it', async () => {
     const store = await makeStore();
     const { revision, state } = await store.read();
-    const results = await Promise.all([1, 2, 3, 4, 5].map(atMs => store.change(revision, paused(state, atMs))));
+    const results = await Promise.all([1, 2, 3, 4, 5].map(atMs => store.compareAndSwap(revision, paused(state, atMs))));
     const won = results.filter(({ kind }) => kind === 'done');
     expect(won).toHaveLength(1);
-    expect(new Set(results.map(({ now }) => JSON.stringify(now))).size).toBe(1);
-    expect(await store.read()).toEqual(won[0]!.now);
+    expect(new Set(results.map(({ current }) => JSON.stringify(current))).size).toBe(1);
+    expect(await store.read()).toEqual(won[0]!.current);
   });
 
   test('concurrent increments lose no update', async () => {
@@ -70,7 +70,7 @@ export function testStoreContract(makeStore: () => Promise<Store> | Store): void
     const countUp = async (): Promise<void> => {
       for (;;) {
         const { revision, state } = await store.read();
-        const result = await store.change(revision, paused(state, (state.paused?.atMs ?? 0) + 1));
+        const result = await store.compareAndSwap(revision, paused(state, (state.paused?.atMs ?? 0) + 1));
         if (result.kind === 'done') return;
       }
     };
@@ -84,7 +84,7 @@ export function testStoreContract(makeStore: () => Promise<Store> | Store): void
     store.watch(listener);
     const { revision: first, state } = await store.read();
     let last = first;
-    for (let i = 0; i < 5; i++) last = (await store.change(last, paused(state, i))).now.revision;
+    for (let i = 0; i < 5; i++) last = (await store.compareAndSwap(last, paused(state, i))).current.revision;
     await until(() => listener.states.at(-1)?.revision === last, 'the last state');
     expect(listener.revisions).toEqual(listener.revisions.toSorted((a, b) => a - b));
     expect(listener.states[0]?.revision).toBe(first);
@@ -95,8 +95,8 @@ export function testStoreContract(makeStore: () => Promise<Store> | Store): void
     const store = await makeStore();
     const early = new RecordingListener();
     store.watch(early);
-    await store.report(makeReport('n1'));
-    await store.report(makeReport('n1', { sequence: 2 }));
+    await store.publishReport(makeReport('n1'));
+    await store.publishReport(makeReport('n1', { sequence: 2 }));
     await until(() => early.reports.at(-1)?.sequence === 2, 'the second report');
     expect(early.reports.at(-1)).toEqual(makeReport('n1', { sequence: 2 }));
     const late = new RecordingListener();
@@ -114,10 +114,10 @@ export function testStoreContract(makeStore: () => Promise<Store> | Store): void
     const { revision, state } = await store.read();
     stop();
     const receivedCount = unsubscribed.states.length;
-    const { now } = await store.change(revision, paused(state, 1));
-    await store.report(makeReport('n1'));
+    const { current } = await store.compareAndSwap(revision, paused(state, 1));
+    await store.publishReport(makeReport('n1'));
     await until(
-      () => subscribed.reports.length === 1 && subscribed.states.at(-1)?.revision === now.revision,
+      () => subscribed.reports.length === 1 && subscribed.states.at(-1)?.revision === current.revision,
       'news for who stays',
     );
     expect(unsubscribed.states).toHaveLength(receivedCount);
@@ -134,15 +134,15 @@ export function testStoreContract(makeStore: () => Promise<Store> | Store): void
       throw new Error('a listener of this test fails');
     };
     const listener = new RecordingListener();
-    store.watch({ state: fail, report: fail });
+    store.watch({ onState: fail, onReport: fail });
     store.watch(listener);
     const { revision, state } = await store.read();
     armed = true;
-    const { kind, now } = await store.change(revision, paused(state, 1));
+    const { kind, current } = await store.compareAndSwap(revision, paused(state, 1));
     expect(kind).toBe('done');
-    await store.report(makeReport('n1'));
+    await store.publishReport(makeReport('n1'));
     await until(
-      () => listener.reports.length === 1 && listener.states.at(-1)?.revision === now.revision,
+      () => listener.reports.length === 1 && listener.states.at(-1)?.revision === current.revision,
       'news for the other',
     );
     expect(thrown).toBeGreaterThanOrEqual(2);
@@ -155,8 +155,8 @@ export function testStoreContract(makeStore: () => Promise<Store> | Store): void
     const { revision, state } = await store.read();
     const receivedCount = listener.states.length;
     await store.close();
-    await expect(store.change(revision, paused(state, 1))).rejects.toThrow('closed');
-    await expect(store.report(makeReport('n1'))).rejects.toThrow('closed');
+    await expect(store.compareAndSwap(revision, paused(state, 1))).rejects.toThrow('closed');
+    await expect(store.publishReport(makeReport('n1'))).rejects.toThrow('closed');
     expect(listener.states).toHaveLength(receivedCount);
   });
 }

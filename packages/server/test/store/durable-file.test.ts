@@ -23,7 +23,7 @@ test('keeps the old content if the disk fills up during the write', () => {
   const subject = fileURLToPath(new URL('../../src/store/durable-file.ts', import.meta.url));
   writeFileSync(
     script,
-    `import { writeDurably } from ${JSON.stringify(subject)};\nwriteDurably(${JSON.stringify(path)}, 'x'.repeat(100_000));\n`,
+    `import { writeFileDurably } from ${JSON.stringify(subject)};\nwriteFileDurably(${JSON.stringify(path)}, 'x'.repeat(100_000));\n`,
   );
   // A file size limit acts like a full disk: the kernel writes what fits (32 blocks) and fails the next write.
   const limited = `trap '' XFSZ; ulimit -f 32; exec "$0" --import tsx "$1"`;

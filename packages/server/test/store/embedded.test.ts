@@ -10,7 +10,7 @@ import {
 } from 'node:fs';
 import { join } from 'node:path';
 import { setImmediate } from 'node:timers/promises';
-import { encodeState, UnderstudyError } from '@understudy/core/cluster';
+import { stringifyWithLsns, UnderstudyError } from '@understudy/core/cluster';
 import { describe, expect, test } from 'vitest';
 import { EmbeddedStore } from '../../src/store/embedded.ts';
 import { RecordingListener, testStoreContract } from './contract.ts';
@@ -28,9 +28,9 @@ describe('the embedded store', () => {
 
   test('accepts only one of two changes of the same revision in one tick', async () => {
     const { store, path } = newStore();
-    const [first, second] = [store.change(1, pausedAt(1)), store.change(1, pausedAt(2))];
+    const [first, second] = [store.compareAndSwap(1, pausedAt(1)), store.compareAndSwap(1, pausedAt(2))];
     expect((await first).kind).toBe('done');
-    expect(await second).toEqual({ kind: 'conflict', now: { revision: 2, state: pausedAt(1) } });
+    expect(await second).toEqual({ kind: 'conflict', current: { revision: 2, state: pausedAt(1) } });
     expect(EmbeddedStore.open(path).current).toEqual({ revision: 2, state: pausedAt(1) });
   });
 
@@ -39,22 +39,22 @@ describe('the embedded store', () => {
     const [before, after] = [new RecordingListener(), new RecordingListener()];
     store.watch(before);
     store.watch({
-      state: now => {
-        if (now.revision === 2) void store.change(2, pausedAt(2));
+      onState: now => {
+        if (now.revision === 2) void store.compareAndSwap(2, pausedAt(2));
       },
-      report: () => undefined,
+      onReport: () => undefined,
     });
     store.watch(after);
-    await store.change(1, pausedAt(1));
+    await store.compareAndSwap(1, pausedAt(1));
     expect(before.revisions).toEqual([1, 2, 3]);
     expect(after.revisions).toEqual([1, 3]);
   });
 
   test('does not deliver the report of a removed member', async () => {
     const { store } = newStore();
-    await store.report(makeReport('n3'));
+    await store.publishReport(makeReport('n3'));
     const { n3: _gone, ...members } = threeMembers().members;
-    await store.change(1, { ...threeMembers(), members });
+    await store.compareAndSwap(1, { ...threeMembers(), members });
     const listener = new RecordingListener();
     store.watch(listener);
     expect(listener.reports).toEqual([]);
@@ -64,15 +64,15 @@ describe('the embedded store', () => {
 describe('the state file', () => {
   test('is up to date when a change resolves, and is readable only by its owner', async () => {
     const { store, path } = newStore();
-    await store.change(1, pausedAt(1));
+    await store.compareAndSwap(1, pausedAt(1));
     expect(EmbeddedStore.open(path).current).toEqual({ revision: 2, state: pausedAt(1) });
     expect(statSync(path).mode & 0o777).toBe(0o600);
   });
 
   test('has the previous state beside it', async () => {
     const { store, path } = newStore();
-    await store.change(1, pausedAt(1));
-    await store.change(2, pausedAt(2));
+    await store.compareAndSwap(1, pausedAt(1));
+    await store.compareAndSwap(2, pausedAt(2));
     await setImmediate();
     expect(EmbeddedStore.open(`${path}.previous`).current).toEqual({ revision: 2, state: pausedAt(1) });
     expect(readdirSync(join(path, '..')).sort()).toEqual(['state.json', 'state.json.previous']);
@@ -90,29 +90,29 @@ describe('the state file', () => {
     mkdirSync(directory);
     const path = join(directory, 'state.json');
     const store = EmbeddedStore.create(path, threeMembers());
-    await store.change(1, pausedAt(1));
+    await store.compareAndSwap(1, pausedAt(1));
     const listener = new RecordingListener();
     store.watch(listener);
     rmSync(directory, { recursive: true });
-    await expect(store.change(2, pausedAt(2))).rejects.toThrow('ENOENT');
+    await expect(store.compareAndSwap(2, pausedAt(2))).rejects.toThrow('ENOENT');
     expect(await store.read()).toEqual({ revision: 2, state: pausedAt(1) });
     expect(listener.revisions).toEqual([2]);
     mkdirSync(directory);
-    expect((await store.change(2, pausedAt(3))).kind).toBe('done');
+    expect((await store.compareAndSwap(2, pausedAt(3))).kind).toBe('done');
     expect(EmbeddedStore.open(path).current).toEqual({ revision: 3, state: pausedAt(3) });
   });
 
   test('is recreated from memory if it was deleted', async () => {
     const { store, path } = newStore();
     rmSync(path);
-    expect((await store.change(1, pausedAt(1))).kind).toBe('done');
+    expect((await store.compareAndSwap(1, pausedAt(1))).kind).toBe('done');
     expect(EmbeddedStore.open(path).current.revision).toBe(2);
   });
 
   test('is changed even if the previous state cannot be saved', async () => {
     const { store, path } = newStore();
     mkdirSync(join(`${path}.previous`, 'in-the-way'), { recursive: true });
-    expect((await store.change(1, pausedAt(1))).kind).toBe('done');
+    expect((await store.compareAndSwap(1, pausedAt(1))).kind).toBe('done');
     await setImmediate();
     expect(readdirSync(join(path, '..')).sort()).toEqual(['state.json', 'state.json.previous']);
   });
@@ -122,12 +122,12 @@ describe('the state file', () => {
     const target = join(path, '..', 'precious');
     writeFileSync(target, 'precious');
     symlinkSync(target, `${path}.new`);
-    await store.change(1, pausedAt(1));
+    await store.compareAndSwap(1, pausedAt(1));
     expect(readFileSync(target, 'utf8')).toBe('precious');
     expect(existsSync(`${path}.new`)).toBe(false);
   });
 
-  const good = encodeState({ revision: 3, state: pausedAt(1) });
+  const good = stringifyWithLsns({ revision: 3, state: pausedAt(1) });
   const thrownBy = (content: string | Buffer | null): UnderstudyError => {
     const path = join(testDirectory(), 'state.json');
     if (content !== null) writeFileSync(path, content);
@@ -155,11 +155,14 @@ describe('the state file', () => {
     ['a list', '[]'],
     ['binary', Buffer.from([0, 255, 1, 254])],
     ['zeros', Buffer.alloc(4096)],
-    ['without a revision', encodeState({ state: pausedAt(1) })],
-    ['of revision 0', encodeState({ revision: 0, state: pausedAt(1) })],
-    ['of half a revision', encodeState({ revision: 1.5, state: pausedAt(1) })],
-    ['without a state', encodeState({ revision: 1 })],
-    ['with a position that is none', encodeState({ revision: 1, state: pausedAt(1) }).replace('"main"', '"lsn:zz"')],
+    ['without a revision', stringifyWithLsns({ state: pausedAt(1) })],
+    ['of revision 0', stringifyWithLsns({ revision: 0, state: pausedAt(1) })],
+    ['of half a revision', stringifyWithLsns({ revision: 1.5, state: pausedAt(1) })],
+    ['without a state', stringifyWithLsns({ revision: 1 })],
+    [
+      'with a position that is none',
+      stringifyWithLsns({ revision: 1, state: pausedAt(1) }).replace('"main"', '"lsn:zz"'),
+    ],
   ])('that is %s is rejected with a reason and left unchanged', (_what, content) => {
     const error = thrownBy(content);
     expect(error).toBeInstanceOf(UnderstudyError);
@@ -168,17 +171,17 @@ describe('the state file', () => {
   });
 
   test('with a newer schema is rejected as state-newer', () => {
-    expect(thrownBy(encodeState({ revision: 1, state: { ...pausedAt(1), schema: 2 } })).code).toBe('state-newer');
+    expect(thrownBy(stringifyWithLsns({ revision: 1, state: { ...pausedAt(1), schema: 2 } })).code).toBe('state-newer');
   });
 
   test('with unknown keys from a later release is read with those keys', () => {
     const later = { ...pausedAt(1), extra: 1 };
     const path = join(testDirectory(), 'state.json');
-    writeFileSync(path, encodeState({ revision: 1, state: later }));
+    writeFileSync(path, stringifyWithLsns({ revision: 1, state: later }));
     expect(EmbeddedStore.open(path).current.state).toEqual(later);
   });
 
   test('with an invalid field is rejected with the path of that field', () => {
-    expect(thrownBy(encodeState({ revision: 1, state: { ...pausedAt(1), name: 7 } })).message).toContain('name:');
+    expect(thrownBy(stringifyWithLsns({ revision: 1, state: { ...pausedAt(1), name: 7 } })).message).toContain('name:');
   });
 });

@@ -28,10 +28,10 @@ describe('the remote store', () => {
     });
     const recorder = new RecordingListener();
     remotes[1]!.watch(recorder);
-    await remotes[0]!.report(makeReport('n1'));
-    await remotes[0]!.change(1, { ...threeMembers(), paused: { atMs: 1 } });
+    await remotes[0]!.publishReport(makeReport('n1'));
+    await remotes[0]!.compareAndSwap(1, { ...threeMembers(), paused: { atMs: 1 } });
     await until(() => recorder.reports.length === 1 && recorder.states.at(-1)?.revision === 2, 'news from the other');
-    expect((await remotes[1]!.change(1, threeMembers())).kind).toBe('conflict');
+    expect((await remotes[1]!.compareAndSwap(1, threeMembers())).kind).toBe('conflict');
   });
 
   test('passes on errors from the served store', async () => {
@@ -40,14 +40,18 @@ describe('the remote store', () => {
     serveStore(store, serverEnd);
     const remote = new RemoteStore(clientEnd);
     await store.close();
-    await expect(remote.change(1, threeMembers())).rejects.toThrow('the store is closed');
+    await expect(remote.compareAndSwap(1, threeMembers())).rejects.toThrow('the store is closed');
     expect((await remote.read()).revision).toBe(1);
   });
 
   test('rejects pending and later requests when the link closes', async () => {
     const ends = createLinkPair();
     const remote = new RemoteStore(ends[0]);
-    const unanswered = [remote.read(), remote.change(1, threeMembers()), remote.report(makeReport('n1'))];
+    const unanswered = [
+      remote.read(),
+      remote.compareAndSwap(1, threeMembers()),
+      remote.publishReport(makeReport('n1')),
+    ];
     const settled = Promise.allSettled(unanswered);
     ends.close();
     expect((await settled).map(({ status }) => status)).toEqual(['rejected', 'rejected', 'rejected']);
@@ -62,7 +66,7 @@ describe('the remote store', () => {
       onClose: () => undefined,
     };
     const remote = new RemoteStore(silent);
-    const all = Array.from({ length: 300 }, () => remote.report(makeReport('n1')));
+    const all = Array.from({ length: 300 }, () => remote.publishReport(makeReport('n1')));
     const refused = Promise.allSettled(all.slice(256));
     expect((await refused).every(({ status }) => status === 'rejected')).toBe(true);
     expect(sent).toHaveLength(256);
@@ -90,7 +94,7 @@ describe('serveStore', () => {
     serveStore(store, serverEnd);
     expect(sent).toHaveLength(1);
     close();
-    await store.report(makeReport('n1'));
+    await store.publishReport(makeReport('n1'));
     await new Promise(resolve => setImmediate(resolve));
     expect(sent).toHaveLength(1);
   });
@@ -119,7 +123,7 @@ describe('serveStore', () => {
     serveStore(store, openChannel(counted, 'store'));
     const alarms = ['x'.repeat(10_000)];
     for (let sequence = 1; sequence <= 2000; sequence++) {
-      await store.report(makeReport(`n${1 + (sequence % 3)}`, { sequence, alarms }));
+      await store.publishReport(makeReport(`n${1 + (sequence % 3)}`, { sequence, alarms }));
       if (sequence % 50 === 0) await new Promise(resolve => setImmediate(resolve));
     }
     expect(maxUnsent).toBeLessThanOrEqual(4);
@@ -139,8 +143,8 @@ describe('serveStore', () => {
     };
     const store = embedded();
     serveStore(store, slow);
-    for (let sequence = 1; sequence <= 10; sequence++) await store.report(makeReport('n1', { sequence }));
-    for (let atMs = 1; atMs <= 10; atMs++) await store.change(atMs, { ...threeMembers(), paused: { atMs } });
+    for (let sequence = 1; sequence <= 10; sequence++) await store.publishReport(makeReport('n1', { sequence }));
+    for (let atMs = 1; atMs <= 10; atMs++) await store.compareAndSwap(atMs, { ...threeMembers(), paused: { atMs } });
     expect(sent).toHaveLength(1);
     pending.shift()?.();
     expect(sent.slice(1)).toMatchObject([

@@ -1,29 +1,35 @@
-// Bootstraps a new cluster, whose state has no `rule` (the record of the primary and its synchronous standbys) yet. One member claims the task by proposing a term (an election number) in the store, runs initdb unless it already has data, and records itself as the first primary. The other members then clone it.
+// Bootstraps a new cluster, whose state has no `rule` (the record of the primary and its synchronous standbys) yet. One
+// member claims the task by proposing a term (an election number) in the store, runs initdb unless it already has data,
+// and records itself as the first primary. The other members then clone it.
 
-import type { ClusterState, MemberId, MemberReport, ReplicationRule } from '../../cluster/index.ts';
-import type { Decision } from '../model/action.ts';
-import { raiseAlarm } from '../model/alarms.ts';
+import type { ClusterState, MemberId, MemberReport, QuorumRule } from '../../cluster/index.ts';
+import type { AgentDecision } from '../model/action.ts';
+import { createAlarmDecision } from '../model/alarms.ts';
 import type { AgentView } from '../model/view.ts';
 import {
   canBecomePrimary,
   createDecision,
+  createStateChangeDecision,
   getHighestTerm,
+  getLocalMemberReport,
   getMemberReport,
-  getOwnReport,
   hasForeignSystemId,
   isMemberLive,
-  updateClusterState,
 } from '../model/view-queries.ts';
 
-/** Returns this member's next bootstrap step. Does nothing if the agent has not synchronized with the store recently: acting on an outdated state, two members could both run initdb, and their data directories could never replicate from each other. */
-export function bootstrapCluster(view: AgentView, nowMs: number): readonly Decision[] {
-  const report = getOwnReport(view);
+/**
+ * Returns this member's next bootstrap step. Does nothing if the agent has not synchronized with the store recently:
+ * acting on an outdated state, two members could both run initdb, and their data directories could never replicate from
+ * each other.
+ */
+export function bootstrapCluster(view: AgentView, nowMs: number): readonly AgentDecision[] {
+  const report = getLocalMemberReport(view);
   const { state } = view;
   if (report === null || nowMs - view.storeSyncedAtMs > view.config.leaseMs) return [];
-  const owners = listMembersWithData(view, nowMs);
-  if (owners.length > 1 && owners.includes(view.self))
-    return [raiseAlarm('several-data-directories', { members: owners.join(', ') })];
-  if (chooseBootstrapMember(view, owners, nowMs) !== view.self) return [];
+  const membersWithData = listMembersWithData(view, nowMs);
+  if (membersWithData.length > 1 && membersWithData.includes(view.self))
+    return [createAlarmDecision('several-data-directories', { members: membersWithData.join(', ') })];
+  if (chooseBootstrapMember(view, membersWithData, nowMs) !== view.self) return [];
   if (state.proposal?.by !== view.self) {
     const proposal = {
       term: getHighestTerm(state) + 1,
@@ -32,7 +38,7 @@ export function bootstrapCluster(view: AgentView, nowMs: number): readonly Decis
       atMs: view.wallMs,
       noticedMs: 0,
     } as const;
-    return [updateClusterState({ ...state, proposal }, `The cluster is new: ${view.self} will initialize it.`)];
+    return [createStateChangeDecision({ ...state, proposal }, `The cluster is new: ${view.self} will initialize it.`)];
   }
   const { server } = report;
   if (server.kind === 'absent' && state.systemId === null)
@@ -40,12 +46,16 @@ export function bootstrapCluster(view: AgentView, nowMs: number): readonly Decis
       createDecision({ kind: 'initdb' }, 'The cluster is new, and this member comes first: create its data directory.'),
     ];
   if (server.kind !== 'stopped' || report.systemId === null) return [];
-  const next = createFirstState(view, report.systemId, server.timeline);
+  const nextState = createFirstState(view, report.systemId, server.timeline);
   return [
-    updateClusterState(next, `${view.self} leads term ${next.rule?.term}: it has the cluster's data.`, {
-      systemId: report.systemId,
-      timeline: server.timeline,
-    }),
+    createStateChangeDecision(
+      nextState,
+      `${view.self} leads term ${nextState.rule?.term}: it has the cluster's data.`,
+      {
+        systemId: report.systemId,
+        timeline: server.timeline,
+      },
+    ),
   ];
 }
 
@@ -54,11 +64,15 @@ export function bootstrapCluster(view: AgentView, nowMs: number): readonly Decis
  * that claimed the task, the first electable member by name, and, after a timeout, the first live one. Returns null if
  * there is none.
  */
-export function chooseBootstrapMember(view: AgentView, owners: readonly MemberId[], nowMs: number): MemberId | null {
+export function chooseBootstrapMember(
+  view: AgentView,
+  membersWithData: readonly MemberId[],
+  nowMs: number,
+): MemberId | null {
   const claimant = view.state.proposal?.by;
-  if (owners[0] !== undefined) return owners[0];
+  if (membersWithData[0] !== undefined) return membersWithData[0];
   const isWithinTimeout =
-    nowMs - Math.max(view.local.startedAtMs, view.local.seen.proposalAtMs) < view.config.electionTimeoutMs;
+    nowMs - Math.max(view.local.startedAtMs, view.local.observed.proposalAtMs) < view.config.electionTimeoutMs;
   if (claimant !== undefined && (isWithinTimeout || isMemberLive(view, claimant, nowMs))) return claimant;
   const electable = Object.keys(view.state.members)
     .filter(id => canBecomePrimary(view.state.members[id]))
@@ -81,8 +95,8 @@ export function listMembersWithData(view: AgentView, nowMs: number): readonly Me
 function createFirstState(view: AgentView, systemId: string, timeline: number): ClusterState {
   const { state, self: primary, wallMs } = view;
   const term = getHighestTerm(state);
-  const rule: ReplicationRule = { term, primary, cohort: [], acks: 0, timeline, established: true, before: [] };
-  const record = {
+  const rule: QuorumRule = { term, primary, cohort: [], acks: 0, timeline, established: true, before: [] };
+  const termRecord = {
     term,
     primary,
     timeline,
@@ -95,5 +109,5 @@ function createFirstState(view: AgentView, systemId: string, timeline: number): 
     establishedAtMs: wallMs,
     lostBytes: 0,
   } as const;
-  return { ...state, systemId, rule, history: [...state.history, record] };
+  return { ...state, systemId, rule, history: [...state.history, termRecord] };
 }

@@ -1,6 +1,9 @@
-// The election of a new primary. It guarantees that the winner has every acknowledged commit, and that the old primary can acknowledge no more. As in Raft, each election starts a new numbered term. Its result is the term's rule: the primary, its timeline, and its cohort (the synchronous standbys), of which `acks` must flush each commit.
+// The election of a new primary. It guarantees that the winner has every acknowledged commit, and that the old primary
+// can acknowledge no more. As in Raft, each election starts a new numbered term. Its result is the term's rule: the
+// primary, its timeline, and its cohort (the synchronous standbys), of which `acks` must flush each commit.
 //
-// There is no coordinator, and members exchange no messages. Each agent reads the cluster state and the members' reports from the store, and any agent may take the next step:
+// There is no coordinator, and members exchange no messages. Each agent reads the cluster state and the members'
+// reports from the store, and any agent may take the next step:
 //
 // 1. Propose. A member that suspects the primary raises the term by compare-and-swap (`triggers.ts`).
 // 2. Promise. Every member that sees the new term durably promises to reject WAL from older terms. The old primary is
@@ -12,52 +15,60 @@
 // 5. Establish. The winner is promoted. The term is established, and routers use the new primary, only after `acks`
 //    members of its cohort have flushed the WAL up to the promotion (`primary/running-primary.ts`).
 //
-// Safety follows from quorum intersection. A quorum is either the old primary itself or `cohort.length - acks + 1` members of the cohort. With a cohort of {B, C} and `acks` 1, for example, both B and C must vote. At least one voter therefore has each acknowledged commit, and too few replicas remain for the old primary to get another acknowledgement, even if it is partitioned and still running. Until a term is established its cohort may lack older commits, so the next election must also have a quorum under the preceding rules (`hasElectionQuorum`).
+// Safety follows from quorum intersection. A quorum is either the old primary itself or `cohort.length - acks + 1`
+// members of the cohort. With a cohort of {B, C} and `acks` 1, for example, both B and C must vote. At least one voter
+// therefore has each acknowledged commit, and too few replicas remain for the old primary to get another
+// acknowledgement, even if it is partitioned and still running. Until a term is established its cohort may lack older
+// commits, so the next election must also have a quorum under the preceding rules (`hasElectionQuorum`).
 //
-// This argument does not depend on clocks; timeouts only decide when an election starts and how long it waits for more votes. The exception is an election without a quorum, which `async` durability or `--accept-data-loss` allows. Such an election waits for the old primary's lease to expire, and records how much WAL was lost.
+// This argument does not depend on clocks; timeouts only decide when an election starts and how long it waits for more
+// votes. The exception is an election without a quorum, which `async` durability or `--accept-data-loss` allows. Such
+// an election waits for the old primary's lease to expire, and records how much WAL was lost.
 
-import type {
-  ClusterState,
-  MemberId,
-  MemberSpec,
-  ReplicationRule,
-  TermRecord,
-  WalPosition,
+import type { ClusterState, MemberId, MemberSpec, QuorumRule, TermRecord, WalPosition } from '../../cluster/index.ts';
+import {
+  compareWalPositions,
+  hasElectionQuorum,
+  isWalAncestor,
+  lagBytes,
+  MAX_TERM_HISTORY,
 } from '../../cluster/index.ts';
-import { compareWalPositions, hasElectionQuorum, isAncestor, lagBytes, MAX_TERM_HISTORY } from '../../cluster/index.ts';
-import type { Decision } from '../model/action.ts';
-import { raiseAlarm } from '../model/alarms.ts';
+import type { AgentDecision } from '../model/action.ts';
+import { createAlarmDecision } from '../model/alarms.ts';
 import type { AgentView } from '../model/view.ts';
 import {
   canBecomePrimary,
-  canJoinCohort,
+  canBeSyncStandby,
   canReplacePrimary,
   createDecision,
+  createStateChangeDecision,
   getHighestTerm,
+  getLeaseClockDriftMarginMs,
+  getLocalMemberReport,
   getMemberReport,
-  getOwnReport,
   getRequestedPrimary,
+  hasRepairBackoffElapsed,
   hasStaggerDelayElapsed,
   isMemberLive,
   isMemberLost,
-  isRepairDue,
-  leaseMarginMs,
-  listLiveCandidates,
+  listPotentialVoters,
   msSinceLastReport,
-  toAckRule,
-  updateClusterState,
+  toCommitQuorum,
 } from '../model/view-queries.ts';
-import { filterByAckZone } from '../replication/zones.ts';
-import { collectVotes, estimateLossBytes, findFurthestWalEnd, getVoterIds, type Vote } from './votes.ts';
+import { filterSyncStandbysByZone } from '../replication/zones.ts';
+import { collectVotes, type ElectionVote, estimateLostWalBytes, findFurthestWalEnd, getVoterIds } from './votes.ts';
 
 /** Returns this member's steps in a running election: conclude it if possible, and prepare its own vote. */
-export function participateInElection(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
+export function participateInElection(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   return [...concludeElection(view, rule, nowMs), ...prepareVote(view, rule, nowMs)];
 }
 
-/** Brings the local server into a state in which it can vote: a replica that is isolated (has no upstream) and knows where its WAL ends. The member's next report then serves as its vote. */
-function prepareVote(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
-  const server = getOwnReport(view)?.server;
+/**
+ * Brings the local server into a state in which it can vote: a replica that is isolated (has no upstream) and knows
+ * where its WAL ends. The member's next report then serves as its vote.
+ */
+function prepareVote(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
+  const server = getLocalMemberReport(view)?.server;
   const term = getHighestTerm(view.state);
   if (server?.kind === 'replica' && (server.followsAs !== null || server.receiver !== null))
     return [
@@ -75,13 +86,15 @@ function prepareVote(view: AgentView, rule: ReplicationRule, nowMs: number): rea
         },
       ),
     ];
-  if (server?.kind !== 'stopped' || !isRepairDue(view, nowMs)) return [];
-  // Delay the start in two cases. A cleanly stopped server already counts as a vote, and would not count while it is starting. And if this is the crashed primary and its replicas can elect without it, its crash recovery would compete with them for CPU, and would keep this agent too busy to conclude the election.
+  if (server?.kind !== 'stopped' || !hasRepairBackoffElapsed(view, nowMs)) return [];
+  // Delay the start in two cases. A cleanly stopped server already counts as a vote, and would not count while it is
+  // starting. And if this is the crashed primary and its replicas can elect without it, its crash recovery would
+  // compete with them for CPU, and would keep this agent too busy to conclude the election.
   const isBeingReplaced =
     rule.primary === view.self && !isStalledTermRetry(view) && canReplacePrimary(view, rule, nowMs);
   const canDelayStart = (server.cleanShutdown && !server.crashed) || isBeingReplaced;
   const waitMs = canDelayStart ? view.config.electionTimeoutMs / 2 : 0;
-  if (nowMs - view.local.seen.proposalAtMs < waitMs) return [];
+  if (nowMs - view.local.observed.proposalAtMs < waitMs) return [];
   return [
     createDecision(
       { kind: 'start-isolated' },
@@ -95,53 +108,63 @@ function prepareVote(view: AgentView, rule: ReplicationRule, nowMs: number): rea
  * Concludes the election if there is a winner, or raises an alarm if it has timed out. Any agent may do this, using
  * only the cluster state and the reports.
  */
-function concludeElection(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
+function concludeElection(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const term = getHighestTerm(view.state);
   const votes = collectVotes(view, term, nowMs);
-  const elapsedMs = nowMs - view.local.seen.proposalAtMs;
+  const elapsedMs = nowMs - view.local.observed.proposalAtMs;
   const outcome = chooseWinner(view, rule, votes, nowMs);
   if (outcome.kind === 'winner') {
     if (shouldWaitForMoreVotes(view, rule, votes, nowMs)) return [];
-    if (!hasStaggerDelayElapsed(view, view.local.seen.proposalAtMs, nowMs, view.state.proposal?.by)) return [];
+    if (!hasStaggerDelayElapsed(view, view.local.observed.proposalAtMs, nowMs, view.state.proposal?.by)) return [];
     return [recordWinner(view, rule, outcome, votes)];
   }
   if (elapsedMs < view.config.electionTimeoutMs) return [];
-  if (outcome.kind === 'barred') return [raiseAlarm('only-nofailover-holds-data', { member: outcome.id, term })];
+  if (outcome.kind === 'unelectable')
+    return [createAlarmDecision('only-nofailover-holds-data', { member: outcome.id, term })];
   const missing = Object.keys(view.state.members).filter(id => !votes.some(vote => vote.id === id));
   const inputs = { term, missing: missing.join(', ') };
-  // Suggest accepting data loss only if a missing member seems to be gone for good. A member that is merely slow or still starting may yet vote with the newest commits.
-  if (!missing.some(id => isMemberLost(view, id))) return [raiseAlarm('election-waits', inputs)];
-  return [raiseAlarm(rule.acks === 0 ? 'needs-accept-data-loss' : 'election-needs-members', inputs)];
+  // Suggest accepting data loss only if a missing member seems to be gone for good. A member that is merely slow or
+  // still starting may yet vote with the newest commits.
+  if (!missing.some(id => isMemberLost(view, id))) return [createAlarmDecision('election-waits', inputs)];
+  return [createAlarmDecision(rule.acks === 0 ? 'needs-accept-data-loss' : 'election-needs-members', inputs)];
 }
 
-/** Returns true if the election should wait although it has a winner. It waits briefly for live replicas that have not voted, because only voters join the new cohort at once. It waits longer for a primary that stepped down only to get a different cohort: if another member won, that primary's most recent WAL would be discarded. */
+/**
+ * Returns true if the election should wait although it has a winner. It waits briefly for live replicas that have not
+ * voted, because only voters join the new cohort at once. It waits longer for a primary that stepped down only to get a
+ * different cohort: if another member won, that primary's most recent WAL would be discarded.
+ */
 function shouldWaitForMoreVotes(
   view: AgentView,
-  rule: ReplicationRule,
-  votes: readonly Vote[],
+  rule: QuorumRule,
+  votes: readonly ElectionVote[],
   nowMs: number,
 ): boolean {
-  const elapsedMs = nowMs - view.local.seen.proposalAtMs;
+  const elapsedMs = nowMs - view.local.observed.proposalAtMs;
   const voters = getVoterIds(votes);
   if (isStalledTermRetry(view) && !voters.has(rule.primary) && canVote(view, rule.primary, nowMs))
     return elapsedMs < view.config.electionTimeoutMs;
   // In a switchover, wait for the requested target. The other voters may already form a quorum, and would elect a
   // different member.
-  const requested = view.state.proposal?.trigger === 'switchover' ? getRequestedPrimary(view.state.intent) : null;
-  if (requested !== null && !voters.has(requested) && canVote(view, requested, nowMs))
+  const requestedPrimary =
+    view.state.proposal?.trigger === 'switchover' ? getRequestedPrimary(view.state.intent) : null;
+  if (requestedPrimary !== null && !voters.has(requestedPrimary) && canVote(view, requestedPrimary, nowMs))
     return elapsedMs < view.config.electionTimeoutMs;
   if (elapsedMs >= 2 * view.config.heartbeatMs) return false;
-  return listLiveCandidates(view, rule, nowMs).some(
+  return listPotentialVoters(view, rule, nowMs).some(
     id =>
       !voters.has(id) &&
-      canLeadOrAcknowledge(view.state.members[id]) &&
+      canBePrimaryOrSyncStandby(view.state.members[id]) &&
       getMemberReport(view, id)?.server.kind === 'replica',
   );
 }
 
-/** Elections do not wait for a member that can be neither the primary nor a synchronous standby. A delayed replica, for example, may not know where its WAL ends until it has replayed all of it. */
-function canLeadOrAcknowledge(spec: MemberSpec | undefined): boolean {
-  return canBecomePrimary(spec) || canJoinCohort(spec);
+/**
+ * Elections do not wait for a member that can be neither the primary nor a synchronous standby. A delayed replica, for
+ * example, may not know where its WAL ends until it has replayed all of it.
+ */
+function canBePrimaryOrSyncStandby(spec: MemberSpec | undefined): boolean {
+  return canBecomePrimary(spec) || canBeSyncStandby(spec);
 }
 
 /**
@@ -164,23 +187,38 @@ function canVote(view: AgentView, id: MemberId, nowMs: number): boolean {
 }
 
 type ElectionOutcome =
-  | { readonly kind: 'winner'; readonly winner: Vote; readonly lostBytes: number; readonly why: string }
-  | { readonly kind: 'barred'; readonly id: MemberId }
+  | {
+      readonly kind: 'winner';
+      readonly winner: ElectionVote;
+      readonly lostBytes: number;
+      readonly justification: string;
+    }
+  | { readonly kind: 'unelectable'; readonly id: MemberId }
   | { readonly kind: 'none' };
 
 /**
- * Chooses the voter with the most advanced WAL from a set of voters that forms a quorum. Unelectable members are left out of the set if the other voters form a quorum without them. So is the old primary, unless the election only retries a term that could not be established.
+ * Chooses the voter with the most advanced WAL from a set of voters that forms a quorum. Unelectable members are left
+ * out of the set if the other voters form a quorum without them. So is the old primary, unless the election only
+ * retries a term that could not be established.
  *
- * The outcome is `unelectable` if there is a quorum, but no winner because the most advanced WAL is on a member that may not be promoted.
+ * The outcome is `unelectable` if there is a quorum, but no winner because the most advanced WAL is on a member that
+ * may not be promoted.
  */
-function chooseWinner(view: AgentView, rule: ReplicationRule, votes: readonly Vote[], nowMs: number): ElectionOutcome {
+function chooseWinner(
+  view: AgentView,
+  rule: QuorumRule,
+  votes: readonly ElectionVote[],
+  nowMs: number,
+): ElectionOutcome {
   const electable = votes.filter(vote => canBecomePrimary(view.state.members[vote.id]));
-  const others = electable.filter(vote => vote.id !== rule.primary);
-  for (const set of isStalledTermRetry(view) ? [electable, votes] : [others, electable, votes]) {
-    if (!hasElectionQuorum(rule, getVoterIds(set))) continue;
-    const end = findFurthestWalEnd(set)!;
-    const best = set.filter(vote => compareWalPositions(vote.end, end) === 0);
-    const promotable = best.filter(vote => vote.ready && canBecomePrimary(view.state.members[vote.id]));
+  const electableWithoutPrimary = electable.filter(vote => vote.id !== rule.primary);
+  for (const voteSet of isStalledTermRetry(view) ? [electable, votes] : [electableWithoutPrimary, electable, votes]) {
+    if (!hasElectionQuorum(rule, getVoterIds(voteSet))) continue;
+    const furthestWalEnd = findFurthestWalEnd(voteSet)!;
+    const mostAdvancedVotes = voteSet.filter(vote => compareWalPositions(vote.walEnd, furthestWalEnd) === 0);
+    const promotable = mostAdvancedVotes.filter(
+      vote => vote.isPromotableNow && canBecomePrimary(view.state.members[vote.id]),
+    );
     const withFreeSpace = promotable.filter(vote => vote.hasFreeSpace);
     const winner = breakTie(view, withFreeSpace.length > 0 ? withFreeSpace : promotable);
     if (winner)
@@ -188,146 +226,175 @@ function chooseWinner(view: AgentView, rule: ReplicationRule, votes: readonly Vo
         kind: 'winner',
         winner,
         lostBytes: 0,
-        why: `enough members answered (${set.map(vote => vote.id).join(', ')})`,
+        justification: `enough members answered (${voteSet.map(vote => vote.id).join(', ')})`,
       };
   }
-  const lossyOutcome = chooseWinnerWithLoss(view, rule, votes, electable, nowMs);
+  const lossyOutcome = chooseWinnerWithDataLoss(view, rule, votes, electable, nowMs);
   if (lossyOutcome) return lossyOutcome;
   if (!hasElectionQuorum(rule, getVoterIds(votes))) return { kind: 'none' };
-  const barred = votes.find(
+  const unelectableVote = votes.find(
     vote =>
-      !canBecomePrimary(view.state.members[vote.id]) && compareWalPositions(vote.end, findFurthestWalEnd(votes)!) === 0,
+      !canBecomePrimary(view.state.members[vote.id]) &&
+      compareWalPositions(vote.walEnd, findFurthestWalEnd(votes)!) === 0,
   );
-  return barred ? { kind: 'barred', id: barred.id } : { kind: 'none' };
+  return unelectableVote ? { kind: 'unelectable', id: unelectableVote.id } : { kind: 'none' };
 }
 
 /** Chooses among voters with the same WAL position: the operator's target first, then by priority, then by name. */
-function breakTie(view: AgentView, best: readonly Vote[]): Vote | null {
-  const requested = getRequestedPrimary(view.state.intent);
-  const rank = (id: MemberId): number => (id === requested ? 1001 : (view.state.members[id]?.priority ?? 0));
-  return best.toSorted((a, b) => rank(b.id) - rank(a.id) || (a.id < b.id ? -1 : 1))[0] ?? null;
+function breakTie(view: AgentView, mostAdvancedVotes: readonly ElectionVote[]): ElectionVote | null {
+  const requestedPrimary = getRequestedPrimary(view.state.intent);
+  const rank = (id: MemberId): number => (id === requestedPrimary ? 1001 : (view.state.members[id]?.priority ?? 0));
+  return mostAdvancedVotes.toSorted((a, b) => rank(b.id) - rank(a.id) || (a.id < b.id ? -1 : 1))[0] ?? null;
 }
 
-/** Chooses a winner without a quorum, if the loss is within the limit of `async` durability or an operator has accepted it. Unless the old primary has voted, this waits until its lease has expired, by which time its agent must have fenced it. Returns null if there is no such winner yet. */
-function chooseWinnerWithLoss(
+/**
+ * Chooses a winner without a quorum, if the loss is within the limit of `async` durability or an operator has accepted
+ * it. Unless the old primary has voted, this waits until its lease has expired, by which time its agent must have
+ * fenced it. Returns null if there is no such winner yet.
+ */
+function chooseWinnerWithDataLoss(
   view: AgentView,
-  rule: ReplicationRule,
-  votes: readonly Vote[],
-  electable: readonly Vote[],
+  rule: QuorumRule,
+  votes: readonly ElectionVote[],
+  electable: readonly ElectionVote[],
   nowMs: number,
 ): ElectionOutcome | null {
   const intent = view.state.intent;
   const isLossAccepted = intent?.kind === 'failover' && intent.acceptDataLoss && intent.fromTerm === rule.term;
-  if (!isLossAccepted && !isAsync(view, rule)) return null;
+  if (!isLossAccepted && !isFullyAsync(view, rule)) return null;
   if (
     !getVoterIds(votes).has(rule.primary) &&
-    msSinceLastReport(view, rule.primary) < view.config.leaseMs + leaseMarginMs(view)
+    msSinceLastReport(view, rule.primary) < view.config.leaseMs + getLeaseClockDriftMarginMs(view)
   )
     return null;
-  if (isLossAccepted && nowMs - view.local.seen.proposalAtMs < 4 * view.config.heartbeatMs) return null;
-  const ready = electable.filter(vote => vote.ready && (vote.id !== rule.primary || electable.length === 1));
-  const end = findFurthestWalEnd(ready);
-  if (end === null) return null;
-  const requested = isLossAccepted ? ready.find(vote => vote.id === intent.to) : undefined;
+  if (isLossAccepted && nowMs - view.local.observed.proposalAtMs < 4 * view.config.heartbeatMs) return null;
+  const promotableVotes = electable.filter(
+    vote => vote.isPromotableNow && (vote.id !== rule.primary || electable.length === 1),
+  );
+  const furthestWalEnd = findFurthestWalEnd(promotableVotes);
+  if (furthestWalEnd === null) return null;
+  const requestedVote = isLossAccepted ? promotableVotes.find(vote => vote.id === intent.to) : undefined;
   const winner =
-    requested ??
+    requestedVote ??
     breakTie(
       view,
-      ready.filter(vote => compareWalPositions(vote.end, end) === 0),
+      promotableVotes.filter(vote => compareWalPositions(vote.walEnd, furthestWalEnd) === 0),
     )!;
-  const knownLoss = estimateLossBytes(view, rule, winner.end);
-  const lostBytes = Math.max(knownLoss ?? 0, lagBytes(end.lsn, winner.end.lsn));
+  const knownLossBytes = estimateLostWalBytes(view, rule, winner.walEnd);
+  const lostBytes = Math.max(knownLossBytes ?? 0, lagBytes(furthestWalEnd.lsn, winner.walEnd.lsn));
   if (isLossAccepted)
     return {
       kind: 'winner',
       winner,
       lostBytes,
-      why: `the operator accepted the loss of ${knownLoss === null ? 'an unknown number of' : lostBytes} bytes`,
+      justification: `the operator accepted the loss of ${knownLossBytes === null ? 'an unknown number of' : lostBytes} bytes`,
     };
-  if (knownLoss === null || knownLoss > view.state.durability.maxLossBytes) return null;
-  return { kind: 'winner', winner, lostBytes, why: `asynchronous durability allows the loss of ${lostBytes} bytes` };
+  if (knownLossBytes === null || knownLossBytes > view.state.durability.maxLossBytes) return null;
+  return {
+    kind: 'winner',
+    winner,
+    lostBytes,
+    justification: `asynchronous durability allows the loss of ${lostBytes} bytes`,
+  };
 }
 
-function isAsync(view: AgentView, rule: ReplicationRule): boolean {
-  return view.state.durability.mode === 'async' && rule.acks === 0 && rule.before.every(older => older.acks === 0);
+function isFullyAsync(view: AgentView, rule: QuorumRule): boolean {
+  return (
+    view.state.durability.mode === 'async' && rule.acks === 0 && rule.before.every(olderRule => olderRule.acks === 0)
+  );
 }
 
 /**
  * Returns true if `async` durability would allow a live replica to replace a lost primary, because its lag is within
  * `maxLossBytes`.
  */
-export function canReplacePrimaryWithLoss(view: AgentView, rule: ReplicationRule, nowMs: number): boolean {
-  if (!isAsync(view, rule)) return false;
-  return listLiveCandidates(view, rule, nowMs).some(id => {
+export function canReplacePrimaryWithDataLoss(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
+  if (!isFullyAsync(view, rule)) return false;
+  return listPotentialVoters(view, rule, nowMs).some(id => {
     const server = getMemberReport(view, id)?.server;
     if (server?.kind !== 'replica' || !canBecomePrimary(view.state.members[id])) return false;
-    const end = server.walEnd ?? {
+    const walEnd = server.walEnd ?? {
       timeline: server.timeline,
       lsn: server.receiveLsn ?? server.replayLsn ?? 0n,
       history: server.history,
     };
-    const lossBytes = estimateLossBytes(view, rule, end);
+    const lossBytes = estimateLostWalBytes(view, rule, walEnd);
     return lossBytes !== null && lossBytes <= view.state.durability.maxLossBytes;
   });
 }
 
 function recordWinner(
   view: AgentView,
-  rule: ReplicationRule,
+  rule: QuorumRule,
   outcome: Extract<ElectionOutcome, { kind: 'winner' }>,
-  votes: readonly Vote[],
-): Decision {
+  votes: readonly ElectionVote[],
+): AgentDecision {
   const { state } = view;
-  const { winner, lostBytes, why } = outcome;
-  const next = buildNextRule(view, rule, winner, votes);
-  const reason = `${winner.id} is elected for term ${next.term}: it has the newest WAL of the candidates, and ${why}.`;
-  return updateClusterState(buildElectedState(state, next, reason, lostBytes, view.wallMs), reason, {
-    term: next.term,
+  const { winner, lostBytes, justification } = outcome;
+  const nextRule = buildNextRule(view, rule, winner, votes);
+  const reason = `${winner.id} is elected for term ${nextRule.term}: it has the newest WAL of the candidates, and ${justification}.`;
+  return createStateChangeDecision(buildElectedState(state, nextRule, reason, lostBytes, view.wallMs), reason, {
+    term: nextRule.term,
     primary: winner.id,
-    timeline: next.timeline,
-    cohort: next.cohort.join(','),
-    acks: next.acks,
+    timeline: nextRule.timeline,
+    cohort: nextRule.cohort.join(','),
+    acks: nextRule.acks,
     recruits: votes.map(vote => vote.id).join(','),
     lostBytes,
   });
 }
 
-function buildNextRule(view: AgentView, rule: ReplicationRule, winner: Vote, votes: readonly Vote[]): ReplicationRule {
+function buildNextRule(
+  view: AgentView,
+  rule: QuorumRule,
+  winner: ElectionVote,
+  votes: readonly ElectionVote[],
+): QuorumRule {
   const { cohort, acks } = chooseInitialCohort(view, winner, votes);
   return {
     term: getHighestTerm(view.state),
     primary: winner.id,
     cohort,
     acks,
-    timeline: 1 + Math.max(rule.timeline, ...votes.map(vote => vote.end.timeline)),
+    timeline: 1 + Math.max(rule.timeline, ...votes.map(vote => vote.walEnd.timeline)),
     established: false,
-    before: [...(rule.established ? [] : rule.before), toAckRule(rule)],
+    before: [...(rule.established ? [] : rule.before), toCommitQuorum(rule)],
   };
 }
 
-/** Returns the new term's cohort: the running voters that can follow the winner without a rewind. A member that needs a rewind would delay establishing the term. If there is no such voter and `whenAlone` is `block`, all eligible members form the cohort, so that commits wait for one of them to return. */
+/**
+ * Returns the new term's cohort: the running voters that can follow the winner without a rewind. A member that needs a
+ * rewind would delay establishing the term. If there is no such voter and `whenAlone` is `block`, all eligible members
+ * form the cohort, so that commits wait for one of them to return.
+ */
 function chooseInitialCohort(
   view: AgentView,
-  winner: Vote,
-  votes: readonly Vote[],
+  winner: ElectionVote,
+  votes: readonly ElectionVote[],
 ): { readonly cohort: readonly MemberId[]; readonly acks: number } {
   const { durability, members } = view.state;
   if (durability.mode === 'async') return { cohort: [], acks: 0 };
-  const follows = (end: WalPosition): boolean => isAncestor(end, winner.end);
-  const promotable = votes
-    .filter(vote => vote.id !== winner.id && vote.ready && canJoinCohort(members[vote.id]) && follows(vote.end))
+  const canFollowWinner = (walEnd: WalPosition): boolean => isWalAncestor(walEnd, winner.walEnd);
+  const eligibleVoters = votes
+    .filter(
+      vote =>
+        vote.id !== winner.id &&
+        vote.isPromotableNow &&
+        canBeSyncStandby(members[vote.id]) &&
+        canFollowWinner(vote.walEnd),
+    )
     .map(vote => vote.id);
-  let cohort = filterByAckZone(view.state, winner.id, promotable);
+  let cohort = filterSyncStandbysByZone(view.state, winner.id, eligibleVoters);
   if (cohort.length === 0 && durability.whenAlone === 'block') {
-    const all = Object.keys(members).filter(id => id !== winner.id && canJoinCohort(members[id]));
-    cohort = filterByAckZone(view.state, winner.id, all);
+    const allEligible = Object.keys(members).filter(id => id !== winner.id && canBeSyncStandby(members[id]));
+    cohort = filterSyncStandbysByZone(view.state, winner.id, allEligible);
   }
   return { cohort: cohort.toSorted(), acks: Math.min(durability.acks, cohort.length) };
 }
 
 function buildElectedState(
   state: ClusterState,
-  rule: ReplicationRule,
+  rule: QuorumRule,
   reason: string,
   lostBytes: number,
   wallMs: number,

@@ -1,18 +1,21 @@
-// The two safety actions that take priority over everything else and need no agreement from other members. When a new term (election epoch) is proposed, the member promises it: it records on disk that it will reject WAL from primaries of older terms. And a server that must not keep running is fenced (killed).
+// The two safety actions that take priority over everything else and need no agreement from other members. When a new
+// term (election epoch) is proposed, the member promises it: it records on disk that it will reject WAL from primaries
+// of older terms. And a server that must not keep running is fenced (killed).
 //
-// The `rule` in the cluster state names the current primary, and `rule.acks` is the number of replicas that must acknowledge each commit.
+// The `rule` in the cluster state names the current primary, and `rule.acks` is the number of replicas that must
+// acknowledge each commit.
 
-import type { ReplicationRule } from '../../cluster/index.ts';
-import type { Decision } from '../model/action.ts';
+import type { QuorumRule } from '../../cluster/index.ts';
+import type { AgentDecision } from '../model/action.ts';
 import type { AgentView } from '../model/view.ts';
-import { createDecision, getHighestTerm, getOwnReport } from '../model/view-queries.ts';
+import { createDecision, getHighestTerm, getLocalMemberReport } from '../model/view-queries.ts';
 
 /**
  * Returns the promise and fence actions that are due. They apply even while the agent is busy with another operation.
  */
-export function decidePromiseAndFence(view: AgentView, nowMs: number): readonly Decision[] {
+export function decideTermPromiseAndFencing(view: AgentView, nowMs: number): readonly AgentDecision[] {
   const highestTerm = getHighestTerm(view.state);
-  const decisions: Decision[] = [];
+  const decisions: AgentDecision[] = [];
   if (highestTerm > view.local.promisedTerm)
     decisions.push(
       createDecision(
@@ -38,7 +41,7 @@ export function decidePromiseAndFence(view: AgentView, nowMs: number): readonly 
 
 function findFenceReason(view: AgentView, nowMs: number): string | null {
   const rule = view.state.rule;
-  const server = getOwnReport(view)?.server;
+  const server = getLocalMemberReport(view)?.server;
   if (rule === null || server === undefined) return null;
   switch (server.kind) {
     case 'absent':
@@ -66,31 +69,42 @@ function findFenceReason(view: AgentView, nowMs: number): string | null {
  * primary. Otherwise it gets longer, because it may still be streaming and acknowledging, and a restart would cost more
  * than waiting.
  */
-function checkHungReplica(view: AgentView, rule: ReplicationRule, forMs: number): string | null {
+function checkHungReplica(view: AgentView, rule: QuorumRule, unresponsiveForMs: number): string | null {
   const { hangTimeoutMs, replicaTimeoutMs } = view.config;
   const timeoutMs = getHighestTerm(view.state) > rule.term ? hangTimeoutMs : Math.max(hangTimeoutMs, replicaTimeoutMs);
-  return forMs >= timeoutMs ? `This replica has not answered for ${Math.round(forMs)} ms.` : null;
+  return unresponsiveForMs >= timeoutMs
+    ? `This replica has not answered for ${Math.round(unresponsiveForMs)} ms.`
+    : null;
 }
 
-/** Returns the reason to fence a running primary that is not the primary of the highest term, or null if it is. The mere proposal of a higher term is enough. */
-function checkStalePrimary(view: AgentView, rule: ReplicationRule): string | null {
-  const newest = Math.max(getHighestTerm(view.state), view.local.promisedTerm);
-  if (newest > rule.term) return `Term ${newest} was proposed: the primary of term ${rule.term} steps down.`;
+/**
+ * Returns the reason to fence a running primary that is not the primary of the highest term, or null if it is. The mere
+ * proposal of a higher term is enough.
+ */
+function checkStalePrimary(view: AgentView, rule: QuorumRule): string | null {
+  const highestTerm = Math.max(getHighestTerm(view.state), view.local.promisedTerm);
+  if (highestTerm > rule.term) return `Term ${highestTerm} was proposed: the primary of term ${rule.term} steps down.`;
   return rule.primary === view.self
     ? null
     : `Member ${rule.primary} leads term ${rule.term}: this primary belongs to an older term.`;
 }
 
-/** With `acks` 0 a primary commits without any replica, so only its lease prevents split brain. Returns the reason to fence it if the lease has expired, or null. */
-function checkLeaseExpired(view: AgentView, rule: ReplicationRule, nowMs: number): string | null {
-  return isLeaseValid(view, rule, nowMs)
+/**
+ * With `acks` 0 a primary commits without any replica, so only its lease prevents split brain. Returns the reason to
+ * fence it if the lease has expired, or null.
+ */
+function checkLeaseExpired(view: AgentView, rule: QuorumRule, nowMs: number): string | null {
+  return isPrimaryLeaseValid(view, rule, nowMs)
     ? null
     : `The lease expired, and no replica acknowledges the commits of this primary (acks 0).`;
 }
 
-/** Returns true if the primary needs no lease or its lease has not expired. A lease is needed only with `acks` 0 and when other members exist. The lease runs from the time at which its last renewal was sent to the store. */
-export function isLeaseValid(view: AgentView, rule: ReplicationRule, nowMs: number): boolean {
+/**
+ * Returns true if the primary needs no lease or its lease has not expired. A lease is needed only with `acks` 0 and
+ * when other members exist. The lease runs from the time at which its last renewal was sent to the store.
+ */
+export function isPrimaryLeaseValid(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
   if (rule.acks > 0) return true;
   const isOnlyMember = Object.keys(view.state.members).every(id => id === view.self);
-  return isOnlyMember || nowMs - view.local.leaseSentAtMs <= view.config.leaseMs;
+  return isOnlyMember || nowMs - view.local.leaseRenewalSentAtMs <= view.config.leaseMs;
 }

@@ -1,77 +1,92 @@
-// Detects a primary that is running and reaches the store, but is partitioned from its cohort (the synchronous standbys), so that its commits cannot be acknowledged. The `rule` in the cluster state names the primary, the cohort, and the number of acknowledgements that a commit needs (`acks`). Each replica publishes the results of its connection probes in the `sight` field of its report.
+// Detects a primary that is running and reaches the store, but is partitioned from its cohort (the synchronous
+// standbys), so that its commits cannot be acknowledged. The `rule` in the cluster state names the primary, the cohort,
+// and the number of acknowledgements that a commit needs (`acks`). Each replica publishes the results of its connection
+// probes in the `sight` field of its report.
 
-import type { MemberId, PeerReachability, ReplicaServer, ReplicationRule } from '../../cluster/index.ts';
-import { lagBytes, maxLsn, parseStreamName } from '../../cluster/index.ts';
+import type { MemberId, PeerReachability, QuorumRule, ReplicaServerReport } from '../../cluster/index.ts';
+import { lagBytes, maxLsn, parseReplicaApplicationName } from '../../cluster/index.ts';
 import type { AgentView } from '../model/view.ts';
 import {
   canBecomePrimary,
-  canJoinCohort,
+  canBeSyncStandby,
   didTermBeginRecently,
   getMemberReport,
   isMemberLive,
-  listLiveCandidates,
-  msSinceLastParticipation,
+  listPotentialVoters,
+  msSinceTwoWayStoreContact,
 } from '../model/view-queries.ts';
 
-/** The most that a replica may lag to count as a synchronous standby for the next primary. With more lag, commits after a failover would wait longer for it to catch up than it takes the current primary to continue without replicas. */
+/**
+ * The most that a replica may lag to count as a synchronous standby for the next primary. With more lag, commits after
+ * a failover would wait longer for it to catch up than it takes the current primary to continue without replicas.
+ */
 const MAX_CATCH_UP_BYTES = 16 * 1024 * 1024;
 
-export interface PrimaryPartition {
+export interface PartitionedPrimary {
   /** The shortest time for which any of `cutOffReplicas` has received nothing from the primary. */
   readonly silentMs: number;
-  readonly replicas: readonly MemberId[];
+  readonly cutOffReplicas: readonly MemberId[];
 }
 
 /**
- * Returns the partition if too few cohort members can reach the primary to acknowledge a commit, and every possible successor is reachable by enough replicas. Otherwise returns null.
+ * Returns the partition if too few cohort members can reach the primary to acknowledge a commit, and every possible
+ * successor is reachable by enough replicas. Otherwise returns null.
  *
- * It is not enough that the replicas receive no messages from the primary, because a replica with a stalled disk receives none either. The replicas must also have tried to connect to the primary and got no response from its machine.
+ * It is not enough that the replicas receive no messages from the primary, because a replica with a stalled disk
+ * receives none either. The replicas must also have tried to connect to the primary and got no response from its
+ * machine.
  */
-export function detectPartitionedPrimary(
-  view: AgentView,
-  rule: ReplicationRule,
-  nowMs: number,
-): PrimaryPartition | null {
+export function detectPartitionedPrimary(view: AgentView, rule: QuorumRule, nowMs: number): PartitionedPrimary | null {
   if (!rule.established || rule.acks === 0) return null;
-  // If a partition already caused a recent failover, the network may be flapping, so do not fail over again. The primary then handles the loss of its replicas according to `whenAlone`.
+  // If a partition already caused a recent failover, the network may be flapping, so do not fail over again. The
+  // primary then handles the loss of its replicas according to `whenAlone`.
   if (didTermBeginRecently(view, nowMs, trigger => trigger === 'primary-unheard')) return null;
-  const replicas = rule.cohort.filter(id => hasLostPrimary(view, rule, id, nowMs));
+  const cutOffReplicas = rule.cohort.filter(id => isCutOffFromPrimary(view, rule, id, nowMs));
   // A cohort member that has not reported a partition may still be acknowledging commits.
-  if (rule.cohort.length - replicas.length >= rule.acks) return null;
+  if (rule.cohort.length - cutOffReplicas.length >= rule.acks) return null;
   if (!canCandidatesReachQuorum(view, rule, nowMs)) return null;
-  return { replicas, silentMs: Math.min(...replicas.map(id => getReachability(view, id)!.silentMs)) };
+  return { cutOffReplicas, silentMs: Math.min(...cutOffReplicas.map(id => getReachability(view, id)!.silentMs)) };
 }
 
-function hasLostPrimary(view: AgentView, rule: ReplicationRule, id: MemberId, nowMs: number): boolean {
+function isCutOffFromPrimary(view: AgentView, rule: QuorumRule, id: MemberId, nowMs: number): boolean {
   const replica = getLiveReplica(view, id, nowMs);
-  const sight = getReachability(view, id);
-  if (replica === null || sight === null || parseStreamName(replica.followsAs ?? '')?.term !== rule.term) return false;
-  // Ignore a replica that receives nothing from the store. It would not see the election and would not vote, and without its vote only the same primary could be elected again.
-  if (msSinceLastParticipation(view, id) > view.config.leaseMs) return false;
-  return sight.silentMs >= view.config.streamVetoMs && sight.lost.includes(rule.primary);
+  const reachability = getReachability(view, id);
+  if (
+    replica === null ||
+    reachability === null ||
+    parseReplicaApplicationName(replica.followsAs ?? '')?.term !== rule.term
+  )
+    return false;
+  // Ignore a replica that receives nothing from the store. It would not see the election and would not vote, and
+  // without its vote only the same primary could be elected again.
+  if (msSinceTwoWayStoreContact(view, id) > view.config.leaseMs) return false;
+  return reachability.silentMs >= view.config.streamVetoMs && reachability.lost.includes(rule.primary);
 }
 
 /**
  * Returns true if every member that an election could choose is reachable by at least `acks` replicas with little lag.
  */
-function canCandidatesReachQuorum(view: AgentView, rule: ReplicationRule, nowMs: number): boolean {
+function canCandidatesReachQuorum(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
   const replicas = Object.keys(view.state.members).flatMap(id => {
     const server = id === rule.primary ? null : getLiveReplica(view, id, nowMs);
     return server === null || server.timeline !== rule.timeline ? [] : [{ id, lsn: getWalEndLsn(server) }];
   });
-  const furthest = replicas.reduce((max, { lsn }) => maxLsn(max, lsn), 0n);
-  const caughtUp = replicas.filter(({ lsn }) => lagBytes(furthest, lsn) <= MAX_CATCH_UP_BYTES).map(({ id }) => id);
-  const countReachingReplicas = (to: MemberId): number =>
+  const furthestLsn = replicas.reduce((max, { lsn }) => maxLsn(max, lsn), 0n);
+  const caughtUp = replicas.filter(({ lsn }) => lagBytes(furthestLsn, lsn) <= MAX_CATCH_UP_BYTES).map(({ id }) => id);
+  const countReachingReplicas = (candidate: MemberId): number =>
     caughtUp.filter(
-      id => id !== to && canJoinCohort(view.state.members[id]) && getReachability(view, id)?.reached.includes(to),
+      id =>
+        id !== candidate &&
+        canBeSyncStandby(view.state.members[id]) &&
+        getReachability(view, id)?.reached.includes(candidate),
     ).length;
-  const electable = listLiveCandidates(view, rule, nowMs).filter(
+  const electable = listPotentialVoters(view, rule, nowMs).filter(
     id => canBecomePrimary(view.state.members[id]) && caughtUp.includes(id),
   );
   return electable.length > 0 && electable.every(id => countReachingReplicas(id) >= rule.acks);
 }
 
-function getLiveReplica(view: AgentView, id: MemberId, nowMs: number): ReplicaServer | null {
+function getLiveReplica(view: AgentView, id: MemberId, nowMs: number): ReplicaServerReport | null {
   const server = getMemberReport(view, id)?.server;
   return server?.kind === 'replica' && isMemberLive(view, id, nowMs) ? server : null;
 }
@@ -80,6 +95,6 @@ function getReachability(view: AgentView, id: MemberId): PeerReachability | null
   return getMemberReport(view, id)?.sight ?? null;
 }
 
-function getWalEndLsn({ walEnd, receiveLsn, replayLsn }: ReplicaServer): bigint {
+function getWalEndLsn({ walEnd, receiveLsn, replayLsn }: ReplicaServerReport): bigint {
   return walEnd?.lsn ?? maxLsn(receiveLsn ?? 0n, replayLsn ?? 0n);
 }

@@ -3,16 +3,20 @@
 
 import type { FailoverConfig, MemberId, PeerReachability } from '../../cluster/index.ts';
 import type { AgentView } from '../model/view.ts';
-import { getMemberReport, isMemberLive, msSinceLastParticipation } from '../model/view-queries.ts';
+import { getMemberReport, isMemberLive, msSinceTwoWayStoreContact } from '../model/view-queries.ts';
 
-/** The outcome of one attempt to connect to another member's server. `refused` means that the machine is reachable but no server listens, and `lost` that there was no response at all. `local-error` means that the attempt failed on this machine and shows nothing about the peer. */
-export type PeerProbeOutcome = 'reached' | 'refused' | 'lost' | 'untried';
+/**
+ * The outcome of one attempt to connect to another member's server. `refused` means that the machine is reachable but
+ * no server listens, and `lost` that there was no response at all. `local-error` means that the attempt failed on this
+ * machine and shows nothing about the peer.
+ */
+export type PeerProbeOutcome = 'reached' | 'refused' | 'lost' | 'local-error';
 
 /** A summary of the successive probes of one member. */
 export interface PeerProbeHistory {
-  readonly last: PeerProbeOutcome;
+  readonly lastOutcome: PeerProbeOutcome;
   /** Number of consecutive probes, up to the last one, that got no response at all. */
-  readonly consecutiveLost: number;
+  readonly consecutiveLostCount: number;
 }
 
 /** A single packet can be lost, so a peer counts as unreachable only after this many consecutive lost probes. */
@@ -20,7 +24,10 @@ const LOST_PROBE_THRESHOLD = 2;
 
 /** Returns a member's probe history after one more probe. */
 export function recordPeerProbe(previous: PeerProbeHistory | undefined, outcome: PeerProbeOutcome): PeerProbeHistory {
-  return { last: outcome, consecutiveLost: outcome === 'lost' ? (previous?.consecutiveLost ?? 0) + 1 : 0 };
+  return {
+    lastOutcome: outcome,
+    consecutiveLostCount: outcome === 'lost' ? (previous?.consecutiveLostCount ?? 0) + 1 : 0,
+  };
 }
 
 /**
@@ -35,17 +42,17 @@ export function summarizeReachability(
     [...probes].flatMap(([id, history]) => (matches(history) ? [id] : [])).sort();
   return {
     silentMs,
-    reached: membersWhere(({ last }) => last === 'reached'),
-    refused: membersWhere(({ last }) => last === 'refused'),
-    lost: membersWhere(({ consecutiveLost }) => consecutiveLost >= LOST_PROBE_THRESHOLD),
+    reached: membersWhere(({ lastOutcome }) => lastOutcome === 'reached'),
+    refused: membersWhere(({ lastOutcome }) => lastOutcome === 'refused'),
+    lost: membersWhere(({ consecutiveLostCount }) => consecutiveLostCount >= LOST_PROBE_THRESHOLD),
   };
 }
 
 interface PeerProbeTimings {
   /** A replica probes all peers when it has received nothing from the primary for this long. */
-  readonly silentMs: number;
+  readonly silenceThresholdMs: number;
   /** A replica also probes when the primary has not reported for this long. */
-  readonly overdueMs: number;
+  readonly reportOverdueMs: number;
   /** Interval between probes. */
   readonly intervalMs: number;
   /** Timeout of one probe. */
@@ -58,8 +65,8 @@ interface PeerProbeTimings {
  */
 export function computePeerProbeTimings({ streamVetoMs, heartbeatMs, leaseMs }: FailoverConfig): PeerProbeTimings {
   return {
-    silentMs: streamVetoMs * 0.75,
-    overdueMs: heartbeatMs + Math.max(heartbeatMs, leaseMs - 3 * heartbeatMs) / 2,
+    silenceThresholdMs: streamVetoMs * 0.75,
+    reportOverdueMs: heartbeatMs + Math.max(heartbeatMs, leaseMs - 3 * heartbeatMs) / 2,
     intervalMs: streamVetoMs / 16,
     timeoutMs: streamVetoMs / 6,
   };
@@ -69,17 +76,18 @@ export function computePeerProbeTimings({ streamVetoMs, heartbeatMs, leaseMs }: 
  * Returns the monotonic time at which the primary's next report is overdue. Returns infinity on the primary itself, and
  * if the primary has never reported.
  */
-export function primaryReportOverdueAtMs({ state: { rule }, members, self, config }: AgentView): number {
+export function getPrimaryReportDeadlineMs({ state: { rule }, members, self, config }: AgentView): number {
   const primary = rule === null || rule.primary === self ? undefined : members[rule.primary];
   return primary === undefined
     ? Number.POSITIVE_INFINITY
-    : primary.lastSeenAtMs + computePeerProbeTimings(config).overdueMs;
+    : primary.lastSeenAtMs + computePeerProbeTimings(config).reportOverdueMs;
 }
 
 /**
  * Returns the members that this member should probe now: either all others or none.
  *
- * Only replicas probe, and only if commits need acknowledgements. They do so while any replica receives nothing from the primary, while the primary is out of contact with the store, or while the primary's report is overdue.
+ * Only replicas probe, and only if commits need acknowledgements. They do so while any replica receives nothing from
+ * the primary, while the primary is out of contact with the store, or while the primary's report is overdue.
  *
  * @param silentMs Time since this replica last received a message from the primary.
  */
@@ -92,17 +100,18 @@ export function selectPeersToProbe(view: AgentView, silentMs: number, nowMs: num
     getMemberReport(view, view.self)?.server.kind !== 'replica'
   )
     return [];
-  const thresholdMs = computePeerProbeTimings(view.config).silentMs;
-  const missesPrimary = (id: MemberId): boolean =>
+  const thresholdMs = computePeerProbeTimings(view.config).silenceThresholdMs;
+  const reportsSilentPrimary = (id: MemberId): boolean =>
     isMemberLive(view, id, nowMs) && (getMemberReport(view, id)?.sight?.silentMs ?? 0) >= thresholdMs;
-  const others = Object.keys(members).filter(id => id !== view.self);
+  const peers = Object.keys(members).filter(id => id !== view.self);
   if (
     silentMs >= thresholdMs ||
-    msSinceLastParticipation(view, rule.primary) >= thresholdMs ||
-    others.some(missesPrimary)
+    msSinceTwoWayStoreContact(view, rule.primary) >= thresholdMs ||
+    peers.some(reportsSilentPrimary)
   )
-    return others;
-  // An overdue report causes probes for at most `leaseMs`. Reports also stop when the store is down, and the primary should not be probed for the whole of such an outage.
-  const lateMs = nowMs - primaryReportOverdueAtMs(view);
-  return lateMs >= 0 && lateMs < view.config.leaseMs ? others : [];
+    return peers;
+  // An overdue report causes probes for at most `leaseMs`. Reports also stop when the store is down, and the primary
+  // should not be probed for the whole of such an outage.
+  const overdueByMs = nowMs - getPrimaryReportDeadlineMs(view);
+  return overdueByMs >= 0 && overdueByMs < view.config.leaseMs ? peers : [];
 }

@@ -1,153 +1,192 @@
-// Failure detection: decides when a member starts an election, which it does by proposing the next term (election epoch). A wrong suspicion causes an unnecessary failover, but cannot lose commits, because the election itself guarantees that.
+// Failure detection: decides when a member starts an election, which it does by proposing the next term (election
+// epoch). A wrong suspicion causes an unnecessary failover, but cannot lose commits, because the election itself
+// guarantees that.
 //
-// The `rule` in the cluster state names the primary and its cohort (the synchronous standbys), of which `acks` must acknowledge each commit. A term is established once `acks` cohort members have caught up with the newly promoted primary.
+// The `rule` in the cluster state names the primary and its cohort (the synchronous standbys), of which `acks` must
+// acknowledge each commit. A term is established once `acks` cohort members have caught up with the newly promoted
+// primary.
 
-import type { ElectionTrigger, ReplicationRule } from '../../cluster/index.ts';
-import { parseStreamName } from '../../cluster/index.ts';
-import type { Decision } from '../model/action.ts';
-import { raiseAlarm } from '../model/alarms.ts';
+import type { ElectionTrigger, QuorumRule } from '../../cluster/index.ts';
+import { parseReplicaApplicationName } from '../../cluster/index.ts';
+import type { AgentDecision } from '../model/action.ts';
+import { createAlarmDecision } from '../model/alarms.ts';
 import type { AgentView } from '../model/view.ts';
 import {
-  canJoinCohort,
+  canBeSyncStandby,
   canReplacePrimary,
+  createStateChangeDecision,
   getActivePrimary,
   getHighestTerm,
+  getLeaseClockDriftMarginMs,
   getMemberReport,
   hasStaggerDelayElapsed,
   isInFailoverCooldown,
   isMemberLive,
   isMemberLost,
-  leaseMarginMs,
-  listLiveCandidates,
-  msSinceLastParticipation,
+  listPotentialVoters,
   msSinceLastReport,
-  updateClusterState,
+  msSinceTwoWayStoreContact,
 } from '../model/view-queries.ts';
-import { filterByAckZone } from '../replication/zones.ts';
-import { canReplacePrimaryWithLoss } from './election.ts';
+import { filterSyncStandbysByZone } from '../replication/zones.ts';
+import { canReplacePrimaryWithDataLoss } from './election.ts';
 import { detectPartitionedPrimary } from './partitioned-primary.ts';
 import { isPrimaryUnreachable } from './unreachable-primary.ts';
 
-/** Returns the decision to propose the next term, which starts an election. `noticedMs` is how long the failure has been observed, and is for display only. */
-export function raiseTerm(view: AgentView, trigger: ElectionTrigger, noticedMs: number, reason: string): Decision {
+/**
+ * Returns the decision to propose the next term, which starts an election. `noticedMs` is how long the failure has been
+ * observed, and is for display only.
+ */
+export function startElection(
+  view: AgentView,
+  trigger: ElectionTrigger,
+  noticedMs: number,
+  reason: string,
+): AgentDecision {
   const term = getHighestTerm(view.state) + 1;
   const proposal = { term, by: view.self, trigger, atMs: view.wallMs, noticedMs: Math.round(noticedMs) };
-  return updateClusterState({ ...view.state, proposal }, reason, { term, trigger, noticedMs: proposal.noticedMs });
+  return createStateChangeDecision({ ...view.state, proposal }, reason, {
+    term,
+    trigger,
+    noticedMs: proposal.noticedMs,
+  });
 }
 
 /** A failure of the primary, as detected by another member. */
 interface PrimaryFailure {
   readonly trigger: ElectionTrigger;
   readonly noticedMs: number;
-  /** Monotonic time from which the first member may start an election. The others follow at intervals (see `hasStaggerDelayElapsed`). */
-  readonly sinceMs: number;
+  /**
+   * Monotonic time from which the first member may start an election. The others follow at intervals (see
+   * `hasStaggerDelayElapsed`).
+   */
+  readonly actionableAtMs: number;
   readonly reason: string;
 }
 
-/** Runs on every member except the primary. Starts an election if the primary is lost, or has failed without stepping down. Raises an alarm instead if the primary is lost and cannot be replaced. */
-export function monitorPrimary(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
+/**
+ * Runs on every member except the primary. Starts an election if the primary is lost, or has failed without stepping
+ * down. Raises an alarm instead if the primary is lost and cannot be replaced.
+ */
+export function monitorPrimary(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const failure = detectPrimaryFailure(view, rule, nowMs);
   if (failure === null) return [];
   if (
     canReplacePrimary(view, rule, nowMs) ||
-    (failure.trigger === 'primary-lost' && canReplacePrimaryWithLoss(view, rule, nowMs))
+    (failure.trigger === 'primary-lost' && canReplacePrimaryWithDataLoss(view, rule, nowMs))
   ) {
-    if (!hasStaggerDelayElapsed(view, failure.sinceMs, nowMs)) return [];
-    return [raiseTerm(view, failure.trigger, failure.noticedMs, failure.reason)];
+    if (!hasStaggerDelayElapsed(view, failure.actionableAtMs, nowMs)) return [];
+    return [startElection(view, failure.trigger, failure.noticedMs, failure.reason)];
   }
   if (failure.trigger !== 'primary-lost') return [];
   const inputs = { primary: rule.primary, silentMs: Math.round(failure.noticedMs) };
-  return [raiseAlarm(isMemberLost(view, rule.primary) ? 'needs-accept-data-loss' : 'primary-away', inputs)];
+  return [createAlarmDecision(isMemberLost(view, rule.primary) ? 'needs-accept-data-loss' : 'primary-away', inputs)];
 }
 
-function detectPrimaryFailure(view: AgentView, rule: ReplicationRule, nowMs: number): PrimaryFailure | null {
+function detectPrimaryFailure(view: AgentView, rule: QuorumRule, nowMs: number): PrimaryFailure | null {
   const { config, local } = view;
-  // With `acks` 0, only the expiry of its lease stops the primary from acknowledging commits. Any report that reached the store may have renewed the lease, so all reports count, even those sent while the primary received no responses.
+  // With `acks` 0, only the expiry of its lease stops the primary from acknowledging commits. Any report that reached
+  // the store may have renewed the lease, so all reports count, even those sent while the primary received no
+  // responses.
   const primarySilentMs =
-    rule.acks === 0 ? msSinceLastReport(view, rule.primary) : msSinceLastParticipation(view, rule.primary);
-  const leaseMs = config.leaseMs + (rule.acks === 0 ? leaseMarginMs(view) : 0);
+    rule.acks === 0 ? msSinceLastReport(view, rule.primary) : msSinceTwoWayStoreContact(view, rule.primary);
+  const leaseMs = config.leaseMs + (rule.acks === 0 ? getLeaseClockDriftMarginMs(view) : 0);
   if (isPrimaryUnreachable(view, rule, nowMs) && canReplacePrimary(view, rule, nowMs)) {
     const reason = `The primary ${rule.primary} has been silent for ${Math.round(primarySilentMs)} ms, and no replica can connect to it.`;
-    // Act at once. Members normally take turns at starting an election, but the primary still counts as live here, so the others might wait for its turn to pass.
-    return { trigger: 'primary-lost', noticedMs: primarySilentMs, sinceMs: Number.NEGATIVE_INFINITY, reason };
+    // Act at once. Members normally take turns at starting an election, but the primary still counts as live here, so
+    // the others might wait for its turn to pass.
+    return { trigger: 'primary-lost', noticedMs: primarySilentMs, actionableAtMs: Number.NEGATIVE_INFINITY, reason };
   }
   if (primarySilentMs > leaseMs) {
-    const veto = findVetoingReplica(view, rule, nowMs);
-    if (veto !== null) return null;
+    const vetoingReplica = findVetoingReplica(view, rule, nowMs);
+    if (vetoingReplica !== null) return null;
     return {
       trigger: 'primary-lost',
       noticedMs: primarySilentMs,
-      sinceMs: view.storeSyncedAtMs - primarySilentMs + leaseMs,
+      actionableAtMs: view.storeSyncedAtMs - primarySilentMs + leaseMs,
       reason: `The primary ${rule.primary} has been silent for ${Math.round(primarySilentMs)} ms, and no replica streams from it.`,
     };
   }
   if (!isMemberLive(view, rule.primary, nowMs)) return null;
   if (getActivePrimary(getMemberReport(view, rule.primary), rule)) return detectPartitionFailure(view, rule, nowMs);
   if (getMemberReport(view, rule.primary)?.server.kind === 'failing' && isInFailoverCooldown(view, nowMs)) return null;
-  // The primary's agent is live, but its server is not working as the primary. That agent normally starts an election itself, so the other members step in only after a timeout.
-  const sinceMs = Math.max(local.seen.leadingAtMs, local.seen.ruleAtMs, local.startedAtMs) + config.electionTimeoutMs;
-  if (nowMs < sinceMs) return null;
+  // The primary's agent is live, but its server is not working as the primary. That agent normally starts an election
+  // itself, so the other members step in only after a timeout.
+  const actionableAtMs =
+    Math.max(local.observed.primaryActiveAtMs, local.observed.ruleAtMs, local.startedAtMs) + config.electionTimeoutMs;
+  if (nowMs < actionableAtMs) return null;
   return {
     trigger: rule.established ? 'primary-unresponsive' : 'election-stalled',
-    noticedMs: nowMs - sinceMs + config.electionTimeoutMs,
-    sinceMs,
-    reason: `The primary ${rule.primary} has not led term ${rule.term} for ${Math.round(nowMs - sinceMs + config.electionTimeoutMs)} ms.`,
+    noticedMs: nowMs - actionableAtMs + config.electionTimeoutMs,
+    actionableAtMs,
+    reason: `The primary ${rule.primary} has not led term ${rule.term} for ${Math.round(nowMs - actionableAtMs + config.electionTimeoutMs)} ms.`,
   };
 }
 
 /** Detects a healthy primary that is partitioned from the replicas that its commits wait for. */
-function detectPartitionFailure(view: AgentView, rule: ReplicationRule, nowMs: number): PrimaryFailure | null {
+function detectPartitionFailure(view: AgentView, rule: QuorumRule, nowMs: number): PrimaryFailure | null {
   const partition = detectPartitionedPrimary(view, rule, nowMs);
   if (partition === null) return null;
-  const { replicas, silentMs } = partition;
+  const { cutOffReplicas, silentMs } = partition;
   return {
     trigger: 'primary-unheard',
     noticedMs: silentMs,
-    sinceMs: nowMs - silentMs + view.config.streamVetoMs,
-    reason: `${replicas.join(', ')} lost the primary ${rule.primary} ${Math.round(silentMs)} ms ago but can reach each other: no replica is left to acknowledge its commits.`,
+    actionableAtMs: nowMs - silentMs + view.config.streamVetoMs,
+    reason: `${cutOffReplicas.join(', ')} lost the primary ${rule.primary} ${Math.round(silentMs)} ms ago but can reach each other: no replica is left to acknowledge its commits.`,
   };
 }
 
 /**
- * Returns a replica that vetoes the failover, or null. If a live replica recently received a message from this term's primary, PostgreSQL is still running there, even if the primary's agent is not.
+ * Returns a replica that vetoes the failover, or null. If a live replica recently received a message from this term's
+ * primary, PostgreSQL is still running there, even if the primary's agent is not.
  *
- * Two kinds of replica cannot veto. The first is a replica on an older timeline, which may be streaming from a member that was elected but never promoted. The second is a replica that cannot connect to the primary, once the primary has been out of contact with the store for `streamVetoMs`. That is a one-way partition, in which keepalives still arrive from a primary that receives nothing.
+ * Two kinds of replica cannot veto. The first is a replica on an older timeline, which may be streaming from a member
+ * that was elected but never promoted. The second is a replica that cannot connect to the primary, once the primary has
+ * been out of contact with the store for `streamVetoMs`. That is a one-way partition, in which keepalives still arrive
+ * from a primary that receives nothing.
  */
-function findVetoingReplica(view: AgentView, rule: ReplicationRule, nowMs: number): string | null {
-  const isLongAbsent = rule.acks > 0 && msSinceLastParticipation(view, rule.primary) >= view.config.streamVetoMs;
+function findVetoingReplica(view: AgentView, rule: QuorumRule, nowMs: number): string | null {
+  const isLongAbsent = rule.acks > 0 && msSinceTwoWayStoreContact(view, rule.primary) >= view.config.streamVetoMs;
   for (const [id, member] of Object.entries(view.members)) {
     if (isLongAbsent && member.report.sight?.lost.includes(rule.primary)) continue;
     const { server } = member.report;
     if (server.kind !== 'replica' || !server.receiver?.streaming || !isMemberLive(view, id, nowMs)) continue;
-    if (parseStreamName(server.followsAs ?? '')?.term !== rule.term || server.timeline < rule.timeline) continue;
+    if (parseReplicaApplicationName(server.followsAs ?? '')?.term !== rule.term || server.timeline < rule.timeline)
+      continue;
     const arrivedAtMs = member.lastSeenAtMs - (member.report.restMs ?? 0);
     if (server.receiver.lastMessageAgeMs + Math.max(0, nowMs - arrivedAtMs) < view.config.streamVetoMs) return id;
   }
   return null;
 }
 
-/** The timeout for establishing a term doubles with each consecutive failure, up to this multiple of the first timeout. */
+/**
+ * The timeout for establishing a term doubles with each consecutive failure, up to this multiple of the first timeout.
+ */
 const MAX_STALL_BACKOFF_FACTOR = 16;
 
 /**
- * Starts a new election if the current term has not been established in time, so that the next term can have a different cohort. Returns null to keep waiting.
+ * Starts a new election if the current term has not been established in time, so that the next term can have a
+ * different cohort. Returns null to keep waiting.
  *
- * If no other replica could join the cohort, the timeout doubles with each consecutive term, because every new term restarts any clone that is in progress. With `whenAlone: block`, no election is started in that case.
+ * If no other replica could join the cohort, the timeout doubles with each consecutive term, because every new term
+ * restarts any clone that is in progress. With `whenAlone: block`, no election is started in that case.
  */
-export function raiseTermIfStalled(view: AgentView, rule: ReplicationRule, nowMs: number): Decision | null {
-  const waitedMs = nowMs - view.local.seen.ruleAtMs;
+export function startElectionIfTermStalled(view: AgentView, rule: QuorumRule, nowMs: number): AgentDecision | null {
+  const waitedMs = nowMs - view.local.observed.ruleAtMs;
   const minWaitMs = 2 * view.config.electionTimeoutMs;
   if (rule.established || waitedMs < minWaitMs) return null;
   // Count only running replicas. A member that is still cloning or starting would not vote in time to join the next
   // cohort.
-  const eligible = listLiveCandidates(view, rule, nowMs).filter(
-    id => canJoinCohort(view.state.members[id]) && getMemberReport(view, id)?.server.kind === 'replica',
+  const eligible = listPotentialVoters(view, rule, nowMs).filter(
+    id => canBeSyncStandby(view.state.members[id]) && getMemberReport(view, id)?.server.kind === 'replica',
   );
-  const newCandidates = filterByAckZone(view.state, rule.primary, eligible).filter(id => !rule.cohort.includes(id));
-  const isAlone = newCandidates.length === 0;
-  if (isAlone && view.state.durability.whenAlone === 'block') return null;
-  if (isAlone && waitedMs < minWaitMs * Math.min(MAX_STALL_BACKOFF_FACTOR, 2 ** (rule.before.length - 1))) return null;
-  return raiseTerm(
+  const newCandidates = filterSyncStandbysByZone(view.state, rule.primary, eligible).filter(
+    id => !rule.cohort.includes(id),
+  );
+  const hasNoNewCandidates = newCandidates.length === 0;
+  if (hasNoNewCandidates && view.state.durability.whenAlone === 'block') return null;
+  if (hasNoNewCandidates && waitedMs < minWaitMs * Math.min(MAX_STALL_BACKOFF_FACTOR, 2 ** (rule.before.length - 1)))
+    return null;
+  return startElection(
     view,
     'election-stalled',
     waitedMs,

@@ -1,22 +1,27 @@
-// Derives election votes from member reports, and estimates the data loss of electing a member without a quorum. Each election has a number, its term. A member promises a term by recording on disk that it will reject WAL from the primaries of older terms.
+// Derives election votes from member reports, and estimates the data loss of electing a member without a quorum. Each
+// election has a number, its term. A member promises a term by recording on disk that it will reject WAL from the
+// primaries of older terms.
 
-import type { MemberId, MemberReport, ReplicationRule, WalPosition } from '../../cluster/index.ts';
+import type { MemberId, MemberReport, QuorumRule, WalPosition } from '../../cluster/index.ts';
 import { compareWalPositions, findLastCommonLsn, lagBytes, maxLsn } from '../../cluster/index.ts';
 import type { AgentView } from '../model/view.ts';
 import {
-  getIsolatedWalEnd,
   getMemberReport,
+  getWalEndIfDisconnected,
   hasForeignSystemId,
   isDiskFull,
   isMemberLive,
 } from '../model/view-queries.ts';
 
-/** A member's vote in an election. It states that the member no longer acknowledges commits of older terms, and that its WAL ends at `walEnd`. */
-export interface Vote {
+/**
+ * A member's vote in an election. It states that the member no longer acknowledges commits of older terms, and that its
+ * WAL ends at `walEnd`.
+ */
+export interface ElectionVote {
   readonly id: MemberId;
-  readonly end: WalPosition;
+  readonly walEnd: WalPosition;
   /** True if the member is live and its server is running, so that it could be promoted now. */
-  readonly ready: boolean;
+  readonly isPromotableNow: boolean;
   /** True if the member's disk is not full. */
   readonly hasFreeSpace: boolean;
 }
@@ -24,51 +29,53 @@ export interface Vote {
 /**
  * Returns the vote that a report represents, or null if it is not a vote in `term`.
  *
- * A report is a vote if the member has promised exactly this term, runs no operation that could still promote or connect its server, and is a replica that has no upstream and knows where its WAL ends. A primary that was shut down cleanly votes without being started, because its WAL is known to end with the shutdown checkpoint.
+ * A report is a vote if the member has promised exactly this term, runs no operation that could still promote or
+ * connect its server, and is a replica that has no upstream and knows where its WAL ends. A primary that was shut down
+ * cleanly votes without being started, because its WAL is known to end with the shutdown checkpoint.
  */
-export function extractVote(
+export function getVoteFromReport(
   report: MemberReport,
   term: number,
-): { readonly end: WalPosition; readonly running: boolean } | null {
+): { readonly walEnd: WalPosition; readonly isRunning: boolean } | null {
   if (report.promisedTerm !== term || report.operation !== null) return null;
   const { server } = report;
   if (server.kind === 'replica') {
-    const end = getIsolatedWalEnd(server);
-    return end && { end, running: true };
+    const walEnd = getWalEndIfDisconnected(server);
+    return walEnd && { walEnd, isRunning: true };
   }
   if (server.kind === 'stopped' && server.cleanShutdown && !server.crashed)
-    return { end: { timeline: server.timeline, lsn: server.checkpointLsn + 1n, history: [] }, running: false };
+    return { walEnd: { timeline: server.timeline, lsn: server.checkpointLsn + 1n, history: [] }, isRunning: false };
   return null;
 }
 
 /** Returns the votes of all members in `term`, sorted by member name. */
-export function collectVotes(view: AgentView, term: number, nowMs: number): readonly Vote[] {
+export function collectVotes(view: AgentView, term: number, nowMs: number): readonly ElectionVote[] {
   return Object.keys(view.state.members)
     .sort()
     .flatMap(id => {
       const report = getMemberReport(view, id);
-      const vote = report === null || hasForeignSystemId(view.state, report) ? null : extractVote(report, term);
+      const vote = report === null || hasForeignSystemId(view.state, report) ? null : getVoteFromReport(report, term);
       return vote === null
         ? []
         : [
             {
               id,
-              end: vote.end,
-              ready: vote.running && isMemberLive(view, id, nowMs),
+              walEnd: vote.walEnd,
+              isPromotableNow: vote.isRunning && isMemberLive(view, id, nowMs),
               hasFreeSpace: !isDiskFull(report),
             },
           ];
     });
 }
 
-export function getVoterIds(votes: readonly Vote[]): ReadonlySet<MemberId> {
+export function getVoterIds(votes: readonly ElectionVote[]): ReadonlySet<MemberId> {
   return new Set(votes.map(vote => vote.id));
 }
 
 /** Returns the most advanced end of WAL among the votes, or null if there are no votes. */
-export function findFurthestWalEnd(votes: readonly Vote[]): WalPosition | null {
+export function findFurthestWalEnd(votes: readonly ElectionVote[]): WalPosition | null {
   return votes.reduce<WalPosition | null>(
-    (best, { end }) => (best === null || compareWalPositions(end, best) > 0 ? end : best),
+    (best, { walEnd }) => (best === null || compareWalPositions(walEnd, best) > 0 ? walEnd : best),
     null,
   );
 }
@@ -76,21 +83,23 @@ export function findFurthestWalEnd(votes: readonly Vote[]): WalPosition | null {
 /**
  * Returns how many bytes of WAL the old primary (`rule.primary`) is known to have had beyond `walEnd`.
  *
- * Returns null if the primary's position is unknown or the histories cannot be compared. Also returns null if the primary last reported while the cluster was paused: it is then not fenced when its lease expires, and may have written any amount since.
+ * Returns null if the primary's position is unknown or the histories cannot be compared. Also returns null if the
+ * primary last reported while the cluster was paused: it is then not fenced when its lease expires, and may have
+ * written any amount since.
  */
-export function estimateLossBytes(view: AgentView, rule: ReplicationRule, end: WalPosition): number | null {
+export function estimateLostWalBytes(view: AgentView, rule: QuorumRule, walEnd: WalPosition): number | null {
   const { server, isPaused } = getMemberReport(view, rule.primary) ?? {};
   if (isPaused && server?.kind !== 'stopped' && server?.kind !== 'replica') return null;
   const reportedFlushLsn = view.local.primaryFlush?.term === rule.term ? view.local.primaryFlush.lsn : null;
   if (server?.kind === 'replica' && server.walEnd !== null && reportedFlushLsn === null)
-    return lagBytes(server.walEnd.lsn, end.lsn);
+    return lagBytes(server.walEnd.lsn, walEnd.lsn);
   if (server?.kind === 'primary' && server.timeline === rule.timeline) {
     const primaryEnd = {
       timeline: server.timeline,
       lsn: maxLsn(server.flushLsn, reportedFlushLsn ?? 0n),
       history: server.history,
     };
-    return lagBytes(primaryEnd.lsn, findLastCommonLsn(end, primaryEnd));
+    return lagBytes(primaryEnd.lsn, findLastCommonLsn(walEnd, primaryEnd));
   }
-  return reportedFlushLsn !== null && end.timeline === rule.timeline ? lagBytes(reportedFlushLsn, end.lsn) : null;
+  return reportedFlushLsn !== null && walEnd.timeline === rule.timeline ? lagBytes(reportedFlushLsn, walEnd.lsn) : null;
 }

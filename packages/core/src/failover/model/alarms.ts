@@ -1,6 +1,6 @@
 // The catalog of alarms: conditions that Understudy cannot resolve by itself, or that an operator should know about.
 
-import type { Decision } from './action.ts';
+import type { AgentDecision } from './action.ts';
 import { createDecision } from './view-queries.ts';
 
 /** The text of an alarm: the problem, and what the operator should do about it. */
@@ -171,6 +171,6 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
 };
 
 /** Returns the decision to raise an alarm. */
-export function raiseAlarm(code: AlarmCode, inputs: Decision['inputs'] = {}): Decision {
+export function createAlarmDecision(code: AlarmCode, inputs: AgentDecision['inputs'] = {}): AgentDecision {
   return createDecision({ kind: 'alarm', code }, `${ALARMS[code].sentence} ${ALARMS[code].remedy}`, inputs);
 }

@@ -4,7 +4,7 @@ import type { MemberReport } from '../../cluster/index.ts';
 import type { ObservedMember } from './view.ts';
 
 /** The timing of the receiving agent's connection to the store. */
-export interface StoreContact {
+export interface StoreConnectionTiming {
   readonly leaseMs: number;
   /**
    * Monotonic time at which the store responded again after an outage longer than a lease. The agent's start time if
@@ -16,20 +16,23 @@ export interface StoreContact {
 /**
  * Returns the updated record of a member after its report has arrived.
  *
- * In a one-way partition, a member's reports reach the store but it receives nothing back, so it cannot see an election or vote. A sender that has had no response from the store for longer than `leaseMs` therefore does not count as participating. The exception is just after the receiving agent lost the store too, because that outage probably affected all members.
+ * In a one-way partition, a member's reports reach the store but it receives nothing back, so it cannot see an election
+ * or vote. A sender that has had no response from the store for longer than `leaseMs` therefore does not count as
+ * participating. The exception is just after the receiving agent lost the store too, because that outage probably
+ * affected all members.
  */
-export function recordMemberReport(
+export function updateObservedMember(
   previous: ObservedMember | undefined,
   report: MemberReport,
   arrivedAtMs: number,
-  { leaseMs, storeReconnectedAtMs }: StoreContact,
+  { leaseMs, storeReconnectedAtMs }: StoreConnectionTiming,
 ): ObservedMember {
   const isParticipating = (report.unansweredMs ?? 0) <= leaseMs || arrivedAtMs - storeReconnectedAtMs <= leaseMs;
   const lastSeenAtMs = arrivedAtMs + (report.restMs ?? 0);
   return {
     report,
     lastSeenAtMs,
-    lastParticipatedAtMs:
-      isParticipating || !previous ? lastSeenAtMs : (previous.lastParticipatedAtMs ?? previous.lastSeenAtMs),
+    lastTwoWayContactAtMs:
+      isParticipating || !previous ? lastSeenAtMs : (previous.lastTwoWayContactAtMs ?? previous.lastSeenAtMs),
   };
 }

@@ -1,18 +1,19 @@
-// A standby cluster replicates another cluster, its source. This file has the types for a member's observations of the source, and chooses the source server to stream from.
+// A standby cluster replicates another cluster, its source. This file has the types for a member's observations of the
+// source, and chooses the source server to stream from.
 
 import {
   findLastCommonLsn,
-  isAncestor,
+  isWalAncestor,
   type Lsn,
-  type SourceAddress,
-  type SourceFault,
-  type SourceServer,
+  type SourceServerAddress,
+  type SourceServerFault,
+  type SourceServerStatus,
   type TimelineHistory,
   type WalPosition,
 } from '../../cluster/index.ts';
 
 /** A server of the source, with the details that only the observing member needs and does not publish. */
-export interface ObservedSourceServer extends SourceServer {
+export interface ObservedSourceServer extends SourceServerStatus {
   readonly history: TimelineHistory;
   /**
    * The LSN from which this cluster's slot retains WAL on the server. Null if the slot does not exist or has been
@@ -27,7 +28,7 @@ export interface ObservedSourceCluster {
   readonly systemId: string | null;
   /** The servers that responded and can be followed. */
   readonly servers: readonly ObservedSourceServer[];
-  readonly faults: readonly SourceFault[];
+  readonly faults: readonly SourceServerFault[];
 }
 
 /**
@@ -37,23 +38,27 @@ export interface ObservedSourceCluster {
  */
 export function chooseSourceServer(
   servers: readonly ObservedSourceServer[],
-  current: SourceAddress | null,
+  currentUpstream: SourceServerAddress | null,
 ): ObservedSourceServer | null {
-  const newest = Math.max(...servers.map(({ timeline }) => timeline));
+  const newestTimeline = Math.max(...servers.map(({ timeline }) => timeline));
   const rank = (server: ObservedSourceServer): number =>
-    (server.role === 'primary' ? 2 : 0) + (current && isSameAddress(server, current) ? 1 : 0);
-  const onNewestTimeline = servers.filter(({ timeline }) => timeline === newest);
+    (server.role === 'primary' ? 2 : 0) + (currentUpstream && isSameAddress(server, currentUpstream) ? 1 : 0);
+  const onNewestTimeline = servers.filter(({ timeline }) => timeline === newestTimeline);
   return (
     onNewestTimeline.toSorted((a, b) => rank(b) - rank(a) || (b.lsn > a.lsn ? 1 : b.lsn < a.lsn ? -1 : 0))[0] ?? null
   );
 }
 
-export function isSameAddress(a: SourceAddress, b: SourceAddress): boolean {
+export function isSameAddress(a: SourceServerAddress, b: SourceServerAddress): boolean {
   return a.host === b.host && a.port === b.port;
 }
 
-/** Returns the LSN at which the upstream's history forks off before the end of the local WAL, or null if the local WAL has not diverged. An upstream that is behind on the same timeline, or on an older timeline, has not forked: it only has to catch up. */
-export function findForkPoint(end: WalPosition, ahead: WalPosition): Lsn | null {
-  if (end.timeline >= ahead.timeline || isAncestor(end, ahead)) return null;
-  return findLastCommonLsn(end, ahead);
+/**
+ * Returns the LSN at which the upstream's history forks off before the end of the local WAL, or null if the local WAL
+ * has not diverged. An upstream that is behind on the same timeline, or on an older timeline, has not forked: it only
+ * has to catch up.
+ */
+export function findForkPoint(localWalEnd: WalPosition, upstreamWalEnd: WalPosition): Lsn | null {
+  if (localWalEnd.timeline >= upstreamWalEnd.timeline || isWalAncestor(localWalEnd, upstreamWalEnd)) return null;
+  return findLastCommonLsn(localWalEnd, upstreamWalEnd);
 }

@@ -1,39 +1,50 @@
-// Small queries on an agent's view that all failover logic shares (liveness, eligibility, backoff), and the constructors of decisions.
+// Small queries on an agent's view that all failover logic shares (liveness, eligibility, backoff), and the
+// constructors of decisions.
 //
-// In the cluster state, `rule` names the primary of the current term (election epoch), its cohort (the synchronous standbys), and the number of acknowledgements that a commit needs (`acks`). `proposal` is the most recently proposed term, and `intent` is a pending operator request.
+// In the cluster state, `rule` names the primary of the current term (election epoch), its cohort (the synchronous
+// standbys), and the number of acknowledgements that a commit needs (`acks`). `proposal` is the most recently proposed
+// term, and `intent` is a pending operator request.
 
 import type {
-  AckRule,
   ClusterState,
+  CommitQuorum,
   ElectionTrigger,
   MemberId,
   MemberReport,
   MemberSpec,
-  OperatorIntent,
-  PrimaryServer,
-  ReplicaServer,
-  ReplicationRule,
+  PendingOperatorRequest,
+  PrimaryServerReport,
+  QuorumRule,
+  ReplicaServerReport,
   WalPosition,
 } from '../../cluster/index.ts';
 import { hasElectionQuorum, isElectable, isSyncEligible } from '../../cluster/index.ts';
-import type { AgentAction, Decision } from './action.ts';
+import type { AgentAction, AgentDecision } from './action.ts';
 import type { AgentView } from './view.ts';
 
 /** Combines an action with the reason and inputs that are logged for it. */
-export function createDecision(action: AgentAction, reason: string, inputs: Decision['inputs'] = {}): Decision {
+export function createDecision(
+  action: AgentAction,
+  reason: string,
+  inputs: AgentDecision['inputs'] = {},
+): AgentDecision {
   return { action, reason, inputs };
 }
 
 /** Returns the decision to replace the cluster state with `nextState` by compare-and-swap. */
-export function updateClusterState(next: ClusterState, reason: string, inputs: Decision['inputs'] = {}): Decision {
-  return createDecision({ kind: 'change-store', next }, reason, inputs);
+export function createStateChangeDecision(
+  nextState: ClusterState,
+  reason: string,
+  inputs: AgentDecision['inputs'] = {},
+): AgentDecision {
+  return createDecision({ kind: 'change-store', nextState }, reason, inputs);
 }
 
 export function getMemberReport(view: AgentView, id: MemberId): MemberReport | null {
   return view.members[id]?.report ?? null;
 }
 
-export function getOwnReport(view: AgentView): MemberReport | null {
+export function getLocalMemberReport(view: AgentView): MemberReport | null {
   return getMemberReport(view, view.self);
 }
 
@@ -45,9 +56,13 @@ export function msSinceLastReport(view: AgentView, id: MemberId): number {
   return msSinceSeen(view, id, view.members[id]?.lastSeenAtMs);
 }
 
-/** Like `msSinceLastReport`, but ignores reports that the member sent while it was receiving no responses from the store. Do not use this to decide that a lease has expired: any report that reached the store may have renewed the lease. */
-export function msSinceLastParticipation(view: AgentView, id: MemberId): number {
-  return msSinceSeen(view, id, view.members[id]?.lastParticipatedAtMs ?? view.members[id]?.lastSeenAtMs);
+/**
+ * Like `msSinceLastReport`, but ignores reports that the member sent while it was receiving no responses from the
+ * store. Do not use this to decide that a lease has expired: any report that reached the store may have renewed the
+ * lease.
+ */
+export function msSinceTwoWayStoreContact(view: AgentView, id: MemberId): number {
+  return msSinceSeen(view, id, view.members[id]?.lastTwoWayContactAtMs ?? view.members[id]?.lastSeenAtMs);
 }
 
 function msSinceSeen(view: AgentView, id: MemberId, lastSeenAtMs: number = view.local.startedAtMs): number {
@@ -75,8 +90,11 @@ export function isMemberLost(view: AgentView, id: MemberId): boolean {
   return msSinceLastReport(view, id) >= MEMBER_LOST_TIMEOUTS * view.config.replicaTimeoutMs;
 }
 
-/** Returns the margin for clock drift. A primary with `acks` 0 is fenced (killed) by its agent when its lease expires, and the other members wait this much longer before they assume that this has happened. */
-export function leaseMarginMs(view: AgentView): number {
+/**
+ * Returns the margin for clock drift. A primary with `acks` 0 is fenced (killed) by its agent when its lease expires,
+ * and the other members wait this much longer before they assume that this has happened.
+ */
+export function getLeaseClockDriftMarginMs(view: AgentView): number {
   return Math.max(view.config.heartbeatMs, view.config.leaseMs / 4);
 }
 
@@ -93,7 +111,7 @@ export function isElectionInProgress(state: ClusterState): boolean {
  * Returns the member's server if it is the current term's primary: the rule names the member, and its server writes the
  * term's timeline. Otherwise returns null.
  */
-export function getActivePrimary(report: MemberReport | null, rule: ReplicationRule): PrimaryServer | null {
+export function getActivePrimary(report: MemberReport | null, rule: QuorumRule): PrimaryServerReport | null {
   if (report === null || report.id !== rule.primary || report.server.kind !== 'primary') return null;
   return report.server.timeline === rule.timeline ? report.server : null;
 }
@@ -102,7 +120,7 @@ export function getActivePrimary(report: MemberReport | null, rule: ReplicationR
  * Returns the end of WAL of a replica that has no upstream, and whose WAL therefore cannot grow. Returns null if the
  * replica has an upstream or its end of WAL is not certain yet.
  */
-export function getIsolatedWalEnd(server: ReplicaServer): WalPosition | null {
+export function getWalEndIfDisconnected(server: ReplicaServerReport): WalPosition | null {
   return server.followsAs === null && server.receiver === null ? server.walEnd : null;
 }
 
@@ -112,18 +130,18 @@ export function getIsolatedWalEnd(server: ReplicaServer): WalPosition | null {
  */
 export function isDelayingReplay(
   spec: MemberSpec | undefined,
-  { receiver, replayLsn, walEnd }: ReplicaServer,
+  { receiver, replayLsn, walEnd }: ReplicaServerReport,
 ): boolean {
   if (spec === undefined || spec.applyDelayMs === 0 || receiver?.streaming) return false;
   return walEnd === null || (replayLsn ?? 0n) < walEnd.lsn;
 }
 
-export function toAckRule(rule: ReplicationRule): AckRule {
+export function toCommitQuorum(rule: QuorumRule): CommitQuorum {
   return { term: rule.term, primary: rule.primary, cohort: rule.cohort, acks: rule.acks };
 }
 
 /** Returns the target of a switchover or failover intent, or null if there is none. */
-export function getRequestedPrimary(intent: OperatorIntent | null): MemberId | null {
+export function getRequestedPrimary(intent: PendingOperatorRequest | null): MemberId | null {
   return intent?.kind === 'switchover' || intent?.kind === 'failover' ? intent.to : null;
 }
 
@@ -133,7 +151,7 @@ export function canBecomePrimary(spec: MemberSpec | undefined): boolean {
 }
 
 /** Returns true if the member may be a synchronous standby and is not leaving the cluster. */
-export function canJoinCohort(spec: MemberSpec | undefined): boolean {
+export function canBeSyncStandby(spec: MemberSpec | undefined): boolean {
   return spec !== undefined && spec.lifecycle === 'member' && isSyncEligible(spec);
 }
 
@@ -145,7 +163,7 @@ export function isDiskFull(report: MemberReport | null): boolean {
 }
 
 /** Returns the live members, other than the primary, that have data and can vote without a repair. Sorted by name. */
-export function listLiveCandidates(view: AgentView, rule: ReplicationRule, nowMs: number): readonly MemberId[] {
+export function listPotentialVoters(view: AgentView, rule: QuorumRule, nowMs: number): readonly MemberId[] {
   return Object.keys(view.state.members)
     .filter(id => {
       if (id === rule.primary || !isMemberLive(view, id, nowMs)) return false;
@@ -156,12 +174,15 @@ export function listLiveCandidates(view: AgentView, rule: ReplicationRule, nowMs
     .sort();
 }
 
-/** Returns true if an election could succeed without the current primary. Check this before starting an election, since that fences the primary. */
-export function canReplacePrimary(view: AgentView, rule: ReplicationRule, nowMs: number): boolean {
-  const candidates = listLiveCandidates(view, rule, nowMs);
+/**
+ * Returns true if an election could succeed without the current primary. Check this before starting an election, since
+ * that fences the primary.
+ */
+export function canReplacePrimary(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
+  const voters = listPotentialVoters(view, rule, nowMs);
   return (
-    hasElectionQuorum(rule, new Set(candidates)) &&
-    candidates.some(id => canBecomePrimary(view.state.members[id]) && !isDiskFull(getMemberReport(view, id)))
+    hasElectionQuorum(rule, new Set(voters)) &&
+    voters.some(id => canBecomePrimary(view.state.members[id]) && !isDiskFull(getMemberReport(view, id)))
   );
 }
 
@@ -170,25 +191,32 @@ export function hasForeignSystemId(state: ClusterState, report: MemberReport): b
   return state.systemId !== null && report.systemId !== null && report.systemId !== state.systemId;
 }
 
-/** Staggers a step that any agent may take, and returns true once it is this agent's turn. The first live member by name (or `firstMember`) may act at `sinceMs`, and each further member one heartbeat later. This only avoids needless races; compare-and-swap makes them harmless anyway. */
+/**
+ * Staggers a step that any agent may take, and returns true once it is this agent's turn. The first live member by name
+ * (or `firstMember`) may act at `sinceMs`, and each further member one heartbeat later. This only avoids needless
+ * races; compare-and-swap makes them harmless anyway.
+ */
 export function hasStaggerDelayElapsed(
   view: AgentView,
   sinceMs: number,
   nowMs: number,
-  first: MemberId | null = null,
+  firstMember: MemberId | null = null,
 ): boolean {
   const live = Object.keys(view.state.members)
     .filter(id => isMemberLive(view, id, nowMs))
-    .sort((a, b) => Number(b === first) - Number(a === first) || (a < b ? -1 : 1));
+    .sort((a, b) => Number(b === firstMember) - Number(a === firstMember) || (a < b ? -1 : 1));
   const rank = Math.max(0, live.indexOf(view.self));
   return nowMs - sinceMs >= rank * view.config.heartbeatMs;
 }
 
-/** Returns true if the next attempt at a repair (a start, rewind or clone) may begin. Attempts use exponential backoff, capped at 30 seconds. */
-export function isRepairDue(view: AgentView, nowMs: number): boolean {
-  const { attempts, lastAtMs } = view.local.repair;
+/**
+ * Returns true if the next attempt at a repair (a start, rewind or clone) may begin. Attempts use exponential backoff,
+ * capped at 30 seconds.
+ */
+export function hasRepairBackoffElapsed(view: AgentView, nowMs: number): boolean {
+  const { attempts, lastAttemptAtMs } = view.local.repair;
   if (attempts === 0) return true;
-  return nowMs - lastAtMs >= Math.min(30_000, 250 * 2 ** Math.min(attempts, 10));
+  return nowMs - lastAttemptAtMs >= Math.min(30_000, 250 * 2 ** Math.min(attempts, 10));
 }
 
 /**
@@ -205,10 +233,10 @@ export function didTermBeginRecently(
   nowMs: number,
   matchesTrigger: (trigger: ElectionTrigger) => boolean,
 ): boolean {
-  const last = view.state.history.at(-1);
-  if (last === undefined || !matchesTrigger(last.trigger)) return false;
-  const { seen, startedAtMs } = view.local;
-  const sawTermBegin = seen.ruleAtMs > startedAtMs;
-  const ageMs = sawTermBegin ? nowMs - seen.ruleAtMs : view.wallMs - last.electedAtMs;
+  const lastTermRecord = view.state.history.at(-1);
+  if (lastTermRecord === undefined || !matchesTrigger(lastTermRecord.trigger)) return false;
+  const { observed, startedAtMs } = view.local;
+  const sawTermBegin = observed.ruleAtMs > startedAtMs;
+  const ageMs = sawTermBegin ? nowMs - observed.ruleAtMs : view.wallMs - lastTermRecord.electedAtMs;
   return ageMs < view.config.flapBlockMs;
 }

@@ -1,24 +1,26 @@
-// Carries out or refuses an operator request (the `intent` in the cluster state): a switchover, a forced failover or a restart. The intent stays in the state until it has succeeded or an agent removes it with a reason. It is valid only in the term (election epoch) in which it was made.
+// Carries out or refuses an operator request (the `intent` in the cluster state): a switchover, a forced failover or a
+// restart. The intent stays in the state until it has succeeded or an agent removes it with a reason. It is valid only
+// in the term (election epoch) in which it was made.
 
-import type { MemberId, OperatorIntent, PrimaryServer, ReplicationRule } from '../../cluster/index.ts';
+import type { MemberId, PendingOperatorRequest, PrimaryServerReport, QuorumRule } from '../../cluster/index.ts';
 import { lagBytes } from '../../cluster/index.ts';
-import { raiseTerm } from '../election/triggers.ts';
-import type { Decision } from '../model/action.ts';
+import { startElection } from '../election/triggers.ts';
+import type { AgentDecision } from '../model/action.ts';
 import type { AgentView } from '../model/view.ts';
 import {
   canBecomePrimary,
   canReplacePrimary,
   createDecision,
+  createStateChangeDecision,
   getMemberReport,
   getRequestedPrimary,
   hasStaggerDelayElapsed,
   isDiskFull,
   isMemberLive,
-  listLiveCandidates,
-  updateClusterState,
+  listPotentialVoters,
 } from '../model/view-queries.ts';
 import { getStreamingMembers } from '../replication/cohort.ts';
-import { filterByAckZone } from '../replication/zones.ts';
+import { filterSyncStandbysByZone } from '../replication/zones.ts';
 import { handleRestartOnPrimary } from './restart-intent.ts';
 
 /**
@@ -28,35 +30,35 @@ import { handleRestartOnPrimary } from './restart-intent.ts';
 const MAX_SWITCHOVER_LAG_BYTES = 16 * 1024 * 1024;
 
 /** Returns the decision to remove the pending intent from the state without carrying it out. */
-export function dropIntent(view: AgentView, reason: string): Decision {
+export function rejectOperatorRequest(view: AgentView, reason: string): AgentDecision {
   const { intent } = view.state;
-  return updateClusterState({ ...view.state, intent: null }, reason, {
+  return createStateChangeDecision({ ...view.state, intent: null }, reason, {
     intent: intent?.kind ?? null,
     to: getRequestedPrimary(intent),
   });
 }
 
 /** Handles the pending intent, if any, on the agent of a running primary. */
-export function handleIntent(
+export function handleOperatorRequest(
   view: AgentView,
-  rule: ReplicationRule,
-  server: PrimaryServer,
+  rule: QuorumRule,
+  server: PrimaryServerReport,
   nowMs: number,
-): readonly Decision[] {
+): readonly AgentDecision[] {
   const { intent } = view.state;
   if (intent === null) return [];
   if (intent.fromTerm < rule.term)
     return [
-      dropIntent(
+      rejectOperatorRequest(
         view,
         `The ${intent.kind} was requested in term ${intent.fromTerm}, but the current term is ${rule.term}.`,
       ),
     ];
   switch (intent.kind) {
     case 'switchover':
-      return handleSwitchoverIntent(view, rule, server, intent, nowMs);
+      return handleSwitchoverRequest(view, rule, server, intent, nowMs);
     case 'failover':
-      return handleFailoverIntent(view, rule, intent, nowMs);
+      return handleFailoverRequest(view, rule, intent, nowMs);
     case 'restart':
       return handleRestartOnPrimary(view, intent, nowMs);
     default:
@@ -66,21 +68,21 @@ export function handleIntent(
   }
 }
 
-type SwitchoverIntent = Extract<OperatorIntent, { kind: 'switchover' }>;
+type PendingSwitchover = Extract<PendingOperatorRequest, { kind: 'switchover' }>;
 
-function handleSwitchoverIntent(
+function handleSwitchoverRequest(
   view: AgentView,
-  rule: ReplicationRule,
-  server: PrimaryServer,
-  intent: SwitchoverIntent,
+  rule: QuorumRule,
+  server: PrimaryServerReport,
+  intent: PendingSwitchover,
   nowMs: number,
-): readonly Decision[] {
+): readonly AgentDecision[] {
   const target = intent.to ?? chooseSwitchoverTarget(view, rule, server, nowMs);
   const refusal =
     target === null ? 'no replica may take over now' : findSwitchoverBlocker(view, rule, server, target, nowMs);
   if (target === null || refusal !== null)
-    return [dropIntent(view, `Switchover refused: ${refusal}. Nothing was changed.`)];
-  const waitedMs = nowMs - view.local.seen.intentAtMs;
+    return [rejectOperatorRequest(view, `Switchover refused: ${refusal}. Nothing was changed.`)];
+  const waitedMs = nowMs - view.local.observed.intentAtMs;
   const { drainTimeoutMs } = view.config;
   if (!view.local.routersDrained && waitedMs < drainTimeoutMs) return [];
   const reason = `Switchover to ${target}: ${view.local.routersDrained ? 'no transaction is open' : 'open transactions have run out of time'}; shut down cleanly.`;
@@ -92,8 +94,8 @@ function handleSwitchoverIntent(
 /** Returns why `target` cannot take over without a delay or data loss, or null if it can. */
 function findSwitchoverBlocker(
   view: AgentView,
-  rule: ReplicationRule,
-  server: PrimaryServer,
+  rule: QuorumRule,
+  server: PrimaryServerReport,
   target: MemberId,
   nowMs: number,
 ): string | null {
@@ -106,18 +108,19 @@ function findSwitchoverBlocker(
   if (isDiskFull(getMemberReport(view, target))) return `the disk of ${target} is full`;
   const sender = getStreamingMembers(server, rule).get(target);
   if (sender === undefined) return `${target} does not stream from the primary`;
-  const behind = lagBytes(server.flushLsn, sender.flushLsn ?? 0n);
-  if (behind > MAX_SWITCHOVER_LAG_BYTES) return `${target} is ${behind} bytes behind`;
-  // The target must normally be in the cohort (the synchronous standbys). A replica that is outside the cohort only because of its zone may still take over: it receives the primary's last record during the clean shutdown.
-  const isInAckZone = filterByAckZone(view.state, rule.primary, [...rule.cohort, target]).includes(target);
+  const behindBytes = lagBytes(server.flushLsn, sender.flushLsn ?? 0n);
+  if (behindBytes > MAX_SWITCHOVER_LAG_BYTES) return `${target} is ${behindBytes} bytes behind`;
+  // The target must normally be in the cohort (the synchronous standbys). A replica that is outside the cohort only
+  // because of its zone may still take over: it receives the primary's last record during the clean shutdown.
+  const isInAckZone = filterSyncStandbysByZone(view.state, rule.primary, [...rule.cohort, target]).includes(target);
   if (rule.acks > 0 && isInAckZone && !rule.cohort.includes(target)) return `${target} is not in the cohort`;
   return null;
 }
 
 function chooseSwitchoverTarget(
   view: AgentView,
-  rule: ReplicationRule,
-  server: PrimaryServer,
+  rule: QuorumRule,
+  server: PrimaryServerReport,
   nowMs: number,
 ): MemberId | null {
   const eligible = Object.values(view.state.members).filter(
@@ -126,35 +129,42 @@ function chooseSwitchoverTarget(
   return eligible.toSorted((a, b) => b.priority - a.priority || (a.id < b.id ? -1 : 1))[0]?.id ?? null;
 }
 
-/** Starts the election after the primary has shut down for a switchover, or cancels the switchover if its target is no longer live. The election ensures that the winner has the primary's last record. Returns null if no switchover is pending. */
-export function handOverAfterShutdown(view: AgentView, rule: ReplicationRule, nowMs: number): Decision | null {
+/**
+ * Starts the election after the primary has shut down for a switchover, or cancels the switchover if its target is no
+ * longer live. The election ensures that the winner has the primary's last record. Returns null if no switchover is
+ * pending.
+ */
+export function startSwitchoverElection(view: AgentView, rule: QuorumRule, nowMs: number): AgentDecision | null {
   const { intent } = view.state;
   if (intent?.kind !== 'switchover' || intent.fromTerm !== rule.term) return null;
-  const target = intent.to ?? listLiveCandidates(view, rule, nowMs)[0];
-  if (target === undefined || !listLiveCandidates(view, rule, nowMs).includes(target))
-    return dropIntent(view, `Switchover cancelled: ${target ?? 'no replica'} no longer answers.`);
-  return raiseTerm(view, 'switchover', 0, `Switchover to ${target}: the primary is shut down.`);
+  const target = intent.to ?? listPotentialVoters(view, rule, nowMs)[0];
+  if (target === undefined || !listPotentialVoters(view, rule, nowMs).includes(target))
+    return rejectOperatorRequest(view, `Switchover cancelled: ${target ?? 'no replica'} no longer answers.`);
+  return startElection(view, 'switchover', 0, `Switchover to ${target}: the primary is shut down.`);
 }
 
-/** Handles a failover that an operator requested: starts an election if one could succeed, and otherwise rejects the request. Any agent may do this. */
-export function handleFailoverIntent(
+/**
+ * Handles a failover that an operator requested: starts an election if one could succeed, and otherwise rejects the
+ * request. Any agent may do this.
+ */
+export function handleFailoverRequest(
   view: AgentView,
-  rule: ReplicationRule,
-  intent: OperatorIntent,
+  rule: QuorumRule,
+  intent: PendingOperatorRequest,
   nowMs: number,
-): readonly Decision[] {
+): readonly AgentDecision[] {
   if (intent.kind !== 'failover' || intent.fromTerm !== rule.term) return [];
-  if (!hasStaggerDelayElapsed(view, view.local.seen.intentAtMs, nowMs)) return [];
-  const others = listLiveCandidates(view, rule, nowMs).filter(id => canBecomePrimary(view.state.members[id]));
-  const isPossible = intent.acceptDataLoss ? others.length > 0 : canReplacePrimary(view, rule, nowMs);
+  if (!hasStaggerDelayElapsed(view, view.local.observed.intentAtMs, nowMs)) return [];
+  const candidates = listPotentialVoters(view, rule, nowMs).filter(id => canBecomePrimary(view.state.members[id]));
+  const isPossible = intent.acceptDataLoss ? candidates.length > 0 : canReplacePrimary(view, rule, nowMs);
   if (!isPossible) {
-    const advice = intent.acceptDataLoss
+    const refusal = intent.acceptDataLoss
       ? 'no other member can become the primary'
       : 'too few members answer to be sure of every commit (see --accept-data-loss)';
-    return [dropIntent(view, `Failover refused: ${advice}. Nothing was changed.`)];
+    return [rejectOperatorRequest(view, `Failover refused: ${refusal}. Nothing was changed.`)];
   }
   return [
-    raiseTerm(
+    startElection(
       view,
       'operator',
       0,

@@ -1,32 +1,41 @@
-// Carries out an operator's request to restart the PostgreSQL server of one member. The request is the `intent` in the cluster state. A rolling restart issues these requests one at a time.
+// Carries out an operator's request to restart the PostgreSQL server of one member. The request is the `intent` in the
+// cluster state. A rolling restart issues these requests one at a time.
 
-import type { OperatorIntent, ReplicationRule } from '../../cluster/index.ts';
-import { parseReplicationName } from '../../cluster/index.ts';
-import type { Decision } from '../model/action.ts';
+import type { PendingOperatorRequest, QuorumRule } from '../../cluster/index.ts';
+import { parseAnyApplicationName } from '../../cluster/index.ts';
+import type { AgentDecision } from '../model/action.ts';
 import type { AgentView } from '../model/view.ts';
 import {
   createDecision,
+  createStateChangeDecision,
+  getLocalMemberReport,
   getMemberReport,
-  getOwnReport,
   isDelayingReplay,
   isMemberLive,
-  updateClusterState,
 } from '../model/view-queries.ts';
 
-type RestartIntent = Extract<OperatorIntent, { kind: 'restart' }>;
+type PendingRestart = Extract<PendingOperatorRequest, { kind: 'restart' }>;
 
 /** Routers get this many heartbeat intervals to stop sending reads to a replica before it is restarted. */
 const REPLICA_DRAIN_HEARTBEATS = 2;
 
-/** Handles a restart intent on the primary's agent. The primary shuts down once its open transactions have ended or timed out, as in a switchover. An intent for another member is left to that member's agent, or refused if the member is leaving or gone. */
-export function handleRestartOnPrimary(view: AgentView, intent: RestartIntent, nowMs: number): readonly Decision[] {
+/**
+ * Handles a restart intent on the primary's agent. The primary shuts down once its open transactions have ended or
+ * timed out, as in a switchover. An intent for another member is left to that member's agent, or refused if the member
+ * is leaving or gone.
+ */
+export function handleRestartOnPrimary(
+  view: AgentView,
+  intent: PendingRestart,
+  nowMs: number,
+): readonly AgentDecision[] {
   if (intent.member !== view.self) {
     const spec = view.state.members[intent.member];
     return spec?.lifecycle === 'member' ? [] : [refuseRestart(view, intent, `${intent.member} is no longer a member`)];
   }
   const completion = completeIfRestarted(view, intent);
   if (completion !== null) return completion;
-  const waitedMs = nowMs - view.local.seen.intentAtMs;
+  const waitedMs = nowMs - view.local.observed.intentAtMs;
   const { drainTimeoutMs } = view.config;
   if (!view.local.routersDrained && waitedMs < drainTimeoutMs) return [];
   const reason = `Restart of the primary: ${view.local.routersDrained ? 'no transaction is open' : 'open transactions have run out of time'}; shut down cleanly.`;
@@ -37,9 +46,9 @@ export function handleRestartOnPrimary(view: AgentView, intent: RestartIntent, n
  * Handles a restart intent for this replica. The intent is refused if commits could not be acknowledged without the
  * replica.
  */
-export function handleRestartOnReplica(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
+export function handleRestartOnReplica(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const { intent } = view.state;
-  const server = getOwnReport(view)?.server;
+  const server = getLocalMemberReport(view)?.server;
   if (
     intent?.kind !== 'restart' ||
     intent.member !== view.self ||
@@ -47,16 +56,16 @@ export function handleRestartOnReplica(view: AgentView, rule: ReplicationRule, n
     server?.kind !== 'replica'
   )
     return [];
-  const follows = parseReplicationName(server.followsAs ?? '');
+  const parsedApplicationName = parseAnyApplicationName(server.followsAs ?? '');
   const isReplicating = server.receiver?.streaming === true || isDelayingReplay(view.state.members[view.self], server);
-  const hasRejoined = follows?.term === rule.term && isReplicating;
+  const hasRejoined = parsedApplicationName?.term === rule.term && isReplicating;
   const completion = completeIfRestarted(view, intent);
   if (completion !== null) return hasRejoined ? completion : [];
   if (!canCommitWithoutSelf(view, rule, nowMs))
     return [
       refuseRestart(view, intent, `without ${view.self} fewer than ${rule.acks} replicas could acknowledge a commit`),
     ];
-  if (nowMs - view.local.seen.intentAtMs < REPLICA_DRAIN_HEARTBEATS * view.config.heartbeatMs) return [];
+  if (nowMs - view.local.observed.intentAtMs < REPLICA_DRAIN_HEARTBEATS * view.config.heartbeatMs) return [];
   return [
     createDecision(
       { kind: 'shutdown', timeoutMs: view.config.drainTimeoutMs },
@@ -69,22 +78,22 @@ export function handleRestartOnReplica(view: AgentView, rule: ReplicationRule, n
  * Returns null while the old postmaster is still running. Otherwise returns the decision that completes the intent, or
  * nothing if the new postmaster's start time is not known yet.
  */
-function completeIfRestarted(view: AgentView, intent: RestartIntent): readonly Decision[] | null {
-  const startedAtMs = getOwnReport(view)?.startedAtMs ?? null;
+function completeIfRestarted(view: AgentView, intent: PendingRestart): readonly AgentDecision[] | null {
+  const startedAtMs = getLocalMemberReport(view)?.startedAtMs ?? null;
   if (startedAtMs === intent.startedAtMs) return null;
   if (startedAtMs === null) return [];
   return [
-    updateClusterState({ ...view.state, intent: null }, `PostgreSQL of ${intent.member} was restarted.`, {
+    createStateChangeDecision({ ...view.state, intent: null }, `PostgreSQL of ${intent.member} was restarted.`, {
       member: intent.member,
       restarted: true,
     }),
   ];
 }
 
-function refuseRestart(view: AgentView, { member }: RestartIntent, why: string): Decision {
-  return updateClusterState(
+function refuseRestart(view: AgentView, { member }: PendingRestart, reason: string): AgentDecision {
+  return createStateChangeDecision(
     { ...view.state, intent: null },
-    `Restart of ${member} refused: ${why}. Nothing was changed.`,
+    `Restart of ${member} refused: ${reason}. Nothing was changed.`,
     {
       member,
       restarted: false,
@@ -92,8 +101,11 @@ function refuseRestart(view: AgentView, { member }: RestartIntent, why: string):
   );
 }
 
-/** Returns true if commits do not depend on this member, or if enough other members of the cohort (the synchronous standbys) are streaming to supply `rule.acks` acknowledgements. */
-function canCommitWithoutSelf(view: AgentView, rule: ReplicationRule, nowMs: number): boolean {
+/**
+ * Returns true if commits do not depend on this member, or if enough other members of the cohort (the synchronous
+ * standbys) are streaming to supply `rule.acks` acknowledgements.
+ */
+function canCommitWithoutSelf(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
   if (rule.acks === 0 || !rule.cohort.includes(view.self)) return true;
   const streamingOthers = rule.cohort.filter(id => {
     const server = getMemberReport(view, id)?.server;

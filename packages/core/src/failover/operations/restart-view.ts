@@ -1,7 +1,9 @@
-// Condenses the cluster state and the members' reports into a `RollingRestartView`, from which rolling restarts, member moves and cluster releases are planned. The `rule` in the state names the primary of the current term (election epoch) and its cohort (the synchronous standbys).
+// Condenses the cluster state and the members' reports into a `RollingRestartView`, from which rolling restarts, member
+// moves and cluster releases are planned. The `rule` in the state names the primary of the current term (election
+// epoch) and its cohort (the synchronous standbys).
 
-import type { ClusterState, MemberId, MemberReport, MemberSpec, ReplicationRule } from '../../cluster/index.ts';
-import { parseReplicationName } from '../../cluster/index.ts';
+import type { ClusterState, MemberId, MemberReport, MemberSpec, QuorumRule } from '../../cluster/index.ts';
+import { parseAnyApplicationName } from '../../cluster/index.ts';
 import {
   canBecomePrimary,
   getActivePrimary,
@@ -9,8 +11,8 @@ import {
   isDelayingReplay,
   isElectionInProgress,
 } from '../model/view-queries.ts';
-import { shouldBeInCohort } from '../replication/zones.ts';
-import type { RestartCandidate, RestartView } from './rolling-restart.ts';
+import { shouldBeSyncStandby } from '../replication/zones.ts';
+import type { RollingRestartMember, RollingRestartView } from './rolling-restart.ts';
 
 /** Selects the servers that a rolling restart restarts. */
 export type RestartScope =
@@ -22,10 +24,14 @@ export type RestartScope =
   | { readonly kind: 'postmasters'; readonly startedAtMs: Readonly<Record<MemberId, number>> };
 
 /** The newest report of each member that has reported recently. */
-export type LiveReports = ReadonlyMap<MemberId, MemberReport>;
+export type LiveMemberReports = ReadonlyMap<MemberId, MemberReport>;
 
 /** Builds the input for `nextRestartStep` from the cluster state and the reports of live members. */
-export function buildRestartView(state: ClusterState, reports: LiveReports, scope: RestartScope): RestartView {
+export function buildRollingRestartView(
+  state: ClusterState,
+  reports: LiveMemberReports,
+  scope: RestartScope,
+): RollingRestartView {
   const { rule } = state;
   const specs = Object.values(state.members).filter(({ lifecycle }) => lifecycle === 'member');
   specs.sort((a, b) => b.priority - a.priority || (a.id < b.id ? -1 : 1));
@@ -39,7 +45,7 @@ export function buildRestartView(state: ClusterState, reports: LiveReports, scop
   };
 }
 
-function isAcceptingWrites(state: ClusterState, rule: ReplicationRule, report: MemberReport | undefined): boolean {
+function isAcceptingWrites(state: ClusterState, rule: QuorumRule, report: MemberReport | undefined): boolean {
   return (
     rule.established &&
     !isElectionInProgress(state) &&
@@ -50,22 +56,22 @@ function isAcceptingWrites(state: ClusterState, rule: ReplicationRule, report: M
 
 function toRestartCandidate(
   state: ClusterState,
-  rule: ReplicationRule,
+  rule: QuorumRule,
   spec: MemberSpec,
-  reports: LiveReports,
+  reports: LiveMemberReports,
   scope: RestartScope,
-): RestartCandidate {
+): RollingRestartMember {
   const report = reports.get(spec.id);
-  const detail =
+  const healthProblem =
     report === undefined
       ? 'not responding'
-      : (describeMissingData(scope, report) ?? describeHealthProblem(state, rule, spec, report));
+      : (describeMissingRestartInfo(scope, report) ?? describeHealthProblem(state, rule, spec, report));
   return {
     id: spec.id,
-    isDue: report !== undefined && isDue(scope, report),
-    isHealthy: detail === null,
-    detail,
-    inCohort: rule.cohort.includes(spec.id),
+    needsRestart: report !== undefined && needsRestart(scope, report),
+    isHealthy: healthProblem === null,
+    healthProblem,
+    isSyncStandby: rule.cohort.includes(spec.id),
     isElectable: canBecomePrimary(spec),
     limits: report?.limits ?? null,
     hasReplayedPrimaryLimits: hasReplayedPrimaryStart(report, reports.get(rule.primary)),
@@ -73,14 +79,14 @@ function toRestartCandidate(
 }
 
 /** Returns a message if the report lacks the data that shows whether the member needs a restart, otherwise null. */
-function describeMissingData(scope: RestartScope, report: MemberReport): string | null {
+function describeMissingRestartInfo(scope: RestartScope, report: MemberReport): string | null {
   return scope.kind === 'pending' && report.pendingRestart === undefined ? 'not checked yet' : null;
 }
 
 /** Returns a short description of what is wrong with the member, or null if it is healthy. */
 function describeHealthProblem(
   state: ClusterState,
-  rule: ReplicationRule,
+  rule: QuorumRule,
   spec: MemberSpec,
   report: MemberReport,
 ): string | null {
@@ -89,18 +95,18 @@ function describeHealthProblem(
   if (report.operation !== null && report.operation.kind !== 'reconfiguring') return report.operation.kind;
   if (spec.id === rule.primary) return isAcceptingWrites(state, rule, report) ? null : 'not open yet';
   if (server.kind !== 'replica') return server.kind;
-  const follows = server.followsAs === null ? null : parseReplicationName(server.followsAs);
-  if (follows?.term !== rule.term || !(server.receiver?.streaming || isDelayingReplay(spec, server)))
+  const parsedApplicationName = server.followsAs === null ? null : parseAnyApplicationName(server.followsAs);
+  if (parsedApplicationName?.term !== rule.term || !(server.receiver?.streaming || isDelayingReplay(spec, server)))
     return 'not streaming yet';
-  return rule.cohort.includes(spec.id) || !shouldBeInCohort(state, rule, spec) ? null : 'not in the cohort yet';
+  return rule.cohort.includes(spec.id) || !shouldBeSyncStandby(state, rule, spec) ? null : 'not in the cohort yet';
 }
 
-function isDue(scope: RestartScope, report: MemberReport): boolean {
+function needsRestart(scope: RestartScope, report: MemberReport): boolean {
   switch (scope.kind) {
     case 'pending':
       return (report.pendingRestart ?? []).length > 0;
     case 'upgrade':
-      return isOutdated(report);
+      return runsOutdatedVersion(report);
     case 'postmasters':
       return scope.startedAtMs[report.id] !== undefined && scope.startedAtMs[report.id] === report.startedAtMs;
     default:
@@ -108,11 +114,15 @@ function isDue(scope: RestartScope, report: MemberReport): boolean {
   }
 }
 
-function isOutdated({ serverVersion, installedVersion = null }: MemberReport): boolean {
+function runsOutdatedVersion({ serverVersion, installedVersion = null }: MemberReport): boolean {
   return serverVersion !== null && installedVersion !== null && serverVersion !== installedVersion;
 }
 
-/** Returns false for a replica that has not yet replayed the WAL that the primary wrote at startup, which ends before the primary's `openLsn`. That WAL contains the primary's values of settings such as max_connections. Until the replica has replayed it, the replica must still satisfy the previous values. */
+/**
+ * Returns false for a replica that has not yet replayed the WAL that the primary wrote at startup, which ends before
+ * the primary's `openLsn`. That WAL contains the primary's values of settings such as max_connections. Until the
+ * replica has replayed it, the replica must still satisfy the previous values.
+ */
 function hasReplayedPrimaryStart(replica: MemberReport | undefined, primary: MemberReport | undefined): boolean {
   if (replica?.server.kind !== 'replica') return true;
   const openLsn = primary?.openLsn ?? null;
@@ -129,7 +139,7 @@ export function toMajorVersion(version: number): number {
  * there is none. Such a server could not start again on its data.
  */
 export function findMajorVersionMismatch(
-  reports: LiveReports,
+  reports: LiveMemberReports,
 ): { readonly id: MemberId; readonly running: number; readonly installed: number } | null {
   for (const [id, { serverVersion, installedVersion = null }] of reports) {
     if (serverVersion === null || installedVersion === null) continue;

@@ -4,27 +4,30 @@
 // replica's limits (`HOT_STANDBY_SETTINGS`, such as max_connections) must never be below its primary's, so raised
 // limits reach the replicas first and lowered limits reach the primary first.
 
-import type { MemberId, StandbyLimits } from '../../cluster/index.ts';
+import type { HotStandbyLimits, MemberId } from '../../cluster/index.ts';
 import { HOT_STANDBY_SETTINGS } from '../../cluster/index.ts';
 
 /** The state of one member, as far as it matters for a rolling restart. */
-export interface RestartCandidate {
+export interface RollingRestartMember {
   readonly id: MemberId;
   /** True if the member's server is in the restart's scope and has not been restarted yet. */
-  readonly isDue: boolean;
-  /** True if the member is the primary and accepts writes, or is a replica that streams for the current primary and is a synchronous standby if it should be. No operation other than a reconfiguration may be running on it. */
+  readonly needsRestart: boolean;
+  /**
+   * True if the member is the primary and accepts writes, or is a replica that streams for the current primary and is a
+   * synchronous standby if it should be. No operation other than a reconfiguration may be running on it.
+   */
   readonly isHealthy: boolean;
   /** Why the member is not healthy, for display. Null if it is. */
-  readonly detail: string | null;
-  readonly inCohort: boolean;
+  readonly healthProblem: string | null;
+  readonly isSyncStandby: boolean;
   readonly isElectable: boolean;
-  readonly limits: StandbyLimits | null;
+  readonly limits: HotStandbyLimits | null;
   /** False for a replica that has not yet replayed the limits that its primary logged at startup. */
   readonly hasReplayedPrimaryLimits: boolean;
 }
 
 /** The input of `nextRestartStep`. */
-export interface RestartView {
+export interface RollingRestartView {
   /** The primary, or null if none accepts writes at the moment. */
   readonly primary: MemberId | null;
   /** Number of synchronous standbys that a commit waits for. */
@@ -32,16 +35,18 @@ export interface RestartView {
   /** True if durability is `quorum`, so that commits must stay synchronously replicated. */
   readonly usesQuorum: boolean;
   /** The members that are not leaving, in order of preference as the primary. */
-  readonly members: readonly RestartCandidate[];
+  readonly members: readonly RollingRestartMember[];
 }
 
 export type RestartStep =
   /** Restart the member in place, in its current role. */
   | { readonly kind: 'restart'; readonly member: MemberId }
-  /** Switch over to another member. The old primary shuts down and comes back as a replica, which counts as its restart. */
+  /**
+   * Switch over to another member. The old primary shuts down and comes back as a replica, which counts as its restart.
+   */
   | { readonly kind: 'switchover'; readonly from: MemberId; readonly to: MemberId }
-  | { readonly kind: 'wait'; readonly why: string }
-  | { readonly kind: 'refused'; readonly why: string }
+  | { readonly kind: 'wait'; readonly reason: string }
+  | { readonly kind: 'refused'; readonly reason: string }
   | { readonly kind: 'done' };
 
 /**
@@ -51,45 +56,60 @@ export type RestartStep =
  * No step takes down a replica that commits depend on, and no replica is started with a limit below its primary's,
  * because it would refuse to start. A primary whose limits are being lowered restarts first, in place.
  */
-export function nextRestartStep(view: RestartView): RestartStep {
+export function nextRestartStep(view: RollingRestartView): RestartStep {
   const primaryMember = view.members.find(({ id }) => id === view.primary);
   const unhealthy = view.members.find(({ isHealthy }) => !isHealthy);
-  if (primaryMember === undefined) return { kind: 'wait', why: 'no primary is accepting writes' };
-  if (unhealthy !== undefined) return { kind: 'wait', why: `${unhealthy.id} is ${unhealthy.detail ?? 'not back yet'}` };
-  const due = view.members
-    .filter(member => member.isDue && member !== primaryMember)
+  if (primaryMember === undefined) return { kind: 'wait', reason: 'no primary is accepting writes' };
+  if (unhealthy !== undefined)
+    return { kind: 'wait', reason: `${unhealthy.id} is ${unhealthy.healthProblem ?? 'not back yet'}` };
+  const replicasToRestart = view.members
+    .filter(member => member.needsRestart && member !== primaryMember)
     .map(member => withRaisedLimits(member, primaryMember));
-  const compatible = due.filter(member => canStartAsReplicaOf(member, primaryMember));
-  const next = compatible.find(isSafeToStart) ?? compatible[0];
-  if (next !== undefined) return restartReplica(view, next);
-  if (primaryMember.isDue)
-    return due.length > 0 ? restartInPlace(view, primaryMember) : restartPrimary(view, primaryMember);
+  const compatible = replicasToRestart.filter(member => canStartAsReplicaOf(member, primaryMember));
+  const nextReplica = compatible.find(canStartWithConfiguredLimits) ?? compatible[0];
+  if (nextReplica !== undefined) return restartReplica(view, nextReplica);
+  if (primaryMember.needsRestart)
+    return replicasToRestart.length > 0 ? restartInPlace(view, primaryMember) : restartPrimary(view, primaryMember);
   return { kind: 'done' };
 }
 
-/** Returns the member with the limits that it will actually start with. If a replica's configured limit is too low, its agent raises it at startup to the primary's value. For a primary that is still to be restarted, that is the lower of its running and configured values. */
-function withRaisedLimits(member: RestartCandidate, primaryMember: RestartCandidate | undefined): RestartCandidate {
+/**
+ * Returns the member with the limits that it will actually start with. If a replica's configured limit is too low, its
+ * agent raises it at startup to the primary's value. For a primary that is still to be restarted, that is the lower of
+ * its running and configured values.
+ */
+function withRaisedLimits(
+  member: RollingRestartMember,
+  primaryMember: RollingRestartMember | undefined,
+): RollingRestartMember {
   if (member.limits === null || primaryMember === undefined || member.id === primaryMember.id) return member;
   const primaryLimit = (name: string): number =>
-    Math.min(running(primaryMember)[name] ?? 0, (primaryMember.isDue ? configured : running)(primaryMember)[name] ?? 0);
-  const limits = Object.entries(configured(member)).map(
+    Math.min(
+      getRunningLimits(primaryMember)[name] ?? 0,
+      (primaryMember.needsRestart ? getConfiguredLimits : getRunningLimits)(primaryMember)[name] ?? 0,
+    );
+  const limits = Object.entries(getConfiguredLimits(member)).map(
     ([name, value]) => [name, Math.max(value, primaryLimit(name))] as const,
   );
   return { ...member, limits: { ...member.limits, configured: Object.fromEntries(limits) } };
 }
 
-function restartReplica(view: RestartView, member: RestartCandidate): RestartStep {
-  if (!keepsCommitQuorum(view, member)) return { kind: 'refused', why: formatQuorumRefusal(view, member) };
-  if (!isSafeToStart(member))
-    return { kind: 'wait', why: `${member.id} has not replayed the start of the primary yet` };
+function restartReplica(view: RollingRestartView, member: RollingRestartMember): RestartStep {
+  if (!keepsCommitQuorum(view, member)) return { kind: 'refused', reason: formatQuorumRefusal(view, member) };
+  if (!canStartWithConfiguredLimits(member))
+    return { kind: 'wait', reason: `${member.id} has not replayed the start of the primary yet` };
   return { kind: 'restart', member: member.id };
 }
 
-/** Returns true if the replica can restart without waiting for replay. A replica refuses to start with a limit below the last value that it has replayed from the primary. If none of its limits is being lowered, that cannot happen. Otherwise it must first replay the primary's new, lower values, which takes longest on a delayed replica. */
-function isSafeToStart(member: RestartCandidate): boolean {
+/**
+ * Returns true if the replica can restart without waiting for replay. A replica refuses to start with a limit below the
+ * last value that it has replayed from the primary. If none of its limits is being lowered, that cannot happen.
+ * Otherwise it must first replay the primary's new, lower values, which takes longest on a delayed replica.
+ */
+function canStartWithConfiguredLimits(member: RollingRestartMember): boolean {
   return (
     member.hasReplayedPrimaryLimits ||
-    (member.limits !== null && findLowerLimit(configured(member), running(member)) === null)
+    (member.limits !== null && findLowerLimit(getConfiguredLimits(member), getRunningLimits(member)) === null)
   );
 }
 
@@ -97,58 +117,62 @@ function isSafeToStart(member: RestartCandidate): boolean {
  * Prefers a switchover, which interrupts clients least. If no replica can take over while keeping the commit quorum,
  * the primary restarts in place.
  */
-function restartPrimary(view: RestartView, primaryMember: RestartCandidate): RestartStep {
+function restartPrimary(view: RollingRestartView, primaryMember: RollingRestartMember): RestartStep {
   const others = view.members.filter(member => member !== primaryMember);
   const successor = others.find(
     member =>
       member.isElectable &&
-      (member.inCohort || view.acks === 0) &&
+      (member.isSyncStandby || view.acks === 0) &&
       keepsCommitQuorum(view, member) &&
       canStartAsReplicaOf(primaryMember, member) &&
-      others.every(other => areLimitsWithin(member, other)),
+      others.every(other => canBePrimaryOf(member, other)),
   );
   if (successor !== undefined) return { kind: 'switchover', from: primaryMember.id, to: successor.id };
   return restartInPlace(view, primaryMember);
 }
 
 /** Refuses if the primary would come back with a limit above a replica's, because that replica would stop replaying. */
-function restartInPlace(view: RestartView, primaryMember: RestartCandidate): RestartStep {
+function restartInPlace(view: RollingRestartView, primaryMember: RollingRestartMember): RestartStep {
   const blockingReplica = view.members.find(
-    member => member !== primaryMember && findLowerLimit(running(member), configured(primaryMember)) !== null,
+    member =>
+      member !== primaryMember && findLowerLimit(getRunningLimits(member), getConfiguredLimits(primaryMember)) !== null,
   );
   if (blockingReplica === undefined) return { kind: 'restart', member: primaryMember.id };
-  const name = findLowerLimit(running(blockingReplica), configured(primaryMember));
-  const why = `One limit is raised (${name}) and another one is lowered, so neither the primary ${primaryMember.id} nor its replica ${blockingReplica.id} can restart first. Change one limit first, then the other.`;
-  return { kind: 'refused', why };
+  const settingName = findLowerLimit(getRunningLimits(blockingReplica), getConfiguredLimits(primaryMember));
+  const reason = `One limit is raised (${settingName}) and another one is lowered, so neither the primary ${primaryMember.id} nor its replica ${blockingReplica.id} can restart first. Change one limit first, then the other.`;
+  return { kind: 'refused', reason };
 }
 
 /** Returns true if at least `acks` synchronous standbys remain while `excludedMember` is down or is the primary. */
-function keepsCommitQuorum({ usesQuorum, acks, members }: RestartView, without: RestartCandidate): boolean {
-  if (!usesQuorum || !without.inCohort) return true;
-  return acks > 0 && members.filter(member => member.inCohort && member.id !== without.id).length >= acks;
+function keepsCommitQuorum(
+  { usesQuorum, acks, members }: RollingRestartView,
+  excludedMember: RollingRestartMember,
+): boolean {
+  if (!usesQuorum || !excludedMember.isSyncStandby) return true;
+  return acks > 0 && members.filter(member => member.isSyncStandby && member.id !== excludedMember.id).length >= acks;
 }
 
-function formatQuorumRefusal({ acks }: RestartView, { id }: RestartCandidate): string {
+function formatQuorumRefusal({ acks }: RollingRestartView, { id }: RollingRestartMember): string {
   return `While ${id} restarts, fewer replicas would be left than commits wait for (${acks}). Writes would block, or would not be protected.`;
 }
 
 /** Returns true if the member's configured limits allow it to start as a replica of `primary`. */
-function canStartAsReplicaOf(member: RestartCandidate, primary: RestartCandidate): boolean {
-  return findLowerLimit(configured(member), running(primary)) === null;
+function canStartAsReplicaOf(member: RollingRestartMember, primary: RollingRestartMember): boolean {
+  return findLowerLimit(getConfiguredLimits(member), getRunningLimits(primary)) === null;
 }
 
 /** Returns true if no running limit of the prospective primary exceeds that of the replica. */
-function areLimitsWithin(primaryMember: RestartCandidate, replica: RestartCandidate): boolean {
-  return findLowerLimit(running(replica), running(primaryMember)) === null;
+function canBePrimaryOf(primaryMember: RollingRestartMember, replica: RollingRestartMember): boolean {
+  return findLowerLimit(getRunningLimits(replica), getRunningLimits(primaryMember)) === null;
 }
 
 type Limits = Readonly<Record<string, number>>;
 
-function running({ limits }: RestartCandidate): Limits {
+function getRunningLimits({ limits }: RollingRestartMember): Limits {
   return limits?.running ?? {};
 }
 
-function configured({ limits }: RestartCandidate): Limits {
+function getConfiguredLimits({ limits }: RollingRestartMember): Limits {
   return limits?.configured ?? {};
 }
 
@@ -166,21 +190,21 @@ function findLowerLimit(replica: Limits, primary: Limits): string | null {
 }
 
 /** Returns the view that is expected after `step` has succeeded. */
-export function applyRestartStep(view: RestartView, step: RestartStep): RestartView {
+export function simulateRestartStep(view: RollingRestartView, step: RestartStep): RollingRestartView {
   const primaryMember = view.members.find(({ id }) => id === view.primary);
-  const restartMember = (id: MemberId): readonly RestartCandidate[] =>
+  const restartMember = (id: MemberId): readonly RollingRestartMember[] =>
     view.members.map(member => (member.id === id ? asRestarted(withRaisedLimits(member, primaryMember)) : member));
   switch (step.kind) {
     case 'restart':
       return { ...view, members: restartMember(step.member) };
     case 'switchover': {
-      const swap = (member: RestartCandidate): RestartCandidate =>
+      const swapSyncStandbyRole = (member: RollingRestartMember): RollingRestartMember =>
         member.id === step.to
-          ? { ...member, inCohort: false }
+          ? { ...member, isSyncStandby: false }
           : member.id === step.from
-            ? { ...member, inCohort: view.acks > 0 }
+            ? { ...member, isSyncStandby: view.acks > 0 }
             : member;
-      return { ...view, primary: step.to, members: restartMember(step.from).map(swap) };
+      return { ...view, primary: step.to, members: restartMember(step.from).map(swapSyncStandbyRole) };
     }
     case 'wait':
     case 'refused':
@@ -191,21 +215,21 @@ export function applyRestartStep(view: RestartView, step: RestartStep): RestartV
   }
 }
 
-function asRestarted(member: RestartCandidate): RestartCandidate {
+function asRestarted(member: RollingRestartMember): RollingRestartMember {
   const { limits } = member;
-  return { ...member, isDue: false, limits: limits && { ...limits, running: limits.configured } };
+  return { ...member, needsRestart: false, limits: limits && { ...limits, running: limits.configured } };
 }
 
 /**
  * Returns all remaining steps, assuming that each succeeds. The last step (`done`, `wait` or `refused`) gives the
  * outcome.
  */
-export function planRestartSteps(view: RestartView): readonly RestartStep[] {
+export function planRestartSteps(view: RollingRestartView): readonly RestartStep[] {
   const steps: RestartStep[] = [];
   for (
     let current = view;
     steps.length <= 2 * view.members.length;
-    current = applyRestartStep(current, steps.at(-1)!)
+    current = simulateRestartStep(current, steps.at(-1)!)
   ) {
     const step = nextRestartStep(current);
     steps.push(step);

@@ -1,67 +1,73 @@
-// Keeps a replica streaming in the current term (election epoch), whose primary is named by the `rule` in the cluster state. The least disruptive step that works is used: start the server, point it at its upstream, rewind it if its WAL has diverged, or clone it again.
+// Keeps a replica streaming in the current term (election epoch), whose primary is named by the `rule` in the cluster
+// state. The least disruptive step that works is used: start the server, point it at its upstream, rewind it if its WAL
+// has diverged, or clone it again.
 
 import type {
   MemberId,
-  PrimaryServer,
-  ReplicaServer,
-  ReplicationRule,
+  PrimaryServerReport,
+  QuorumRule,
+  ReplicaServerReport,
   ServerReport,
   WalPosition,
 } from '../../cluster/index.ts';
 import {
   findLastCommonLsn,
   formatLsn,
-  formatStreamName,
-  isAncestor,
+  formatReplicaApplicationName,
+  isWalAncestor,
   lagBytes,
   maxLsn,
-  parseReplicationName,
+  parseAnyApplicationName,
 } from '../../cluster/index.ts';
-import type { Decision } from '../model/action.ts';
-import { raiseAlarm } from '../model/alarms.ts';
+import type { AgentDecision } from '../model/action.ts';
+import { createAlarmDecision } from '../model/alarms.ts';
 import type { AgentView } from '../model/view.ts';
 import {
   createDecision,
+  createStateChangeDecision,
   getActivePrimary,
-  getIsolatedWalEnd,
+  getLocalMemberReport,
   getMemberReport,
-  getOwnReport,
+  getWalEndIfDisconnected,
+  hasRepairBackoffElapsed,
   isDelayingReplay,
   isDiskFull,
   isMemberLive,
-  isRepairDue,
-  updateClusterState,
 } from '../model/view-queries.ts';
 import { memberSlotName } from './slots.ts';
 import { chooseCloneUpstream, chooseStreamSource, type StreamSource } from './upstream.ts';
 
-/** A replica that receives no WAL from a healthy primary for this many times `replicaTimeoutMs` is cloned again, on the assumption that the primary has removed the WAL that the replica needs. */
-export const WAL_STARVATION_TIMEOUTS = 6;
+/**
+ * A replica that receives no WAL from a healthy primary for this many times `replicaTimeoutMs` is cloned again, on the
+ * assumption that the primary has removed the WAL that the replica needs.
+ */
+export const NO_WAL_TIMEOUT_FACTOR = 6;
 
 /** How many times a cascading replica tries to take its initial clone from its upstream before it uses the primary. */
 const MAX_UPSTREAM_CLONE_ATTEMPTS = 2;
 
 /** Returns the next steps that make this member a replica of the current term's primary. */
-export function followPrimary(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
+export function followPrimary(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const steps = chooseFollowSteps(view, rule, nowMs);
-  if (!isDiskFull(getOwnReport(view))) return steps;
-  // With a full disk a clone or rewind would fail, while the existing data can still serve reads. An initial clone is allowed, because the files of an earlier attempt may be filling the disk, and the next attempt removes them.
-  const hasData = getOwnReport(view)?.server.kind !== 'absent';
+  if (!isDiskFull(getLocalMemberReport(view))) return steps;
+  // With a full disk a clone or rewind would fail, while the existing data can still serve reads. An initial clone is
+  // allowed, because the files of an earlier attempt may be filling the disk, and the next attempt removes them.
+  const hasData = getLocalMemberReport(view)?.server.kind !== 'absent';
   return [
-    raiseAlarm('replica-disk-full'),
+    createAlarmDecision('replica-disk-full'),
     ...steps.filter(({ action: { kind } }) => !hasData || (kind !== 'clone' && kind !== 'rejoin')),
   ];
 }
 
-function chooseFollowSteps(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
-  const server = getOwnReport(view)?.server;
+function chooseFollowSteps(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
+  const server = getLocalMemberReport(view)?.server;
   const primaryReport = getMemberReport(view, rule.primary);
   const primary = isMemberLive(view, rule.primary, nowMs) ? getActivePrimary(primaryReport, rule) : null;
   if (server === undefined) return [];
   if (view.local.isDamaged && server.kind !== 'absent') return recloneCorruptReplica(view, rule, primary, nowMs);
   switch (server.kind) {
     case 'absent':
-      return primary === null || !isRepairDue(view, nowMs)
+      return primary === null || !hasRepairBackoffElapsed(view, nowMs)
         ? alarmIfRepairFailing(view)
         : [cloneInitialData(view, rule, nowMs), ...alarmIfRepairFailing(view)];
     case 'stopped':
@@ -69,9 +75,9 @@ function chooseFollowSteps(view: AgentView, rule: ReplicationRule, nowMs: number
     case 'replica':
       return followAsReplica(view, rule, server, primary, nowMs);
     case 'failing':
-      return server.was === 'replica' ? [raiseAlarm('replica-failing')] : [];
+      return server.was === 'replica' ? [createAlarmDecision('replica-failing')] : [];
     case 'starting':
-      return restartIfClosedInOldTerm(rule, server);
+      return restartIfStuckOnOldTerm(rule, server);
     case 'unresponsive':
     case 'primary':
       return [];
@@ -96,11 +102,11 @@ function isAnotherMemberRebuilding(view: AgentView, nowMs: number): boolean {
 
 function recloneCorruptReplica(
   view: AgentView,
-  rule: ReplicationRule,
-  primary: PrimaryServer | null,
+  rule: QuorumRule,
+  primary: PrimaryServerReport | null,
   nowMs: number,
-): readonly Decision[] {
-  if (primary === null || isAnotherMemberRebuilding(view, nowMs) || !isRepairDue(view, nowMs))
+): readonly AgentDecision[] {
+  if (primary === null || isAnotherMemberRebuilding(view, nowMs) || !hasRepairBackoffElapsed(view, nowMs))
     return alarmIfRepairFailing(view);
   return [cloneFromMember(view, rule.primary, 'Its own data is damaged.'), ...alarmIfRepairFailing(view)];
 }
@@ -111,24 +117,25 @@ function recloneCorruptReplica(
  */
 function startReplica(
   view: AgentView,
-  rule: ReplicationRule,
-  primary: PrimaryServer | null,
+  rule: QuorumRule,
+  primary: PrimaryServerReport | null,
   nowMs: number,
-): readonly Decision[] {
-  const { attempts, fault } = view.local.repair;
-  if (!isRepairDue(view, nowMs)) return alarmIfRepairFailing(view);
-  // Clients are waiting until the cohort (the synchronous standbys) has caught up with the new primary, which establishes the term. A member outside the cohort delays its start so as not to slow that down.
+): readonly AgentDecision[] {
+  const { attempts, failureCause } = view.local.repair;
+  if (!hasRepairBackoffElapsed(view, nowMs)) return alarmIfRepairFailing(view);
+  // Clients are waiting until the cohort (the synchronous standbys) has caught up with the new primary, which
+  // establishes the term. A member outside the cohort delays its start so as not to slow that down.
   const isTermBeingEstablished =
-    !rule.established && nowMs - view.local.seen.ruleAtMs < view.config.electionTimeoutMs / 2;
+    !rule.established && nowMs - view.local.observed.ruleAtMs < view.config.electionTimeoutMs / 2;
   if (isTermBeingEstablished && !rule.cohort.includes(view.self)) return [];
-  if (attempts >= 3 && primary !== null && fault === 'unknown' && !isAnotherMemberRebuilding(view, nowMs))
+  if (attempts >= 3 && primary !== null && failureCause === 'unknown' && !isAnotherMemberRebuilding(view, nowMs))
     return [
       cloneFromMember(view, rule.primary, `It failed to start ${attempts} times.`),
       ...alarmIfRepairFailing(view),
     ];
   const alarms =
     primary === null && attempts >= view.config.repairAttempts
-      ? [raiseAlarm('replica-cannot-start', { attempts })]
+      ? [createAlarmDecision('replica-cannot-start', { attempts })]
       : alarmIfRepairFailing(view);
   return [
     createDecision({ kind: 'start-isolated' }, 'Start as a replica to see where its WAL ends.', { attempts }),
@@ -136,12 +143,16 @@ function startReplica(
   ];
 }
 
-/** Kills a replica that accepts no connections and is not configured to stream in the current term. Without a connection, the agent could not verify a change of its upstream, so it restarts the server instead. */
-function restartIfClosedInOldTerm(
-  rule: ReplicationRule,
+/**
+ * Kills a replica that accepts no connections and is not configured to stream in the current term. Without a
+ * connection, the agent could not verify a change of its upstream, so it restarts the server instead.
+ */
+function restartIfStuckOnOldTerm(
+  rule: QuorumRule,
   { closed }: Extract<ServerReport, { kind: 'starting' }>,
-): readonly Decision[] {
-  if (!closed || (closed.followsAs !== null && parseReplicationName(closed.followsAs)?.term === rule.term)) return [];
+): readonly AgentDecision[] {
+  if (!closed || (closed.followsAs !== null && parseAnyApplicationName(closed.followsAs)?.term === rule.term))
+    return [];
   return [
     createDecision(
       { kind: 'fence' },
@@ -152,12 +163,12 @@ function restartIfClosedInOldTerm(
 
 function followAsReplica(
   view: AgentView,
-  rule: ReplicationRule,
-  server: ReplicaServer,
-  primary: PrimaryServer | null,
+  rule: QuorumRule,
+  server: ReplicaServerReport,
+  primary: PrimaryServerReport | null,
   nowMs: number,
-): readonly Decision[] {
-  if (server.followsAs !== null && parseReplicationName(server.followsAs)?.term !== rule.term)
+): readonly AgentDecision[] {
+  if (server.followsAs !== null && parseAnyApplicationName(server.followsAs)?.term !== rule.term)
     return [
       createDecision({ kind: 'isolate' }, `It streams as ${server.followsAs}, but the current term is ${rule.term}.`),
     ];
@@ -169,43 +180,53 @@ function followAsReplica(
     ];
   if (server.receiver?.streaming) return [];
   const primaryEnd = estimatePrimaryWalEnd(primary, server);
-  const end = server.walEnd;
+  const walEnd = server.walEnd;
   const hasUpstream = server.followsAs !== null;
   if (isDelayingReplay(view.state.members[view.self], server)) {
     // Divergence only shows once the delayed replica has replayed its local WAL. No commit depends on it, so it can be
     // repaired then like any other replica.
-    return hasUpstream ? [] : followStreamSource(view, rule, source, end, 'once the local WAL has been replayed');
+    return hasUpstream ? [] : followStreamSource(view, rule, source, walEnd, 'once the local WAL has been replayed');
   }
-  if (end === null) return [];
-  if (!isAncestor(end, primaryEnd)) return rejoin(view, rule, end, primaryEnd, nowMs);
+  if (walEnd === null) return [];
+  if (!isWalAncestor(walEnd, primaryEnd)) return rewindOrReclone(view, rule, walEnd, primaryEnd, nowMs);
   return hasUpstream
-    ? recloneIfStarved(view, rule, nowMs)
-    : followStreamSource(view, rule, source, end, 'this server has not diverged from it');
+    ? recloneIfNoWalArrives(view, rule, nowMs)
+    : followStreamSource(view, rule, source, walEnd, 'this server has not diverged from it');
 }
 
 function followStreamSource(
   view: AgentView,
-  rule: ReplicationRule,
+  rule: QuorumRule,
   source: StreamSource,
-  end: WalPosition | null,
-  why: string,
-): readonly Decision[] {
-  if (source.kind === 'not-yet') return [];
+  walEnd: WalPosition | null,
+  reasonDetail: string,
+): readonly AgentDecision[] {
+  if (source.kind === 'wait-for-upstream') return [];
   const description = source.id === rule.primary ? 'the primary' : 'its upstream';
-  return followMember(view, rule, source, end, `Follow ${source.id}, ${description} in term ${rule.term}: ${why}.`);
+  return streamFromMember(
+    view,
+    rule,
+    source,
+    walEnd,
+    `Follow ${source.id}, ${description} in term ${rule.term}: ${reasonDetail}.`,
+  );
 }
 
 /**
- * Connects a cohort member to the elected member before the latter is promoted. Connecting takes about as long as the promotion, and the stream continues across the promotion.
+ * Connects a cohort member to the elected member before the latter is promoted. Connecting takes about as long as the
+ * promotion, and the stream continues across the promotion.
  *
- * This is skipped if the elected member's WAL ends with an incomplete record. Its new timeline would start before that fragment and overwrite it. A replica that had already flushed the fragment would then appear to have acknowledged the new WAL at those LSNs, because a walsender keeps the reported positions across a timeline switch (see StartReplication in walsender.c).
+ * This is skipped if the elected member's WAL ends with an incomplete record. Its new timeline would start before that
+ * fragment and overwrite it. A replica that had already flushed the fragment would then appear to have acknowledged the
+ * new WAL at those LSNs, because a walsender keeps the reported positions across a timeline switch (see
+ * StartReplication in walsender.c).
  */
 function followElectedMember(
   view: AgentView,
-  rule: ReplicationRule,
-  server: ReplicaServer,
+  rule: QuorumRule,
+  server: ReplicaServerReport,
   nowMs: number,
-): readonly Decision[] {
+): readonly AgentDecision[] {
   if (
     rule.established ||
     !rule.cohort.includes(view.self) ||
@@ -216,23 +237,23 @@ function followElectedMember(
   const elected = getMemberReport(view, rule.primary);
   if (elected?.server.kind !== 'replica' || elected.promisedTerm !== rule.term) return [];
   const { receiveLsn, replayLsn } = elected.server;
-  const electedEnd = getIsolatedWalEnd(elected.server);
-  const end = getIsolatedWalEnd(server);
-  if (electedEnd === null || end === null || !isAncestor(end, electedEnd)) return [];
+  const electedEnd = getWalEndIfDisconnected(elected.server);
+  const walEnd = getWalEndIfDisconnected(server);
+  if (electedEnd === null || walEnd === null || !isWalAncestor(walEnd, electedEnd)) return [];
   if (replayLsn === null || (receiveLsn !== null && receiveLsn > replayLsn)) return [];
-  const source = { id: rule.primary, applicationName: formatStreamName(view.self, rule.term) };
+  const source = { id: rule.primary, applicationName: formatReplicaApplicationName(view.self, rule.term) };
   const reason = `Follow ${rule.primary}, elected for term ${rule.term}, to be connected by the time it is promoted.`;
-  return followMember(view, rule, source, end, reason);
+  return streamFromMember(view, rule, source, walEnd, reason);
 }
 
 /** Returns the decision to stream from the given member, or nothing if that member is not in the cluster state. */
-export function followMember(
+export function streamFromMember(
   view: AgentView,
-  rule: ReplicationRule,
+  rule: QuorumRule,
   { id, applicationName }: Pick<Extract<StreamSource, { kind: 'member' }>, 'id' | 'applicationName'>,
-  end: WalPosition | null,
+  walEnd: WalPosition | null,
   reason: string,
-): readonly Decision[] {
+): readonly AgentDecision[] {
   const spec = view.state.members[id];
   if (spec === undefined) return [];
   const action = {
@@ -247,32 +268,40 @@ export function followMember(
     createDecision(action, reason, {
       from: id,
       term: rule.term,
-      walEnd: end && formatLsn(end.lsn),
-      timeline: end?.timeline ?? null,
+      walEnd: walEnd && formatLsn(walEnd.lsn),
+      timeline: walEnd?.timeline ?? null,
     }),
   ];
 }
 
-/** Returns a lower bound for the end of the primary's WAL. The primary's last report may be older than the replica's position. Only the primary writes its timeline, so if the replica is on that timeline, the primary has at least as much WAL as the replica. */
-function estimatePrimaryWalEnd(primary: PrimaryServer, server: ReplicaServer): WalPosition {
+/**
+ * Returns a lower bound for the end of the primary's WAL. The primary's last report may be older than the replica's
+ * position. Only the primary writes its timeline, so if the replica is on that timeline, the primary has at least as
+ * much WAL as the replica.
+ */
+function estimatePrimaryWalEnd(primary: PrimaryServerReport, server: ReplicaServerReport): WalPosition {
   const lsn =
     server.walEnd?.timeline === primary.timeline ? maxLsn(primary.flushLsn, server.walEnd.lsn) : primary.flushLsn;
   return { timeline: primary.timeline, lsn, history: primary.history };
 }
 
-/** Rewinds or clones a replica whose WAL has diverged. Discarding its WAL after the fork point is safe: that WAL was never part of this term, and the caller has just verified that the term's primary is running with the cluster's data. */
-function rejoin(
+/**
+ * Rewinds or clones a replica whose WAL has diverged. Discarding its WAL after the fork point is safe: that WAL was
+ * never part of this term, and the caller has just verified that the term's primary is running with the cluster's data.
+ */
+function rewindOrReclone(
   view: AgentView,
-  rule: ReplicationRule,
-  end: WalPosition,
+  rule: QuorumRule,
+  walEnd: WalPosition,
   primaryEnd: WalPosition,
   nowMs: number,
-): readonly Decision[] {
-  const fromLsn = findLastCommonLsn(end, primaryEnd);
-  const divergedBytes = lagBytes(end.lsn, fromLsn);
-  const lossUpdate = recordExactLoss(view, end, fromLsn);
+): readonly AgentDecision[] {
+  const fromLsn = findLastCommonLsn(walEnd, primaryEnd);
+  const divergedBytes = lagBytes(walEnd.lsn, fromLsn);
+  const lossUpdate = recordExactLoss(view, walEnd, fromLsn);
   if (lossUpdate !== null) return [lossUpdate];
-  if (isAnotherMemberRebuilding(view, nowMs) || !isRepairDue(view, nowMs)) return alarmIfRepairFailing(view);
+  if (isAnotherMemberRebuilding(view, nowMs) || !hasRepairBackoffElapsed(view, nowMs))
+    return alarmIfRepairFailing(view);
   const spec = view.state.members[rule.primary];
   if (spec === undefined) return [];
   const action = {
@@ -281,49 +310,64 @@ function rejoin(
     host: spec.host,
     port: spec.port,
     fromLsn,
-    toLsn: end.lsn,
+    walEndLsn: walEnd.lsn,
   } as const;
   const reason = `Its WAL went ${divergedBytes} bytes past ${formatLsn(fromLsn)}, where the history of term ${rule.term} forked off: save that WAL, then rewind or clone.`;
   return [
     createDecision(action, reason, {
       divergedBytes,
       fromLsn: formatLsn(fromLsn),
-      walEnd: formatLsn(end.lsn),
+      walEnd: formatLsn(walEnd.lsn),
       attempts: view.local.repair.attempts,
     }),
     ...alarmIfRepairFailing(view),
   ];
 }
 
-/** An asynchronous failover can only estimate its data loss. This replica's diverged WAL shows how much was really lost, so update the failover's history record if that is more than the estimate. Returns null if no update is needed. */
-function recordExactLoss(view: AgentView, end: WalPosition, fromLsn: bigint): Decision | null {
+/**
+ * An asynchronous failover can only estimate its data loss. This replica's diverged WAL shows how much was really lost,
+ * so update the failover's history record if that is more than the estimate. Returns null if no update is needed.
+ */
+function recordExactLoss(view: AgentView, walEnd: WalPosition, fromLsn: bigint): AgentDecision | null {
   if (view.state.durability.mode !== 'async') return null;
-  const next = view.state.history.find(record => record.timeline > end.timeline);
-  const lost = lagBytes(end.lsn, fromLsn);
-  if (next === undefined || next.lostBytes >= lost) return null;
-  const history = view.state.history.map(record => (record === next ? { ...record, lostBytes: lost } : record));
-  return updateClusterState(
+  const failoverRecord = view.state.history.find(record => record.timeline > walEnd.timeline);
+  const divergedBytes = lagBytes(walEnd.lsn, fromLsn);
+  if (failoverRecord === undefined || failoverRecord.lostBytes >= divergedBytes) return null;
+  const history = view.state.history.map(record =>
+    record === failoverRecord ? { ...record, lostBytes: divergedBytes } : record,
+  );
+  return createStateChangeDecision(
     { ...view.state, history },
-    `The failover to term ${next.term} lost ${lost} bytes of WAL that only ${view.self} held.`,
+    `The failover to term ${failoverRecord.term} lost ${divergedBytes} bytes of WAL that only ${view.self} held.`,
     {
-      term: next.term,
-      lostBytes: lost,
-      estimatedBytes: next.lostBytes,
+      term: failoverRecord.term,
+      lostBytes: divergedBytes,
+      estimatedBytes: failoverRecord.lostBytes,
     },
   );
 }
 
-/** Returns the monotonic time since which a replica has been waiting for WAL. The wait starts no earlier than when the replica got its current upstream and the primary became active. Otherwise a long outage of either would trigger a clone before the replica had a chance to connect. */
-export function walStarvedSinceMs({ local, self }: AgentView): number {
-  const { seen, startedAtMs, streamedAtMs, cascade } = local;
-  return Math.max(streamedAtMs[self] ?? 0, seen.ruleAtMs, seen.leadingSinceMs ?? 0, startedAtMs, cascade.sinceMs);
+/**
+ * Returns the monotonic time since which a replica has been waiting for WAL. The wait starts no earlier than when the
+ * replica got its current upstream and the primary became active. Otherwise a long outage of either would trigger a
+ * clone before the replica had a chance to connect.
+ */
+export function getWalWaitStartMs({ local, self }: AgentView): number {
+  const { observed, startedAtMs, lastStreamedAtMs, cascade } = local;
+  return Math.max(
+    lastStreamedAtMs[self] ?? 0,
+    observed.ruleAtMs,
+    observed.primaryActiveSinceMs ?? 0,
+    startedAtMs,
+    cascade.followingSinceMs,
+  );
 }
 
 /** Clones the replica again if it has received nothing from a healthy primary for a long time. */
-function recloneIfStarved(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
-  const sinceMs = walStarvedSinceMs(view);
-  const isWithinTimeout = nowMs - sinceMs < WAL_STARVATION_TIMEOUTS * view.config.replicaTimeoutMs;
-  if (isWithinTimeout || isAnotherMemberRebuilding(view, nowMs) || !isRepairDue(view, nowMs))
+function recloneIfNoWalArrives(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
+  const sinceMs = getWalWaitStartMs(view);
+  const isWithinTimeout = nowMs - sinceMs < NO_WAL_TIMEOUT_FACTOR * view.config.replicaTimeoutMs;
+  if (isWithinTimeout || isAnotherMemberRebuilding(view, nowMs) || !hasRepairBackoffElapsed(view, nowMs))
     return alarmIfRepairFailing(view);
   return [
     cloneFromMember(
@@ -339,24 +383,24 @@ function recloneIfStarved(view: AgentView, rule: ReplicationRule, nowMs: number)
  * A cascading replica clones its upstream, to spare the primary and the network link to it. If that fails repeatedly,
  * it clones the primary.
  */
-function cloneInitialData(view: AgentView, rule: ReplicationRule, nowMs: number): Decision {
+function cloneInitialData(view: AgentView, rule: QuorumRule, nowMs: number): AgentDecision {
   const upstream =
     view.local.repair.attempts < MAX_UPSTREAM_CLONE_ATTEMPTS ? chooseCloneUpstream(view, rule, nowMs) : null;
   return cloneFromMember(view, upstream ?? rule.primary, 'It has no data yet.');
 }
 
 /** Returns the decision to clone member `from`. `reasonDetail` is appended to the logged reason. */
-export function cloneFromMember(view: AgentView, from: MemberId, why: string): Decision {
+export function cloneFromMember(view: AgentView, from: MemberId, reasonDetail: string): AgentDecision {
   const spec = view.state.members[from];
   const { attempts } = view.local.repair;
   const primary = view.state.rule === null ? undefined : getMemberReport(view, view.state.rule.primary)?.server;
-  const lineageFields =
+  const timelineFields =
     primary?.kind === 'primary' && primary.timeline > 1
-      ? { lineage: { timeline: primary.timeline, history: primary.history } }
+      ? { primaryTimeline: { timeline: primary.timeline, history: primary.history } }
       : {};
   return createDecision(
-    { kind: 'clone', from, host: spec?.host ?? '', port: spec?.port ?? 0, ...lineageFields },
-    `Clone from ${from}. ${why}`,
+    { kind: 'clone', from, host: spec?.host ?? '', port: spec?.port ?? 0, ...timelineFields },
+    `Clone from ${from}. ${reasonDetail}`,
     {
       attempts,
     },
@@ -364,7 +408,7 @@ export function cloneFromMember(view: AgentView, from: MemberId, why: string): D
 }
 
 /** Returns the `repair-failed` alarm once `repairAttempts` attempts have failed, and nothing before that. */
-export function alarmIfRepairFailing(view: AgentView): readonly Decision[] {
+export function alarmIfRepairFailing(view: AgentView): readonly AgentDecision[] {
   const { attempts } = view.local.repair;
-  return attempts >= view.config.repairAttempts ? [raiseAlarm('repair-failed', { attempts })] : [];
+  return attempts >= view.config.repairAttempts ? [createAlarmDecision('repair-failed', { attempts })] : [];
 }

@@ -1,12 +1,12 @@
 // Restarts a replica that has paused replay because a setting such as max_connections is lower than on the primary.
 // Such a replica can neither catch up nor be promoted. The agent raises the settings when it starts the server again.
 
-import type { Decision } from '../model/action.ts';
+import type { AgentDecision } from '../model/action.ts';
 import type { AgentView } from '../model/view.ts';
 import {
   createDecision,
+  getLocalMemberReport,
   getMemberReport,
-  getOwnReport,
   isElectionInProgress,
   isMemberLive,
 } from '../model/view-queries.ts';
@@ -15,13 +15,13 @@ import {
  * Returns the decision to shut this replica down if its settings are too low. Replicas restart one at a time so that
  * commits continue, or all at once if an election is waiting for them.
  */
-export function restartForHotStandbyLimits(view: AgentView, nowMs: number): readonly Decision[] {
-  const lacks = getInsufficientSettings(view, view.self);
-  if (lacks === null || view.local.busy || getOwnReport(view)?.operation != null) return [];
-  const restartsFirst = (id: string): boolean =>
+export function restartForHotStandbyLimits(view: AgentView, nowMs: number): readonly AgentDecision[] {
+  const insufficientSettings = getInsufficientSettings(view, view.self);
+  if (insufficientSettings === null || view.local.busy || getLocalMemberReport(view)?.operation != null) return [];
+  const restartsBeforeThisMember = (id: string): boolean =>
     id < view.self && isMemberLive(view, id, nowMs) && getInsufficientSettings(view, id) !== null;
-  if (!isElectionInProgress(view.state) && Object.keys(view.state.members).some(restartsFirst)) return [];
-  const reason = `PostgreSQL has stopped replaying, because some of its settings are lower than on the primary (${lacks.join('; ')}): restart it with matching values.`;
+  if (!isElectionInProgress(view.state) && Object.keys(view.state.members).some(restartsBeforeThisMember)) return [];
+  const reason = `PostgreSQL has stopped replaying, because some of its settings are lower than on the primary (${insufficientSettings.join('; ')}): restart it with matching values.`;
   return [createDecision({ kind: 'shutdown', timeoutMs: view.config.drainTimeoutMs }, reason)];
 }
 

@@ -1,15 +1,15 @@
 // Manages physical replication slots. Every member keeps a slot for every other member and for the archive, so that
 // whichever member is promoted still has the WAL that the others need.
 
-import type { MemberId, MemberReport, ReplicationRule } from '../../cluster/index.ts';
-import { formatStreamName } from '../../cluster/index.ts';
-import type { Decision } from '../model/action.ts';
+import type { MemberId, MemberReport, QuorumRule } from '../../cluster/index.ts';
+import { formatReplicaApplicationName } from '../../cluster/index.ts';
+import type { AgentDecision } from '../model/action.ts';
 import type { AgentView } from '../model/view.ts';
 import {
   createDecision,
   getActivePrimary,
+  getLocalMemberReport,
   getMemberReport,
-  getOwnReport,
   isMemberLive,
 } from '../model/view-queries.ts';
 
@@ -24,10 +24,14 @@ export function memberSlotName(id: MemberId): string {
  */
 export const ARCHIVE_SLOT = 'understudy__archive';
 
-/** Returns the decision that creates missing slots and drops obsolete ones, if there are any. A physical slot is dropped only if its member has left or archiving is off. A logical slot left from this server's time as a primary is dropped if it prevents synchronization of the primary's slot with the same name. */
-export function reconcileSlots(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
-  const report = getOwnReport(view);
-  const existing = view.local.slots;
+/**
+ * Returns the decision that creates missing slots and drops obsolete ones, if there are any. A physical slot is dropped
+ * only if its member has left or archiving is off. A logical slot left from this server's time as a primary is dropped
+ * if it prevents synchronization of the primary's slot with the same name.
+ */
+export function reconcileSlots(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
+  const report = getLocalMemberReport(view);
+  const existing = view.local.managedSlots;
   if (report === null || existing === null || (report.server.kind !== 'primary' && report.server.kind !== 'replica'))
     return [];
   const memberSlots = Object.keys(view.state.members)
@@ -56,16 +60,16 @@ export function reconcileSlots(view: AgentView, rule: ReplicationRule, nowMs: nu
 function findStaleFailoverSlots(
   view: AgentView,
   { server }: MemberReport,
-  rule: ReplicationRule,
+  rule: QuorumRule,
   nowMs: number,
 ): readonly string[] {
-  const isFollower =
+  const streamsFromPrimary =
     server.kind === 'replica' &&
     server.receiver?.streaming &&
-    server.followsAs === formatStreamName(view.self, rule.term);
+    server.followsAs === formatReplicaApplicationName(view.self, rule.term);
   const primary = isMemberLive(view, rule.primary, nowMs)
     ? getActivePrimary(getMemberReport(view, rule.primary), rule)
     : null;
-  if (!isFollower || primary === null) return [];
-  return view.local.leftoverSlots.filter(name => primary.failoverSlots?.includes(name));
+  if (!streamsFromPrimary || primary === null) return [];
+  return view.local.leftoverFailoverSlots.filter(name => primary.failoverSlots?.includes(name));
 }

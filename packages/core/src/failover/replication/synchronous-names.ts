@@ -1,28 +1,31 @@
-// Formats and parses synchronous_standby_names. Each standby's name includes the term (the election epoch), so that only replicas that stream in that term can acknowledge commits.
+// Formats and parses synchronous_standby_names. Each standby's name includes the term (the election epoch), so that
+// only replicas that stream in that term can acknowledge commits.
 
-import { formatStreamName, type MemberId, parseStreamName } from '../../cluster/index.ts';
+import { formatReplicaApplicationName, type MemberId, parseReplicaApplicationName } from '../../cluster/index.ts';
 
 /** A commit quorum: any `acks` members of `cohort` (the synchronous standbys) must acknowledge each commit. */
-export interface AckSet {
+export interface SyncQuorum {
   /** Sorted by name. */
   readonly cohort: readonly MemberId[];
   readonly acks: number;
 }
 
 /** Returns the value of synchronous_standby_names for a term. It is empty if no acknowledgement is needed. */
-export function formatSynchronousNames(set: AckSet, term: number): string {
-  if (set.acks === 0) return '';
-  return `ANY ${set.acks} (${set.cohort.map(id => formatStreamName(id, term)).join(', ')})`;
+export function formatSynchronousStandbyNames(quorum: SyncQuorum, term: number): string {
+  if (quorum.acks === 0) return '';
+  return `ANY ${quorum.acks} (${quorum.cohort.map(id => formatReplicaApplicationName(id, term)).join(', ')})`;
 }
 
 const ANY_QUORUM_PATTERN = /^ANY (\d{1,4}) \(([^()]*)\)$/;
 
-/** Parses the output of `formatSynchronousStandbyNames`. Returns null for any other text, and for names of another term. */
-export function parseSynchronousNames(text: string, term: number): AckSet | null {
+/**
+ * Parses the output of `formatSynchronousStandbyNames`. Returns null for any other text, and for names of another term.
+ */
+export function parseSyncQuorum(text: string, term: number): SyncQuorum | null {
   if (text === '') return { cohort: [], acks: 0 };
   const match = ANY_QUORUM_PATTERN.exec(text);
   if (!match) return null;
-  const names = match[2]!.split(',').map(name => parseStreamName(name.trim()));
+  const names = match[2]!.split(',').map(name => parseReplicaApplicationName(name.trim()));
   const cohort: MemberId[] = [];
   for (const name of names) {
     if (name === null || name.term !== term) return null;

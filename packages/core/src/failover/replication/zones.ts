@@ -5,7 +5,7 @@ import {
   isSyncEligible,
   type MemberId,
   type MemberSpec,
-  type ReplicationRule,
+  type QuorumRule,
 } from '../../cluster/index.ts';
 
 /**
@@ -13,7 +13,7 @@ import {
  * replicas outside the primary's zone, or all of them if there are none. A member without a zone never counts as being
  * in another zone.
  */
-export function filterByAckZone(
+export function filterSyncStandbysByZone(
   { members, durability }: Pick<ClusterState, 'members' | 'durability'>,
   primary: MemberId,
   ids: readonly MemberId[],
@@ -27,10 +27,13 @@ export function filterByAckZone(
   return inOtherZones.length > 0 ? inOtherZones : ids;
 }
 
-/** Returns true if the replica belongs in the cohort (the synchronous standbys) once it has caught up, given the durability mode, its configuration and its zone. */
-export function shouldBeInCohort(
+/**
+ * Returns true if the replica belongs in the cohort (the synchronous standbys) once it has caught up, given the
+ * durability mode, its configuration and its zone.
+ */
+export function shouldBeSyncStandby(
   state: Pick<ClusterState, 'members' | 'durability'>,
-  rule: Pick<ReplicationRule, 'primary' | 'cohort'> | null,
+  rule: Pick<QuorumRule, 'primary' | 'cohort'> | null,
   spec: MemberSpec,
 ): boolean {
   if (state.durability.mode === 'async' || !isSyncEligible(spec)) return false;
@@ -40,5 +43,5 @@ export function shouldBeInCohort(
       member.id !== rule.primary && isSyncEligible(member) && (member.lifecycle === 'member' || member === spec),
   );
   const ids = eligible.map(({ id }) => id);
-  return filterByAckZone(state, rule.primary, ids).includes(spec.id);
+  return filterSyncStandbysByZone(state, rule.primary, ids).includes(spec.id);
 }

@@ -1,24 +1,31 @@
-// Bootstraps a new standby cluster, which replicates another cluster (its source). One member claims the task in the store, clones the source, and becomes the standby leader: the member that streams from the source. The other members then clone the leader.
+// Bootstraps a new standby cluster, which replicates another cluster (its source). One member claims the task in the
+// store, clones the source, and becomes the standby leader: the member that streams from the source. The other members
+// then clone the leader.
 
 import { chooseBootstrapMember, listMembersWithData } from '../election/bootstrap.ts';
-import type { Decision } from '../model/action.ts';
-import { raiseAlarm } from '../model/alarms.ts';
+import type { AgentDecision } from '../model/action.ts';
+import { createAlarmDecision } from '../model/alarms.ts';
 import { chooseSourceServer } from '../model/standby-source.ts';
 import type { AgentView } from '../model/view.ts';
-import { getHighestTerm, getOwnReport, isRepairDue, updateClusterState } from '../model/view-queries.ts';
+import {
+  createStateChangeDecision,
+  getHighestTerm,
+  getLocalMemberReport,
+  hasRepairBackoffElapsed,
+} from '../model/view-queries.ts';
 import { alarmIfRepairFailing } from '../replication/follow.ts';
-import { cloneSourceServer, raiseSourceAlarm } from './leader.ts';
+import { cloneSourceServer, createUnusableSourceAlarm } from './leader.ts';
 import { withStandbyLeader } from './succession.ts';
 
 /** Returns this member's next step while the standby cluster has no leader yet. */
-export function bootstrapStandby(view: AgentView, nowMs: number): readonly Decision[] {
-  const report = getOwnReport(view);
+export function bootstrapStandbyCluster(view: AgentView, nowMs: number): readonly AgentDecision[] {
+  const report = getLocalMemberReport(view);
   const { state, self } = view;
   if (report === null || nowMs - view.storeSyncedAtMs > view.config.leaseMs) return [];
-  const owners = listMembersWithData(view, nowMs);
-  if (owners.length > 1 && owners.includes(self))
-    return [raiseAlarm('several-data-directories', { members: owners.join(', ') })];
-  if (chooseBootstrapMember(view, owners, nowMs) !== self) return [];
+  const membersWithData = listMembersWithData(view, nowMs);
+  if (membersWithData.length > 1 && membersWithData.includes(self))
+    return [createAlarmDecision('several-data-directories', { members: membersWithData.join(', ') })];
+  if (chooseBootstrapMember(view, membersWithData, nowMs) !== self) return [];
   if (state.proposal?.by !== self) {
     const proposal = {
       term: getHighestTerm(state) + 1,
@@ -27,18 +34,24 @@ export function bootstrapStandby(view: AgentView, nowMs: number): readonly Decis
       atMs: view.wallMs,
       noticedMs: 0,
     } as const;
-    return [updateClusterState({ ...state, proposal }, `The standby cluster is new: ${self} will copy the source.`)];
+    return [
+      createStateChangeDecision({ ...state, proposal }, `The standby cluster is new: ${self} will copy the source.`),
+    ];
   }
-  const observation = view.local.source ?? null;
+  const observation = view.local.sourceCluster ?? null;
   if (report.server.kind === 'absent') {
-    if (observation === null || !isRepairDue(view, nowMs)) return alarmIfRepairFailing(view);
+    if (observation === null || !hasRepairBackoffElapsed(view, nowMs)) return alarmIfRepairFailing(view);
     const source = chooseSourceServer(observation.servers, null);
-    if (source === null || observation.systemId === null) return [raiseSourceAlarm(observation)];
+    if (source === null || observation.systemId === null) return [createUnusableSourceAlarm(observation)];
     if (state.systemId === null)
       return [
-        updateClusterState({ ...state, systemId: observation.systemId }, 'The source reported its system identifier.', {
-          systemId: observation.systemId,
-        }),
+        createStateChangeDecision(
+          { ...state, systemId: observation.systemId },
+          'The source reported its system identifier.',
+          {
+            systemId: observation.systemId,
+          },
+        ),
       ];
     return [
       cloneSourceServer(view, source, null, 'The first member of the standby cluster.'),
@@ -48,7 +61,7 @@ export function bootstrapStandby(view: AgentView, nowMs: number): readonly Decis
   if (report.server.kind !== 'stopped' || report.systemId === null || report.systemId !== state.systemId) return [];
   const reason = `${self} is the standby leader: it has the copy of the source.`;
   return [
-    updateClusterState(withStandbyLeader(state, self, 'bootstrap', reason, view.wallMs), reason, {
+    createStateChangeDecision(withStandbyLeader(state, self, 'bootstrap', reason, view.wallMs), reason, {
       systemId: report.systemId,
     }),
   ];

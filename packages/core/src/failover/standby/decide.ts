@@ -1,49 +1,58 @@
-// The decisions of a member of a standby cluster, which replicates another cluster (its source). Here `rule.primary` in the cluster state names the standby leader. The leader streams from the source, and the other members stream from the leader. Each change of leader starts a new term (epoch).
+// The decisions of a member of a standby cluster, which replicates another cluster (its source). Here `rule.primary` in
+// the cluster state names the standby leader. The leader streams from the source, and the other members stream from the
+// leader. Each change of leader starts a new term (epoch).
 //
 // No server is promoted here. Promoting the cluster removes `standby` from the state, and an ordinary election follows.
 
-import type { MemberReport, ReplicationRule, ServerReport } from '../../cluster/index.ts';
-import type { Decision } from '../model/action.ts';
-import { raiseAlarm } from '../model/alarms.ts';
+import type { MemberReport, QuorumRule, ServerReport } from '../../cluster/index.ts';
+import type { AgentDecision } from '../model/action.ts';
+import { createAlarmDecision } from '../model/alarms.ts';
 import type { AgentView } from '../model/view.ts';
 import {
   createDecision,
   getHighestTerm,
+  getLocalMemberReport,
   getMemberReport,
-  getOwnReport,
+  hasRepairBackoffElapsed,
   hasStaggerDelayElapsed,
   isDiskFull,
   isMemberLive,
-  isRepairDue,
   msSinceLastReport,
 } from '../model/view-queries.ts';
-import { dropIntent } from '../operations/intents.ts';
+import { rejectOperatorRequest } from '../operations/intents.ts';
 import { removeDepartedMember } from '../primary/running-primary.ts';
 import { reconcileSlots } from '../replication/slots.ts';
 import { followStandbyLeader } from './follower.ts';
 import { followSourceCluster } from './leader.ts';
 import { changeStandbyLeader, chooseNextStandbyLeader } from './succession.ts';
 
-/** A standby leader that receives nothing from the source for this many times `replicaTimeoutMs` is replaced if another member can reach the source. */
+/**
+ * A standby leader that receives nothing from the source for this many times `replicaTimeoutMs` is replaced if another
+ * member can reach the source.
+ */
 const SOURCE_UNREACHABLE_TIMEOUTS = 3;
 
 /** Returns what a member of a standby cluster should do next. `decideNextActions` delegates to this function. */
-export function decideStandby(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
-  const safetyActions = decideStandbySafetyActions(view, rule);
-  if (view.local.busy || safetyActions.length > 0) return safetyActions;
+export function decideStandbyClusterActions(
+  view: AgentView,
+  rule: QuorumRule,
+  nowMs: number,
+): readonly AgentDecision[] {
+  const safetyDecisions = decideStandbySafetyActions(view, rule);
+  if (view.local.busy || safetyDecisions.length > 0) return safetyDecisions;
   const { intent } = view.state;
   const isLeader = rule.primary === view.self;
   if (intent !== null && isLeader)
-    return [dropIntent(view, `The ${intent.kind} is refused: this is a standby cluster.`)];
+    return [rejectOperatorRequest(view, `The ${intent.kind} is refused: this is a standby cluster.`)];
   if (!isLeader && view.state.members[view.self]?.lifecycle === 'leaving')
     return [createDecision({ kind: 'leave' }, 'It was asked to leave, and does not lead.')];
-  const diskAlarms = isDiskFull(getOwnReport(view)) ? [raiseAlarm('replica-disk-full')] : [];
+  const diskAlarms = isDiskFull(getLocalMemberReport(view)) ? [createAlarmDecision('replica-disk-full')] : [];
   return [...diskAlarms, ...(isLeader ? decideAsLeader(view, rule, nowMs) : decideAsFollower(view, rule, nowMs))];
 }
 
-function decideStandbySafetyActions(view: AgentView, rule: ReplicationRule): readonly Decision[] {
+function decideStandbySafetyActions(view: AgentView, rule: QuorumRule): readonly AgentDecision[] {
   const highestTerm = getHighestTerm(view.state);
-  const decisions: Decision[] = [];
+  const decisions: AgentDecision[] = [];
   if (highestTerm > view.local.promisedTerm)
     decisions.push(
       createDecision(
@@ -51,7 +60,7 @@ function decideStandbySafetyActions(view: AgentView, rule: ReplicationRule): rea
         `Term ${highestTerm} was proposed: promise to reject WAL from older terms.`,
       ),
     );
-  const server = getOwnReport(view)?.server;
+  const server = getLocalMemberReport(view)?.server;
   const reason = server === undefined ? null : findFenceReason(view, server);
   if (reason !== null) decisions.push(createDecision({ kind: 'fence' }, reason, { ruleTerm: rule.term }));
   else if (server?.kind === 'primary' && !view.local.busy)
@@ -73,8 +82,8 @@ function findFenceReason({ config }: AgentView, server: ServerReport): string | 
   return server.forMs >= timeoutMs ? `This server has not answered for ${Math.round(server.forMs)} ms.` : null;
 }
 
-function decideAsLeader(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
-  const report = getOwnReport(view)!;
+function decideAsLeader(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
+  const report = getLocalMemberReport(view)!;
   const { server } = report;
   const problem = describeLeaderProblem(report);
   const successor = problem === null ? null : chooseNextStandbyLeader(view, rule, nowMs);
@@ -108,7 +117,7 @@ function describeLeaderProblem(report: MemberReport): string | null {
   }
 }
 
-function decideAsFollower(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
+function decideAsFollower(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   return [
     ...replaceLeader(view, rule, nowMs),
     ...followStandbyLeader(view, rule, nowMs),
@@ -117,21 +126,21 @@ function decideAsFollower(view: AgentView, rule: ReplicationRule, nowMs: number)
 }
 
 /** Replaces a standby leader that is lost, or that has failed without stepping down, with the most advanced replica. */
-function replaceLeader(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
+function replaceLeader(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const failure = detectLeaderFailure(view, rule, nowMs);
   if (failure === null) return [];
   const successor = chooseNextStandbyLeader(view, rule, nowMs);
   if (successor === null)
     return isMemberLive(view, rule.primary, nowMs)
       ? []
-      : [raiseAlarm('standby-leader-missing', { leader: rule.primary })];
+      : [createAlarmDecision('standby-leader-missing', { leader: rule.primary })];
   if (!hasStaggerDelayElapsed(view, failure.sinceMs, nowMs, successor)) return [];
   return [changeStandbyLeader(view, successor, `${successor} is the standby leader: ${failure.reason}.`)];
 }
 
 function detectLeaderFailure(
   view: AgentView,
-  rule: ReplicationRule,
+  rule: QuorumRule,
   nowMs: number,
 ): { readonly sinceMs: number; readonly reason: string } | null {
   const { config, local } = view;
@@ -142,20 +151,21 @@ function detectLeaderFailure(
       sinceMs: view.storeSyncedAtMs - silentMs + config.leaseMs,
       reason: `${leader} has been silent for ${Math.round(silentMs)} ms`,
     };
-  const termSeenAtMs = Math.max(local.seen.ruleAtMs, local.startedAtMs);
+  const termSeenAtMs = Math.max(local.observed.ruleAtMs, local.startedAtMs);
   const report = getMemberReport(view, leader);
   if (view.state.members[leader]?.lifecycle !== 'member')
     return { sinceMs: termSeenAtMs, reason: `${leader} is to leave` };
-  const downMs = nowMs - Math.max(local.seen.leadingAtMs, termSeenAtMs);
+  const downMs = nowMs - Math.max(local.observed.primaryActiveAtMs, termSeenAtMs);
   if (report?.server.kind !== 'replica' && downMs >= config.electionTimeoutMs)
     return {
       sinceMs: nowMs - downMs + config.electionTimeoutMs,
       reason: `${leader} has not run for ${Math.round(downMs)} ms`,
     };
-  const withoutWalMs = nowMs - Math.max(local.streamedAtMs[leader] ?? 0, termSeenAtMs);
-  const isCutOff = report?.source?.servers.length === 0 && (local.source?.servers.length ?? 0) > 0;
+  const withoutWalMs = nowMs - Math.max(local.lastStreamedAtMs[leader] ?? 0, termSeenAtMs);
+  const isLeaderCutOffFromSource =
+    report?.source?.servers.length === 0 && (local.sourceCluster?.servers.length ?? 0) > 0;
   const timeoutMs = SOURCE_UNREACHABLE_TIMEOUTS * config.replicaTimeoutMs;
-  if (isCutOff && withoutWalMs >= timeoutMs && isRepairDue(view, nowMs))
+  if (isLeaderCutOffFromSource && withoutWalMs >= timeoutMs && hasRepairBackoffElapsed(view, nowMs))
     return { sinceMs: nowMs - withoutWalMs + timeoutMs, reason: `${leader} does not reach the source, and others do` };
   return null;
 }

@@ -1,50 +1,51 @@
-// In a standby cluster, one member (the standby leader, named by `rule.primary`) streams from the source cluster. This file keeps the other members streaming from the leader, and rewinds or clones them when necessary.
+// In a standby cluster, one member (the standby leader, named by `rule.primary`) streams from the source cluster. This
+// file keeps the other members streaming from the leader, and rewinds or clones them when necessary.
 
 import {
-  formatCascadeStreamName,
+  formatCascadingApplicationName,
   formatLsn,
-  type ReplicaServer,
-  type ReplicationRule,
+  type QuorumRule,
+  type ReplicaServerReport,
   type WalPosition,
 } from '../../cluster/index.ts';
-import type { Decision } from '../model/action.ts';
-import { raiseAlarm } from '../model/alarms.ts';
+import type { AgentDecision } from '../model/action.ts';
+import { createAlarmDecision } from '../model/alarms.ts';
 import { findForkPoint } from '../model/standby-source.ts';
 import type { AgentView } from '../model/view.ts';
 import {
   createDecision,
+  getLocalMemberReport,
   getMemberReport,
-  getOwnReport,
+  hasRepairBackoffElapsed,
   isDelayingReplay,
   isMemberLive,
-  isRepairDue,
 } from '../model/view-queries.ts';
 import {
   alarmIfRepairFailing,
   cloneFromMember,
-  followMember,
-  WAL_STARVATION_TIMEOUTS,
-  walStarvedSinceMs,
+  getWalWaitStartMs,
+  NO_WAL_TIMEOUT_FACTOR,
+  streamFromMember,
 } from '../replication/follow.ts';
-import { getReplicaPosition } from './succession.ts';
+import { getReplicaWalPosition } from './succession.ts';
 
 /** Returns the next steps that make this member stream from the standby leader. */
-export function followStandbyLeader(view: AgentView, rule: ReplicationRule, nowMs: number): readonly Decision[] {
-  const server = getOwnReport(view)?.server;
-  const leader = isMemberLive(view, rule.primary, nowMs)
-    ? getReplicaPosition(getMemberReport(view, rule.primary))
+export function followStandbyLeader(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
+  const server = getLocalMemberReport(view)?.server;
+  const leaderPosition = isMemberLive(view, rule.primary, nowMs)
+    ? getReplicaWalPosition(getMemberReport(view, rule.primary))
     : null;
   switch (server?.kind) {
     case 'absent':
-      return leader !== null && isRepairDue(view, nowMs)
+      return leaderPosition !== null && hasRepairBackoffElapsed(view, nowMs)
         ? [cloneFromMember(view, rule.primary, 'It has no data yet.'), ...alarmIfRepairFailing(view)]
         : alarmIfRepairFailing(view);
     case 'stopped':
-      return startFollower(view, rule, leader, nowMs);
+      return startFollower(view, rule, leaderPosition, nowMs);
     case 'replica':
-      return streamFromLeader(view, rule, server, leader, nowMs);
+      return streamFromLeader(view, rule, server, leaderPosition, nowMs);
     case 'failing':
-      return [raiseAlarm('replica-failing')];
+      return [createAlarmDecision('replica-failing')];
     case undefined:
     case 'starting':
     case 'unresponsive':
@@ -57,13 +58,13 @@ export function followStandbyLeader(view: AgentView, rule: ReplicationRule, nowM
 
 function startFollower(
   view: AgentView,
-  rule: ReplicationRule,
-  leader: WalPosition | null,
+  rule: QuorumRule,
+  leaderPosition: WalPosition | null,
   nowMs: number,
-): readonly Decision[] {
-  const { attempts, fault } = view.local.repair;
-  if (!isRepairDue(view, nowMs)) return alarmIfRepairFailing(view);
-  if (attempts >= 3 && leader !== null && fault === 'unknown')
+): readonly AgentDecision[] {
+  const { attempts, failureCause } = view.local.repair;
+  if (!hasRepairBackoffElapsed(view, nowMs)) return alarmIfRepairFailing(view);
+  if (attempts >= 3 && leaderPosition !== null && failureCause === 'unknown')
     return [
       cloneFromMember(view, rule.primary, `It failed to start ${attempts} times.`),
       ...alarmIfRepairFailing(view),
@@ -76,12 +77,12 @@ function startFollower(
 
 function streamFromLeader(
   view: AgentView,
-  rule: ReplicationRule,
-  server: ReplicaServer,
-  leader: WalPosition | null,
+  rule: QuorumRule,
+  server: ReplicaServerReport,
+  leaderPosition: WalPosition | null,
   nowMs: number,
-): readonly Decision[] {
-  const applicationName = formatCascadeStreamName(view.self, rule.term, rule.primary);
+): readonly AgentDecision[] {
+  const applicationName = formatCascadingApplicationName(view.self, rule.term, rule.primary);
   if (server.followsAs !== null && server.followsAs !== applicationName)
     return [
       createDecision(
@@ -89,41 +90,46 @@ function streamFromLeader(
         `It streams as ${server.followsAs}, and ${rule.primary} is the standby leader of term ${rule.term}.`,
       ),
     ];
-  if (server.receiver?.streaming || leader === null) return [];
+  if (server.receiver?.streaming || leaderPosition === null) return [];
   const source = { id: rule.primary, applicationName };
   const hasUpstream = server.followsAs !== null;
-  const end = server.walEnd;
+  const walEnd = server.walEnd;
   const reason = `Follow ${rule.primary}, the standby leader of term ${rule.term}.`;
-  if (end === null)
+  if (walEnd === null)
     return hasUpstream || !isDelayingReplay(view.state.members[view.self], server)
       ? []
-      : followMember(view, rule, source, null, reason);
-  const forkLsn = findForkPoint(end, leader);
-  if (forkLsn !== null) return rejoinLeader(view, rule, end, forkLsn, nowMs);
-  return hasUpstream ? recloneIfStarved(view, rule, end, leader, nowMs) : followMember(view, rule, source, end, reason);
+      : streamFromMember(view, rule, source, null, reason);
+  const forkLsn = findForkPoint(walEnd, leaderPosition);
+  if (forkLsn !== null) return rewindOrReclone(view, rule, walEnd, forkLsn, nowMs);
+  return hasUpstream
+    ? recloneIfNoWalArrives(view, rule, walEnd, leaderPosition, nowMs)
+    : streamFromMember(view, rule, source, walEnd, reason);
 }
 
-/** Rewinds or clones a diverged replica. Discarding its WAL after the fork point is safe: the caller has just seen that the leader has the source's history, and that WAL is not part of it. */
-function rejoinLeader(
+/**
+ * Rewinds or clones a diverged replica. Discarding its WAL after the fork point is safe: the caller has just seen that
+ * the leader has the source's history, and that WAL is not part of it.
+ */
+function rewindOrReclone(
   view: AgentView,
-  rule: ReplicationRule,
-  end: WalPosition,
+  rule: QuorumRule,
+  walEnd: WalPosition,
   fromLsn: bigint,
   nowMs: number,
-): readonly Decision[] {
+): readonly AgentDecision[] {
   const spec = view.state.members[rule.primary];
-  if (spec === undefined || !isRepairDue(view, nowMs)) return alarmIfRepairFailing(view);
+  if (spec === undefined || !hasRepairBackoffElapsed(view, nowMs)) return alarmIfRepairFailing(view);
   const action = {
     kind: 'rejoin',
     primary: rule.primary,
     host: spec.host,
     port: spec.port,
     fromLsn,
-    toLsn: end.lsn,
+    walEndLsn: walEnd.lsn,
   } as const;
   const reason = `Its WAL went past ${formatLsn(fromLsn)}, where the history of the source forked off: save that WAL, then rewind or clone.`;
   return [
-    createDecision(action, reason, { fromLsn: formatLsn(fromLsn), walEnd: formatLsn(end.lsn) }),
+    createDecision(action, reason, { fromLsn: formatLsn(fromLsn), walEnd: formatLsn(walEnd.lsn) }),
     ...alarmIfRepairFailing(view),
   ];
 }
@@ -132,21 +138,21 @@ function rejoinLeader(
  * Clones the replica again if the leader is ahead but sends nothing for a long time. That happens when the leader was
  * itself cloned again and lacks the WAL that the replica needs.
  */
-function recloneIfStarved(
+function recloneIfNoWalArrives(
   view: AgentView,
-  rule: ReplicationRule,
-  end: WalPosition,
-  leader: WalPosition,
+  rule: QuorumRule,
+  walEnd: WalPosition,
+  leaderPosition: WalPosition,
   nowMs: number,
-): readonly Decision[] {
-  const sinceMs = walStarvedSinceMs(view);
-  const isBehind = leader.timeline > end.timeline || leader.lsn > end.lsn;
+): readonly AgentDecision[] {
+  const sinceMs = getWalWaitStartMs(view);
+  const isBehind = leaderPosition.timeline > walEnd.timeline || leaderPosition.lsn > walEnd.lsn;
   if (
     !isBehind ||
-    nowMs - sinceMs < WAL_STARVATION_TIMEOUTS * view.config.replicaTimeoutMs ||
-    !isRepairDue(view, nowMs)
+    nowMs - sinceMs < NO_WAL_TIMEOUT_FACTOR * view.config.replicaTimeoutMs ||
+    !hasRepairBackoffElapsed(view, nowMs)
   )
     return alarmIfRepairFailing(view);
-  const why = `Nothing was streamed for ${Math.round(nowMs - sinceMs)} ms: the standby leader no longer has the WAL that it needs.`;
-  return [cloneFromMember(view, rule.primary, why), ...alarmIfRepairFailing(view)];
+  const reasonDetail = `Nothing was streamed for ${Math.round(nowMs - sinceMs)} ms: the standby leader no longer has the WAL that it needs.`;
+  return [cloneFromMember(view, rule.primary, reasonDetail), ...alarmIfRepairFailing(view)];
 }

@@ -1,16 +1,17 @@
-// In a standby cluster, one member (the standby leader) replicates another cluster (the source). This file keeps the leader streaming from the best server of the source, and clones the source again when streaming cannot continue.
+// In a standby cluster, one member (the standby leader) replicates another cluster (the source). This file keeps the
+// leader streaming from the best server of the source, and clones the source again when streaming cannot continue.
 
 import {
   formatLsn,
   formatSourceAddress,
-  formatStandbyStreamName,
-  type ReplicaServer,
-  type ReplicationRule,
+  formatStandbyLeaderApplicationName,
+  type QuorumRule,
+  type ReplicaServerReport,
   type ServerReport,
-  standbySlotName,
+  standbyClusterSlotName,
 } from '../../cluster/index.ts';
-import type { Decision } from '../model/action.ts';
-import { raiseAlarm } from '../model/alarms.ts';
+import type { AgentDecision } from '../model/action.ts';
+import { createAlarmDecision } from '../model/alarms.ts';
 import {
   chooseSourceServer,
   findForkPoint,
@@ -19,16 +20,16 @@ import {
   type ObservedSourceServer,
 } from '../model/standby-source.ts';
 import type { AgentView } from '../model/view.ts';
-import { createDecision, getIsolatedWalEnd, isRepairDue } from '../model/view-queries.ts';
-import { alarmIfRepairFailing, WAL_STARVATION_TIMEOUTS, walStarvedSinceMs } from '../replication/follow.ts';
+import { createDecision, getWalEndIfDisconnected, hasRepairBackoffElapsed } from '../model/view-queries.ts';
+import { alarmIfRepairFailing, getWalWaitStartMs, NO_WAL_TIMEOUT_FACTOR } from '../replication/follow.ts';
 
 /** Returns the least disruptive steps that make the standby leader stream from the source. */
 export function followSourceCluster(
   view: AgentView,
-  rule: ReplicationRule,
+  rule: QuorumRule,
   server: ServerReport,
   nowMs: number,
-): readonly Decision[] {
+): readonly AgentDecision[] {
   switch (server.kind) {
     case 'absent':
       return cloneSourceOrAlarm(view, null, 'It has no data yet.', nowMs);
@@ -37,7 +38,7 @@ export function followSourceCluster(
     case 'replica':
       return streamFromSource(view, rule, server, nowMs);
     case 'failing':
-      return [raiseAlarm('replica-failing')];
+      return [createAlarmDecision('replica-failing')];
     case 'starting':
     case 'unresponsive':
     case 'primary':
@@ -47,10 +48,10 @@ export function followSourceCluster(
   }
 }
 
-function startLeader(view: AgentView, nowMs: number): readonly Decision[] {
-  const { attempts, fault } = view.local.repair;
-  if (!isRepairDue(view, nowMs)) return alarmIfRepairFailing(view);
-  if (attempts >= 3 && fault === 'unknown')
+function startLeader(view: AgentView, nowMs: number): readonly AgentDecision[] {
+  const { attempts, failureCause } = view.local.repair;
+  if (!hasRepairBackoffElapsed(view, nowMs)) return alarmIfRepairFailing(view);
+  if (attempts >= 3 && failureCause === 'unknown')
     return cloneSourceOrAlarm(view, null, `It failed to start ${attempts} times.`, nowMs);
   return [
     createDecision({ kind: 'start-isolated' }, 'Start as a replica to see where its WAL ends.', { attempts }),
@@ -60,12 +61,12 @@ function startLeader(view: AgentView, nowMs: number): readonly Decision[] {
 
 function streamFromSource(
   view: AgentView,
-  rule: ReplicationRule,
-  server: ReplicaServer,
+  rule: QuorumRule,
+  server: ReplicaServerReport,
   nowMs: number,
-): readonly Decision[] {
-  const observation = view.local.source ?? null;
-  const applicationName = formatStandbyStreamName(view.self, rule.term);
+): readonly AgentDecision[] {
+  const observation = view.local.sourceCluster ?? null;
+  const applicationName = formatStandbyLeaderApplicationName(view.self, rule.term);
   if (server.followsAs !== null && server.followsAs !== applicationName)
     return [
       createDecision(
@@ -75,8 +76,10 @@ function streamFromSource(
     ];
   if (observation === null) return [];
   const source = chooseSourceServer(observation.servers, server.followsAt ?? null);
-  if (source === null) return server.receiver?.streaming ? [] : [raiseSourceAlarm(observation)];
-  // Do not switch to a replica of the source while still streaming. A source primary that is shutting down refuses new connections, so it looks unavailable, but it still sends its last WAL record over the existing stream. Its replica might stop before passing that record on.
+  if (source === null) return server.receiver?.streaming ? [] : [createUnusableSourceAlarm(observation)];
+  // Do not switch to a replica of the source while still streaming. A source primary that is shutting down refuses new
+  // connections, so it looks unavailable, but it still sends its last WAL record over the existing stream. Its replica
+  // might stop before passing that record on.
   if (server.receiver?.streaming && source.role === 'replica' && source.timeline <= server.timeline) return [];
   const address = formatSourceAddress(source);
   if (server.followsAs !== null && !(server.followsAt && isSameAddress(server.followsAt, source)))
@@ -87,9 +90,9 @@ function streamFromSource(
       ),
     ];
   if (server.receiver?.streaming) return [];
-  const end = server.walEnd;
-  if (end === null) return [];
-  const forkLsn = findForkPoint(end, source);
+  const walEnd = server.walEnd;
+  if (walEnd === null) return [];
+  const forkLsn = findForkPoint(walEnd, source);
   if (forkLsn !== null)
     return cloneSourceOrAlarm(
       view,
@@ -98,15 +101,15 @@ function streamFromSource(
       nowMs,
     );
   if (server.followsAs !== null) return handleSilentSource(view, server, source, nowMs);
-  if (getIsolatedWalEnd(server) === null) return [];
-  const inputs = { from: address, role: source.role, walEnd: formatLsn(end.lsn), timeline: end.timeline };
+  if (getWalEndIfDisconnected(server) === null) return [];
+  const inputs = { from: address, role: source.role, walEnd: formatLsn(walEnd.lsn), timeline: walEnd.timeline };
   const action = {
     kind: 'follow-source',
     host: source.host,
     port: source.port,
     source: view.state.standby!.source,
     applicationName,
-    slot: standbySlotName(view.state.name),
+    slot: standbyClusterSlotName(view.state.name),
   } as const;
   return [
     createDecision(action, `Follow the source at ${address}, a ${source.role} on timeline ${source.timeline}.`, inputs),
@@ -119,29 +122,38 @@ function streamFromSource(
  */
 function handleSilentSource(
   view: AgentView,
-  server: ReplicaServer,
+  server: ReplicaServerReport,
   source: ObservedSourceServer,
   nowMs: number,
-): readonly Decision[] {
-  const sinceMs = walStarvedSinceMs(view);
-  const end = server.walEnd;
-  if (end === null || source.lsn <= end.lsn || nowMs - sinceMs < WAL_STARVATION_TIMEOUTS * view.config.replicaTimeoutMs)
+): readonly AgentDecision[] {
+  const sinceMs = getWalWaitStartMs(view);
+  const walEnd = server.walEnd;
+  if (
+    walEnd === null ||
+    source.lsn <= walEnd.lsn ||
+    nowMs - sinceMs < NO_WAL_TIMEOUT_FACTOR * view.config.replicaTimeoutMs
+  )
     return alarmIfRepairFailing(view);
-  if (source.slotLsn === null || source.slotLsn <= end.lsn)
-    return [raiseAlarm('source-silent', { source: formatSourceAddress(source) })];
-  return cloneSourceOrAlarm(view, null, `The source no longer has the WAL after ${formatLsn(end.lsn)}.`, nowMs);
+  if (source.slotLsn === null || source.slotLsn <= walEnd.lsn)
+    return [createAlarmDecision('source-silent', { source: formatSourceAddress(source) })];
+  return cloneSourceOrAlarm(view, null, `The source no longer has the WAL after ${formatLsn(walEnd.lsn)}.`, nowMs);
 }
 
 /**
  * Clones the source again, or raises an alarm if none of its servers is usable. The existing data is kept until the
  * clone is complete, and the other members keep running with theirs.
  */
-function cloneSourceOrAlarm(view: AgentView, forkLsn: bigint | null, why: string, nowMs: number): readonly Decision[] {
-  const observation = view.local.source ?? null;
+function cloneSourceOrAlarm(
+  view: AgentView,
+  forkLsn: bigint | null,
+  reasonDetail: string,
+  nowMs: number,
+): readonly AgentDecision[] {
+  const observation = view.local.sourceCluster ?? null;
   const source = observation === null ? null : chooseSourceServer(observation.servers, null);
-  if (observation === null || !isRepairDue(view, nowMs)) return alarmIfRepairFailing(view);
-  if (source === null) return [raiseSourceAlarm(observation)];
-  return [cloneSourceServer(view, source, forkLsn, why), ...alarmIfRepairFailing(view)];
+  if (observation === null || !hasRepairBackoffElapsed(view, nowMs)) return alarmIfRepairFailing(view);
+  if (source === null) return [createUnusableSourceAlarm(observation)];
+  return [cloneSourceServer(view, source, forkLsn, reasonDetail), ...alarmIfRepairFailing(view)];
 }
 
 /** Returns the decision to clone a server of the source. WAL after `forkLsn`, if given, is saved first. */
@@ -149,17 +161,17 @@ export function cloneSourceServer(
   view: AgentView,
   source: ObservedSourceServer,
   forkLsn: bigint | null,
-  why: string,
-): Decision {
+  reasonDetail: string,
+): AgentDecision {
   const action = {
     kind: 'copy-source',
     host: source.host,
     port: source.port,
     source: view.state.standby!.source,
-    slot: standbySlotName(view.state.name),
+    slot: standbyClusterSlotName(view.state.name),
     forkLsn,
   } as const;
-  return createDecision(action, `Copy the source at ${formatSourceAddress(source)}. ${why}`, {
+  return createDecision(action, `Copy the source at ${formatSourceAddress(source)}. ${reasonDetail}`, {
     from: formatSourceAddress(source),
     forkLsn: forkLsn === null ? null : formatLsn(forkLsn),
     attempts: view.local.repair.attempts,
@@ -170,11 +182,11 @@ export function cloneSourceServer(
  * Returns the alarm that explains why no server of the source is usable. An incompatible server takes precedence over
  * an unreachable one, because only an operator can fix it.
  */
-export function raiseSourceAlarm({ faults }: ObservedSourceCluster): Decision {
-  const misconfigured = faults.find(({ code }) => code !== 'unreachable');
-  const why = misconfigured ?? faults[0];
-  return raiseAlarm(misconfigured ? 'source-unfit' : 'source-unreachable', {
-    server: why ? formatSourceAddress(why) : null,
-    why: why?.why ?? null,
+export function createUnusableSourceAlarm({ faults }: ObservedSourceCluster): AgentDecision {
+  const incompatibleServerFault = faults.find(({ code }) => code !== 'unreachable');
+  const fault = incompatibleServerFault ?? faults[0];
+  return createAlarmDecision(incompatibleServerFault ? 'source-unfit' : 'source-unreachable', {
+    server: fault ? formatSourceAddress(fault) : null,
+    why: fault?.why ?? null,
   });
 }

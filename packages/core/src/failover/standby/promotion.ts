@@ -1,6 +1,8 @@
-// Promotes a standby cluster to a writable cluster, and demotes a writable cluster to a standby. Each is a single change of the cluster state. Before a promotion, `checkClusterPromotion` guards against data loss and split brain.
+// Promotes a standby cluster to a writable cluster, and demotes a writable cluster to a standby. Each is a single
+// change of the cluster state. Before a promotion, `checkClusterPromotion` guards against data loss and split brain.
 //
-// A standby cluster replicates another cluster, its source. The member that streams from the source is the standby leader, and is named by `rule.primary` in the cluster state.
+// A standby cluster replicates another cluster, its source. The member that streams from the source is the standby
+// leader, and is named by `rule.primary` in the cluster state.
 
 import {
   type ClusterState,
@@ -10,13 +12,13 @@ import {
   type MemberId,
   type MemberReport,
   maxLsn,
-  type SourceReport,
-  type SourceServer,
-  type SourceSpec,
+  type SourceClusterReport,
+  type SourceConnectionSpec,
+  type SourceServerStatus,
 } from '../../cluster/index.ts';
 import { getHighestTerm } from '../model/view-queries.ts';
-import type { LiveReports } from '../operations/restart-view.ts';
-import { getReplicaPosition, withStandbyLeader } from './succession.ts';
+import type { LiveMemberReports } from '../operations/restart-view.ts';
+import { getReplicaWalPosition, withStandbyLeader } from './succession.ts';
 
 /**
  * How far the promoted cluster's timeline is above the newest known timeline of the source. An unfenced source may keep
@@ -32,11 +34,11 @@ const MAX_OBSERVATION_AGE_MS = 10_000;
 const SOURCE_FAILOVER_GRACE_MS = 5_000;
 
 /** The advice for an operator whose source is lost. */
-export const LOST_SOURCE_REMEDY =
+export const SOURCE_CLUSTER_LOST_ADVICE =
   'Bring the source back and shut it down cleanly. If it is lost and stays off, run `understudy promote --accept-data-loss`. Nothing was touched.';
 
 /** The risks that the operator accepts for a promotion. */
-export interface PromotionOptions {
+export interface ClusterPromotionOptions {
   /** Promote although the source is unreachable, and give up any WAL that the standby has not received. */
   readonly acceptDataLoss: boolean;
   /** Promote although the source still accepts writes. The two clusters will diverge. */
@@ -44,7 +46,7 @@ export interface PromotionOptions {
 }
 
 /** How far a standby cluster is known to lag behind its source. */
-export interface SourceLag {
+export interface LagBehindSource {
   readonly leader: MemberId;
   /**
    * Bytes of WAL that the source is known to have beyond the standby leader, or null if the source's position is
@@ -52,110 +54,132 @@ export interface SourceLag {
    */
   readonly behindBytes: number | null;
   /** Age of the source's known position in milliseconds, or null if there is none. */
-  readonly knownMs: number | null;
+  readonly sourcePositionAgeMs: number | null;
   /** Commit time of the last transaction that the leader has replayed, by the source's wall clock. */
   readonly lastCommitAtMs: number | null;
 }
 
-export type PromotionCheck =
+export type ClusterPromotionCheck =
   /**
    * The promotion may proceed. `nothing-lost` means that the source was shut down cleanly and all its WAL has arrived.
    */
-  | { readonly kind: 'ready'; readonly gap: SourceLag; readonly loss: 'nothing-lost' | 'unknown' | 'split' }
+  | { readonly kind: 'ready'; readonly lag: LagBehindSource; readonly loss: 'nothing-lost' | 'unknown' | 'split' }
   /** The promotion cannot proceed yet, but may become possible without any action by the operator. */
-  | { readonly kind: 'wait'; readonly why: string }
-  | { readonly kind: 'refused'; readonly why: string; readonly remedy: string };
+  | { readonly kind: 'wait'; readonly reason: string }
+  | { readonly kind: 'refused'; readonly reason: string; readonly remedy: string };
 
 /** Checks whether a standby cluster may be promoted now, based on the reports of its live members. */
-export function checkPromotion(state: ClusterState, reports: LiveReports, options: PromotionOptions): PromotionCheck {
-  const refused = (why: string, remedy: string): PromotionCheck => ({ kind: 'refused', why, remedy });
+export function checkClusterPromotion(
+  state: ClusterState,
+  reports: LiveMemberReports,
+  options: ClusterPromotionOptions,
+): ClusterPromotionCheck {
+  const refused = (reason: string, remedy: string): ClusterPromotionCheck => ({ kind: 'refused', reason, remedy });
   const { rule, standby } = state;
   if (!standby)
     return refused(
       'This is not a standby cluster: it already takes writes.',
       'To change its primary, run `understudy switchover`.',
     );
-  if (!rule) return { kind: 'wait', why: 'the standby cluster has no data yet' };
+  if (!rule) return { kind: 'wait', reason: 'the standby cluster has no data yet' };
   const leader = reports.get(rule.primary);
-  const position = getReplicaPosition(leader ?? null);
+  const position = getReplicaWalPosition(leader ?? null);
   const source = leader?.source ?? null;
-  if (!leader || position === null) return { kind: 'wait', why: `the standby leader ${rule.primary} is not running` };
+  if (!leader || position === null)
+    return { kind: 'wait', reason: `the standby leader ${rule.primary} is not running` };
   if (source === null || source.ageMs === null || source.ageMs > MAX_OBSERVATION_AGE_MS)
-    return { kind: 'wait', why: 'the source is being checked' };
-  const gap = computeSourceLag(rule.primary, leader, reports);
+    return { kind: 'wait', reason: 'the source is being checked' };
+  const lag = computeLagBehindSource(rule.primary, leader, reports);
   const primary = source.servers.find(({ role }) => role === 'primary');
-  if (primary) return checkWithWritableSource(primary, gap, options);
+  if (primary) return checkWithWritableSource(primary, lag, options);
   const primarySeenAgoMs = Math.min(
     ...[...reports.values()].map(report => report.source?.primarySeenMs ?? Number.POSITIVE_INFINITY),
   );
   if (primarySeenAgoMs < SOURCE_FAILOVER_GRACE_MS)
-    return { kind: 'wait', why: 'the source had a primary a moment ago, and may be electing another one' };
-  if (source.endsWithShutdown) return { kind: 'ready', gap, loss: 'nothing-lost' };
-  const ahead = source.servers.find(server => server.lsn > position.lsn);
-  if (ahead && !options.acceptDataLoss)
+    return { kind: 'wait', reason: 'the source had a primary a moment ago, and may be electing another one' };
+  if (source.endsWithShutdown) return { kind: 'ready', lag, loss: 'nothing-lost' };
+  const serverWithMoreWal = source.servers.find(server => server.lsn > position.lsn);
+  if (serverWithMoreWal && !options.acceptDataLoss)
     return {
       kind: 'wait',
-      why: `${formatSourceAddress(ahead)} has WAL up to ${formatLsn(ahead.lsn)}, and not all of it is here`,
+      reason: `${formatSourceAddress(serverWithMoreWal)} has WAL up to ${formatLsn(serverWithMoreWal.lsn)}, and not all of it is here`,
     };
-  if (options.acceptDataLoss) return { kind: 'ready', gap, loss: 'unknown' };
-  const why =
+  if (options.acceptDataLoss) return { kind: 'ready', lag, loss: 'unknown' };
+  const reason =
     'the source has no primary that answers, and it was not shut down cleanly: its last writes may be missing here';
-  const isCertain =
+  const isNoMoreWalComing =
     source.endsWithShutdown === false && leader.server.kind === 'replica' && !leader.server.receiver?.streaming;
-  return isCertain ? refused(why, LOST_SOURCE_REMEDY) : { kind: 'wait', why };
+  return isNoMoreWalComing ? refused(reason, SOURCE_CLUSTER_LOST_ADVICE) : { kind: 'wait', reason };
 }
 
 /**
- * Returns true if the standby leader has observed the source since the operator's request, `requestAgeMs` ago, or if there is no leader observation to wait for. An earlier observation may show a source primary that has since been shut down for this promotion.
+ * Returns true if the standby leader has observed the source since the operator's request, `requestAgeMs` ago, or if
+ * there is no leader observation to wait for. An earlier observation may show a source primary that has since been shut
+ * down for this promotion.
  *
  * @param reportsAtRequest The members' reports at the time of the request.
  */
 export function hasObservedSourceSince(
   { rule }: ClusterState,
-  before: LiveReports,
-  reports: LiveReports,
+  reportsAtRequest: LiveMemberReports,
+  reports: LiveMemberReports,
   requestAgeMs: number,
 ): boolean {
   const leader = rule ? reports.get(rule.primary) : undefined;
   if (!rule || !leader?.source) return true;
-  return leader !== before.get(rule.primary) && leader.source.ageMs !== null && leader.source.ageMs <= requestAgeMs;
+  return (
+    leader !== reportsAtRequest.get(rule.primary) && leader.source.ageMs !== null && leader.source.ageMs <= requestAgeMs
+  );
 }
 
-function checkWithWritableSource(primary: SourceServer, gap: SourceLag, { split }: PromotionOptions): PromotionCheck {
-  if (split) return { kind: 'ready', gap, loss: 'split' };
+function checkWithWritableSource(
+  primary: SourceServerStatus,
+  lag: LagBehindSource,
+  { split }: ClusterPromotionOptions,
+): ClusterPromotionCheck {
+  if (split) return { kind: 'ready', lag, loss: 'split' };
   return {
     kind: 'refused',
-    why: `The source takes writes: its primary answers at ${formatSourceAddress(primary)}.`,
+    reason: `The source takes writes: its primary answers at ${formatSourceAddress(primary)}.`,
     remedy:
       'Shut it down cleanly first (`understudy down` there), or make it a standby (`understudy demote`); then nothing is lost. `--split` promotes anyway; two clusters then take writes.',
   };
 }
 
 /** Returns the standby leader's lag behind the furthest source position that any member has seen. */
-export function computeSourceLag(leader: MemberId, report: MemberReport, reports: LiveReports): SourceLag {
-  const position = getReplicaPosition(report);
-  const endsAtLsn = position?.lsn ?? 0n;
+export function computeLagBehindSource(
+  leader: MemberId,
+  report: MemberReport,
+  reports: LiveMemberReports,
+): LagBehindSource {
+  const position = getReplicaWalPosition(report);
+  const leaderLsn = position?.lsn ?? 0n;
   const newest = findNewestSourcePosition(reports);
   return {
     leader,
-    behindBytes: newest ? lagBytes(maxLsn(newest.lsn, endsAtLsn), endsAtLsn) : null,
-    knownMs: newest?.ageMs ?? null,
+    behindBytes: newest ? lagBytes(maxLsn(newest.lsn, leaderLsn), leaderLsn) : null,
+    sourcePositionAgeMs: newest?.ageMs ?? null,
     lastCommitAtMs: report.server.kind === 'replica' ? (report.server.replayedCommitAtMs ?? null) : null,
   };
 }
 
 /** Returns the furthest source position that any member has seen, with its age. Returns null if there is none. */
-export function findNewestSourcePosition(reports: LiveReports): NonNullable<SourceReport['newest']> | null {
-  const known = [...reports.values()].flatMap(({ source }) => (source?.newest ? [source.newest] : []));
+export function findNewestSourcePosition(
+  reports: LiveMemberReports,
+): NonNullable<SourceClusterReport['newest']> | null {
+  const positions = [...reports.values()].flatMap(({ source }) => (source?.newest ? [source.newest] : []));
   return (
-    known.toSorted(
+    positions.toSorted(
       (a, b) => b.timeline - a.timeline || (b.lsn > a.lsn ? 1 : b.lsn < a.lsn ? -1 : a.ageMs - b.ageMs),
     )[0] ?? null
   );
 }
 
-/** Returns the state that starts a promotion: an ordinary cluster with an election in progress. The cluster has no synchronous standbys yet, so the election needs the standby leader's vote unless the operator accepts data loss. */
-export function createPromotedState(state: ClusterState, reports: LiveReports, wallMs: number): ClusterState {
+/**
+ * Returns the state that starts a promotion: an ordinary cluster with an election in progress. The cluster has no
+ * synchronous standbys yet, so the election needs the standby leader's vote unless the operator accepts data loss.
+ */
+export function createPromotedState(state: ClusterState, reports: LiveMemberReports, wallMs: number): ClusterState {
   const { rule } = state;
   if (!rule) return state;
   const timelines = [...reports.values()].flatMap(({ source, server }) => [
@@ -164,7 +188,8 @@ export function createPromotedState(state: ClusterState, reports: LiveReports, w
     'timeline' in server ? server.timeline : 0,
   ]);
   const timeline = Math.max(rule.timeline, ...timelines) + TIMELINE_GAP;
-  // A rule's timeline must not change within a term (election epoch). The rule with the raised timeline therefore gets a term of its own, in which no server is ever promoted, and the election is for the term after that.
+  // A rule's timeline must not change within a term (election epoch). The rule with the raised timeline therefore gets
+  // a term of its own, in which no server is ever promoted, and the election is for the term after that.
   const term = getHighestTerm(state) + 1;
   const proposal = { term: term + 1, by: rule.primary, trigger: 'promotion', atMs: wallMs, noticedMs: 0 } as const;
   return { ...state, standby: null, intent: null, rule: { ...rule, term, timeline }, proposal };
@@ -174,7 +199,7 @@ export function createPromotedState(state: ClusterState, reports: LiveReports, w
  * Returns the state in which a writable cluster has become a standby of `source`. Its primary becomes the standby
  * leader.
  */
-export function createDemotedState(state: ClusterState, source: SourceSpec, wallMs: number): ClusterState {
+export function createDemotedState(state: ClusterState, source: SourceConnectionSpec, wallMs: number): ClusterState {
   const { rule } = state;
   const standby = { source, sinceMs: wallMs };
   if (!rule) return { ...state, standby };

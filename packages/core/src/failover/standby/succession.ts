@@ -1,4 +1,5 @@
-// Replaces the leader of a standby cluster (the member that streams from the source cluster). No election is needed, because a standby cluster has no writes to lose.
+// Replaces the leader of a standby cluster (the member that streams from the source cluster). No election is needed,
+// because a standby cluster has no writes to lose.
 
 import {
   type ClusterState,
@@ -8,24 +9,24 @@ import {
   type MemberId,
   type MemberReport,
   maxLsn,
-  type ReplicationRule,
+  type QuorumRule,
   type TermRecord,
   type WalPosition,
 } from '../../cluster/index.ts';
-import type { Decision } from '../model/action.ts';
+import type { AgentDecision } from '../model/action.ts';
 import type { AgentView } from '../model/view.ts';
 import {
   canBecomePrimary,
+  createStateChangeDecision,
   getHighestTerm,
   getMemberReport,
   hasForeignSystemId,
   isDiskFull,
   isMemberLive,
-  updateClusterState,
 } from '../model/view-queries.ts';
 
 /** Returns the WAL position that a replica reports having received, or null if the server is not a replica. */
-export function getReplicaPosition(report: MemberReport | null): WalPosition | null {
+export function getReplicaWalPosition(report: MemberReport | null): WalPosition | null {
   const server = report?.server;
   if (server?.kind !== 'replica') return null;
   if (server.walEnd !== null && !server.receiver?.streaming) return server.walEnd;
@@ -37,7 +38,7 @@ export function getReplicaPosition(report: MemberReport | null): WalPosition | n
  * Returns the member that should replace the standby leader, or null if there is none. It is the live replica with the
  * most advanced WAL, so that the others can follow it.
  */
-export function chooseNextStandbyLeader(view: AgentView, rule: ReplicationRule, nowMs: number): MemberId | null {
+export function chooseNextStandbyLeader(view: AgentView, rule: QuorumRule, nowMs: number): MemberId | null {
   const candidates = Object.values(view.state.members).flatMap(spec => {
     const report = getMemberReport(view, spec.id);
     if (
@@ -47,23 +48,27 @@ export function chooseNextStandbyLeader(view: AgentView, rule: ReplicationRule, 
       isDiskFull(report)
     )
       return [];
-    const end =
+    const walEnd =
       report === null || hasForeignSystemId(view.state, report) || report.operation !== null
         ? null
-        : getReplicaPosition(report);
-    return end === null ? [] : [{ spec, end }];
+        : getReplicaWalPosition(report);
+    return walEnd === null ? [] : [{ spec, walEnd }];
   });
   const best = candidates.toSorted(
     (a, b) =>
-      compareWalPositions(b.end, a.end) || b.spec.priority - a.spec.priority || (a.spec.id < b.spec.id ? -1 : 1),
+      compareWalPositions(b.walEnd, a.walEnd) || b.spec.priority - a.spec.priority || (a.spec.id < b.spec.id ? -1 : 1),
   )[0];
   return best?.spec.id ?? null;
 }
 
-/** Returns the decision to make `newLeader` the standby leader. The old leader does not have to be stopped first: two members that stream from the source at once are simply two of its replicas. Compare-and-swap alone decides which one the others follow. */
-export function changeStandbyLeader(view: AgentView, to: MemberId, reason: string): Decision {
-  const next = withStandbyLeader(view.state, to, 'standby-leader-lost', reason, view.wallMs);
-  return updateClusterState(next, reason, { term: next.rule?.term ?? null, leader: to });
+/**
+ * Returns the decision to make `newLeader` the standby leader. The old leader does not have to be stopped first: two
+ * members that stream from the source at once are simply two of its replicas. Compare-and-swap alone decides which one
+ * the others follow.
+ */
+export function changeStandbyLeader(view: AgentView, newLeader: MemberId, reason: string): AgentDecision {
+  const nextState = withStandbyLeader(view.state, newLeader, 'standby-leader-lost', reason, view.wallMs);
+  return createStateChangeDecision(nextState, reason, { term: nextState.rule?.term ?? null, leader: newLeader });
 }
 
 /** Returns the state in which `primary` is the standby leader of a new term (epoch). */
@@ -75,7 +80,7 @@ export function withStandbyLeader(
   wallMs: number,
 ): ClusterState {
   const timeline = Math.max(1, state.rule?.timeline ?? 1);
-  const rule: ReplicationRule = {
+  const rule: QuorumRule = {
     term: getHighestTerm(state) + 1,
     primary,
     cohort: [],

@@ -20,14 +20,19 @@ export interface DiscoveredServer {
 }
 
 /** The topology before any server has been queried. */
-export const UNDISCOVERED_TOPOLOGY: Topology = {
+export const TOPOLOGY_BEFORE_DISCOVERY: Topology = {
   term: 0,
   primary: { kind: 'absent', reason: 'no server has answered yet' },
   replicas: [],
   history: [],
 };
 
-/** Returns the topology of an externally managed cluster. No cluster state names the primary, so the primary on the newest timeline is chosen. A server that reports to be a primary on an older timeline than the last chosen primary is ignored, because it is a former primary that has come back. The topology's `term` is a counter that increases with each change of primary. */
+/**
+ * Returns the topology of an externally managed cluster. No cluster state names the primary, so the primary on the
+ * newest timeline is chosen. A server that reports to be a primary on an older timeline than the last chosen primary is
+ * ignored, because it is a former primary that has come back. The topology's `term` is a counter that increases with
+ * each change of primary.
+ */
 export function inferTopology(servers: readonly DiscoveredServer[], previous: Topology): Topology {
   const newestTimeline = previous.primary.kind === 'absent' ? lastTimeline(previous) : previous.primary.server.timeline;
   const primary = selectPrimary(servers, previous, newestTimeline);
@@ -36,13 +41,13 @@ export function inferTopology(servers: readonly DiscoveredServer[], previous: To
     ({ report }) => report?.role === 'replica' && isSameCluster(report.systemIdentifier, systemIdentifier),
   );
   const previousPrimary = lastPrimary(previous);
-  const changed =
+  const primaryChanged =
     primary !== null &&
     (previousPrimary === null ||
       previousPrimary.id !== primary.id ||
       previousPrimary.timeline !== (primary.report?.timeline ?? 0));
   return {
-    term: changed ? previous.term + 1 : previous.term,
+    term: primaryChanged ? previous.term + 1 : previous.term,
     primary:
       primary === null
         ? absentPrimaryState(servers, previous, newestTimeline)
@@ -63,8 +68,8 @@ function selectPrimary(
   let best: DiscoveredServer | null = null;
   for (const server of servers) {
     if (server.report?.role !== 'primary' || server.report.timeline < newestTimeline) continue;
-    const timelineLead = server.report.timeline - (best?.report?.timeline ?? -1);
-    if (timelineLead > 0 || (timelineLead === 0 && server.id === previousPrimary?.id)) best = server;
+    const timelineDifference = server.report.timeline - (best?.report?.timeline ?? -1);
+    if (timelineDifference > 0 || (timelineDifference === 0 && server.id === previousPrimary?.id)) best = server;
   }
   return best;
 }

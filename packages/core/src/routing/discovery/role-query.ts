@@ -4,7 +4,11 @@ import { endOfLastRecord, parseLsn } from '../../cluster/lsn.ts';
 import type { TimelinePosition } from '../floors.ts';
 import type { ServerRoleReport } from './infer-topology.ts';
 
-/** Returns whether the server is in recovery, its replay or insert LSN, and its timeline. If the database user lacks the privilege to see the WAL receiver's status, a replica's timeline comes from its last restartpoint and may therefore be older than the actual one. */
+/**
+ * Returns whether the server is in recovery, its replay or insert LSN, and its timeline. If the database user lacks the
+ * privilege to see the WAL receiver's status, a replica's timeline comes from its last restartpoint and may therefore
+ * be older than the actual one.
+ */
 export const SERVER_ROLE_QUERY: string = `SELECT pg_catalog.pg_is_in_recovery(), CASE WHEN pg_catalog.pg_is_in_recovery()
     THEN pg_catalog.pg_last_wal_replay_lsn() ELSE pg_catalog.pg_current_wal_insert_lsn() END::text,
   CASE WHEN pg_catalog.pg_is_in_recovery()

@@ -2,7 +2,7 @@
 
 import { type Address, formatAddress } from '../address.ts';
 import type { Topology } from '../topology.ts';
-import { inferTopology, type ServerRoleReport, UNDISCOVERED_TOPOLOGY } from './infer-topology.ts';
+import { inferTopology, type ServerRoleReport, TOPOLOGY_BEFORE_DISCOVERY } from './infer-topology.ts';
 
 /**
  * Holds the latest report of each server in an externally managed cluster, and the topology inferred from them. The
@@ -11,7 +11,7 @@ import { inferTopology, type ServerRoleReport, UNDISCOVERED_TOPOLOGY } from './i
 export class TopologyDiscovery {
   readonly #reports: Map<string, ServerRoleReport | null> = new Map();
   #addresses: readonly Address[];
-  #topology: Topology = UNDISCOVERED_TOPOLOGY;
+  #topology: Topology = TOPOLOGY_BEFORE_DISCOVERY;
 
   constructor(addresses: readonly Address[]) {
     this.#addresses = addresses;
@@ -22,9 +22,9 @@ export class TopologyDiscovery {
   }
 
   /** Records a server's report, or null if the server is unreachable. Returns true if the topology changed. */
-  report(id: string, report: ServerRoleReport | null): boolean {
+  recordReport(id: string, report: ServerRoleReport | null): boolean {
     this.#reports.set(id, report);
-    return this.#update();
+    return this.#updateTopology();
   }
 
   /** Replaces the list of servers. Returns true if the topology changed. */
@@ -32,22 +32,22 @@ export class TopologyDiscovery {
     this.#addresses = addresses;
     const ids = new Set(addresses.map(formatAddress));
     for (const id of this.#reports.keys()) if (!ids.has(id)) this.#reports.delete(id);
-    return this.#update();
+    return this.#updateTopology();
   }
 
-  #update(): boolean {
-    const found = this.#addresses.map(address => {
+  #updateTopology(): boolean {
+    const servers = this.#addresses.map(address => {
       const id = formatAddress(address);
       return { id, ...address, report: this.#reports.get(id) ?? null };
     });
-    const topology = inferTopology(found, this.#topology);
-    if (topologySignature(topology) === topologySignature(this.#topology)) return false;
+    const topology = inferTopology(servers, this.#topology);
+    if (getTopologyComparisonKey(topology) === getTopologyComparisonKey(this.#topology)) return false;
     this.#topology = topology;
     return true;
   }
 }
 
 /** Serializes a topology so that two topologies can be compared for equality. */
-export function topologySignature(topology: Topology): string {
+export function getTopologyComparisonKey(topology: Topology): string {
   return JSON.stringify(topology, (_key, value: unknown) => (typeof value === 'bigint' ? String(value) : value));
 }

@@ -20,10 +20,16 @@ export interface PoolUsage {
  * values can be summed over workers and routers.
  */
 export interface RouterTraffic {
-  /** Number of reads sent on lanes, and the current number of lanes. A lane is a backend connection on which the reads of many clients are multiplexed. */
+  /**
+   * Number of reads sent on lanes, and the current number of lanes. A lane is a backend connection on which the reads
+   * of many clients are multiplexed.
+   */
   readonly laneReads: number;
   readonly lanes: number;
-  /** Number of retried requests by cause: an SQLSTATE, `lost` for a lost connection, or the reason why the request could not run on a lane. */
+  /**
+   * Number of retried requests by cause: an SQLSTATE, `lost` for a lost connection, or the reason why the request could
+   * not run on a lane.
+   */
   readonly retries: CountsByName;
   readonly refusedLogins: number;
   readonly cancels: number;
@@ -35,7 +41,10 @@ export interface RouterTraffic {
     readonly pinned: number;
   };
   readonly pools: readonly PoolUsage[];
-  /** `sent` counts the Parse messages sent to a backend. `reused` counts those that the router answered itself, because the backend had already prepared the statement. */
+  /**
+   * `sent` counts the Parse messages sent to a backend. `reused` counts those that the router answered itself, because
+   * the backend had already prepared the statement.
+   */
   readonly prepared: { readonly sent: number; readonly reused: number };
   /** Response times by member. */
   readonly answers: Readonly<Record<string, Histogram>>;
@@ -48,11 +57,11 @@ export interface RouterTraffic {
 }
 
 /** Sums the metrics of two routers. */
-export function addTraffic(a: RouterTraffic, b: RouterTraffic): RouterTraffic {
+export function sumTrafficMetrics(a: RouterTraffic, b: RouterTraffic): RouterTraffic {
   return {
     laneReads: a.laneReads + b.laneReads,
     lanes: a.lanes + b.lanes,
-    retries: addCounts(a.retries, b.retries),
+    retries: sumCountsByName(a.retries, b.retries),
     refusedLogins: a.refusedLogins + b.refusedLogins,
     cancels: a.cancels + b.cancels,
     sessions: {
@@ -66,12 +75,12 @@ export function addTraffic(a: RouterTraffic, b: RouterTraffic): RouterTraffic {
     answers: mergeByKey(a.answers, b.answers, addHistograms),
     waits: mergeByKey(a.waits, b.waits, addHistograms),
     holds: addHistograms(a.holds, b.holds),
-    holdFailures: addCounts(a.holdFailures, b.holdFailures),
+    holdFailures: sumCountsByName(a.holdFailures, b.holdFailures),
   };
 }
 
 /** Sums two sets of counters by name. */
-export function addCounts(a: CountsByName, b: CountsByName): CountsByName {
+export function sumCountsByName(a: CountsByName, b: CountsByName): CountsByName {
   return mergeByKey(a, b, (one, other) => one + other);
 }
 
@@ -80,16 +89,16 @@ export function mergePoolUsage(pools: readonly PoolUsage[]): readonly PoolUsage[
   const byRoleAndMember = new Map<string, PoolUsage>();
   for (const pool of pools) {
     const key = `${pool.role} ${pool.member}`;
-    const before = byRoleAndMember.get(key);
+    const existing = byRoleAndMember.get(key);
     byRoleAndMember.set(
       key,
-      before === undefined
+      existing === undefined
         ? pool
         : {
             ...pool,
-            connections: before.connections + pool.connections,
-            idle: before.idle + pool.idle,
-            waiting: before.waiting + pool.waiting,
+            connections: existing.connections + pool.connections,
+            idle: existing.idle + pool.idle,
+            waiting: existing.waiting + pool.waiting,
           },
     );
   }
@@ -100,7 +109,7 @@ export function mergePoolUsage(pools: readonly PoolUsage[]): readonly PoolUsage[
  * Returns the metrics to keep for a router that has exited: its counters, with the gauges for lanes, pools and sessions
  * cleared.
  */
-export function withoutGauges(traffic: RouterTraffic): RouterTraffic {
+export function clearTrafficGauges(traffic: RouterTraffic): RouterTraffic {
   return { ...traffic, lanes: 0, pools: [], sessions: { active: 0, idle: 0, inTransaction: 0, pinned: 0 } };
 }
 

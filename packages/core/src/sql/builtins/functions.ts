@@ -2,13 +2,16 @@
 
 /** How a built-in function affects routing. */
 export type BuiltinCategory =
-  /** Immutable or stable: the result depends only on the arguments, the data and the settings. The function can run on a connection that multiplexes the reads of many clients. */
-  | 'plain'
+  /**
+   * Immutable or stable: the result depends only on the arguments, the data and the settings. The function can run on a
+   * connection that multiplexes the reads of many clients.
+   */
+  | 'multiplexable'
   /**
    * Volatile without side effects, or describes the server that runs it. It can run on any server, but not on a
    * connection shared between clients.
    */
-  | 'harmless'
+  | 'replicaSafe'
   | 'writes'
   /** Reads or changes session state in the backend. */
   | 'session'
@@ -22,10 +25,13 @@ export type BuiltinCategory =
 /**
  * The pg_catalog functions of PostgreSQL 18 by category.
  *
- * `multiplexable` is generated from pg_proc: names whose overloads all have provolatile `i` or `s`, without operator implementations, type input and output functions and other internals. The rest are classified by hand from chapter 9 of the manual. pg_is_in_recovery() and inet_server_addr() are deliberately `replicaSafe`: a client that calls them in a read wants to know which server handles its reads.
+ * `multiplexable` is generated from pg_proc: names whose overloads all have provolatile `i` or `s`, without operator
+ * implementations, type input and output functions and other internals. The rest are classified by hand from chapter 9
+ * of the manual. pg_is_in_recovery() and inet_server_addr() are deliberately `replicaSafe`: a client that calls them in
+ * a read wants to know which server handles its reads.
  */
 const FUNCTIONS_BY_CATEGORY: Readonly<Record<BuiltinCategory, string>> = {
-  plain: `
+  multiplexable: `
     abbrev abs acldefault aclexplode acos acosd acosh age any_value area array_agg array_dims array_fill array_length array_lower
     array_ndims array_position array_positions array_remove array_replace array_reverse array_sort array_to_json array_to_string
     array_to_tsvector array_upper ascii asin asind asinh atan atan2 atan2d atand atanh avg bit bit_and bit_count bit_length bit_or
@@ -88,7 +94,7 @@ const FUNCTIONS_BY_CATEGORY: Readonly<Record<BuiltinCategory, string>> = {
     txid_visible_in_snapshot unicode_assigned unicode_version unistr unnest upper upper_inc upper_inf uuid_extract_timestamp
     uuid_extract_version var_pop var_samp varbit varchar variance websearch_to_tsquery width width_bucket xid xml xml_is_well_formed
     xml_is_well_formed_content xml_is_well_formed_document xmlagg xmlcomment xmlexists xmltext xmlvalidate xpath xpath_exists`,
-  harmless: `
+  replicaSafe: `
     array_sample array_shuffle clock_timestamp current_query currtid2 gen_random_uuid inet_server_addr inet_server_port pg_collation_actual_version
     pg_is_in_recovery pg_last_wal_receive_lsn
     pg_last_wal_replay_lsn pg_last_xact_replay_timestamp pg_partition_ancestors pg_partition_tree
@@ -143,7 +149,7 @@ const BUILTINS: ReadonlyMap<string, BuiltinCategory> = indexByName();
 
 /** The built-in functions that must not run on a replica. */
 export const PRIMARY_ONLY_BUILTINS: readonly string[] = [...BUILTINS]
-  .filter(([, category]) => category !== 'plain' && category !== 'harmless')
+  .filter(([, category]) => category !== 'multiplexable' && category !== 'replicaSafe')
   .map(([name]) => name);
 
 /** Returns the category of a pg_catalog function, or null if the name is not in the table. */
@@ -162,14 +168,17 @@ const SERVER_RELATIONS: ReadonlySet<string> = new Set(
 );
 const SESSION_RELATIONS: ReadonlySet<string> = new Set(['pg_cursors', 'pg_prepared_statements', 'pg_settings']);
 
-/** Returns true for the system columns cmin and cmax. WAL does not preserve them, so on a replica every row appears to come from the first command of its transaction. */
+/**
+ * Returns true for the system columns cmin and cmax. WAL does not preserve them, so on a replica every row appears to
+ * come from the first command of its transaction.
+ */
 export const isCommandIdColumn = (column: string): boolean => column === 'cmin' || column === 'cmax';
 
 /**
  * Returns `server` for a system view that describes the running server, `session` for a session-local view or a
  * temporary table, and null for data that is the same on all servers.
  */
-export function getRelationScope(schema: string | null, name: string): 'server' | 'session' | null {
+export function getLocalRelationScope(schema: string | null, name: string): 'server' | 'session' | null {
   if (schema !== null && /^pg_temp(_\d+)?$/.test(schema)) return 'session';
   if (schema !== null && schema !== 'pg_catalog') return null;
   if (SESSION_RELATIONS.has(name)) return 'session';

@@ -1,6 +1,9 @@
 // The settings whose values differ between the primary and its replicas.
 
-/** Settings that describe the server rather than the session: its recovery state and its per-server configuration. A client must see the primary's values. `all` stands for SHOW ALL. */
+/**
+ * Settings that describe the server rather than the session: its recovery state and its per-server configuration. A
+ * client must see the primary's values. `all` stands for SHOW ALL.
+ */
 export const SERVER_SPECIFIC_SETTINGS: ReadonlySet<string> = new Set([
   'all',
   'cluster_name',

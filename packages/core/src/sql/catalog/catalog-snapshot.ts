@@ -6,10 +6,10 @@
 // from matching the words in the source against the catalog's names. The transitive closure of the graph then answers
 // the classifier's lookups.
 
-import { getRelationScope } from '../builtins/functions.ts';
+import { getLocalRelationScope } from '../builtins/functions.ts';
 import type { FunctionCall } from '../statement/parsed-query.ts';
-import { type SessionSideEffect, worseSideEffect } from '../statement/side-effects.ts';
-import { type DatabaseFacts, PLAIN_RELATION_FACTS, type RelationFacts } from './database-facts.ts';
+import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
+import { type CatalogFacts, ORDINARY_TABLE_FACTS, type RelationFacts } from './database-facts.ts';
 import {
   computeDependencyClosure,
   type DependencyClosure,
@@ -25,22 +25,22 @@ import {
 import {
   analyzeFunctionSource,
   type FunctionSourceFacts,
-  getBuiltinPrimaryReason,
+  getBuiltinPrimaryOnlyReason,
   getBuiltinSideEffect,
 } from './function-source.ts';
 import { hasMislabeledImmutableFunction } from './mislabeled-immutable.ts';
 import {
   type CatalogRows,
-  CURRENT_TIME_MARKER,
+  CURRENT_TIME_CALL_MARKER,
+  CURRVAL_CALL_MARKER,
   type FunctionRow,
-  type RelationKind,
+  type NonReplicatedRelationKind,
   type RelationNameRow,
-  SEQUENCE_STATE_MARKER,
-  STATEMENT_TIME_MARKER,
+  STATEMENT_TIMESTAMP_CALL_MARKER,
 } from './queries.ts';
 
 /** Why a relation of each kind cannot be read on a replica. */
-const PRIMARY_REASON_BY_KIND: Readonly<Record<RelationKind, string | null>> = {
+const PRIMARY_REASON_BY_KIND: Readonly<Record<NonReplicatedRelationKind, string | null>> = {
   '': null,
   sequence: 'a sequence, of which replicas are told ahead',
   foreign: 'a foreign table',
@@ -51,66 +51,89 @@ const PRIMARY_REASON_BY_KIND: Readonly<Record<RelationKind, string | null>> = {
 /** Combines the effects of two objects, such as two of the same name, keeping the worse of each. */
 const mergeEffects = (a: TransitiveEffects, b: TransitiveEffects): TransitiveEffects => ({
   primaryReason: a.primaryReason ?? b.primaryReason,
-  sideEffects: worseSideEffect(a.sideEffects, b.sideEffects),
+  sideEffects: maxSideEffectLevel(a.sideEffects, b.sideEffects),
   dependsOnTime: a.dependsOnTime === true || b.dependsOnTime === true,
 });
 
 /** An immutable snapshot of one database's catalog, reduced to the facts that routing and pooling need. */
-export class CatalogSnapshot implements DatabaseFacts {
-  readonly implicitCasts: TransitiveEffects;
-  readonly worstSideEffect: SessionSideEffect;
+export class CatalogSnapshot implements CatalogFacts {
+  readonly implicitCastEffects: TransitiveEffects;
+  readonly worstSideEffect: SideEffectLevel;
   /** The names of the custom settings that the database's code sets. */
-  readonly settings: ReadonlySet<string>;
+  readonly customSettingNames: ReadonlySet<string>;
   /** The settings that the database's code resets to their login values. `all` stands for any setting. */
-  readonly resets: ReadonlySet<string>;
+  readonly resetSettingNames: ReadonlySet<string>;
   /** True if a function, policy or view reads a setting. */
   readonly readsSettings: boolean;
   /** True if a function, policy, view or default calls currval() or lastval(). */
   readonly readsSequenceState: boolean;
-  /** True if a function or definition calls statement_timestamp(). Its result depends on the protocol: it equals the transaction's start time in a simple query, but not in an extended query. */
+  /**
+   * True if a function or definition calls statement_timestamp(). Its result depends on the protocol: it equals the
+   * transaction's start time in a simple query, but not in an extended query.
+   */
   readonly readsStatementTime: boolean;
-  /** True if cached plans can contain values that were computed at planning time. That happens if a function is wrongly declared immutable, contains a time literal such as `'today'`, or runs with other parser settings or as another role. On a dedicated connection such a value comes from the same session; on a shared connection it could come from another client. */
+  /**
+   * True if cached plans can contain values that were computed at planning time. That happens if a function is wrongly
+   * declared immutable, contains a time literal such as `'today'`, or runs with other parser settings or as another
+   * role. On a dedicated connection such a value comes from the same session; on a shared connection it could come from
+   * another client.
+   */
   readonly hasSessionDependentPlans: boolean;
-  /** True if some function may cache plans that other clients must not use, for example plans made under a role that the function assumes for its transaction. Only statements with session side effects can reach such a function. */
-  readonly leavesPrivatePlans: boolean;
-  /** True if code declares variables using a table or type name that exists in several schemas. PL/pgSQL resolves such a name once per connection, with the first caller's search path, so a later client with another search path would get the wrong type. */
+  /**
+   * True if some function may cache plans that other clients must not use, for example plans made under a role that the
+   * function assumes for its transaction. Only statements with session side effects can reach such a function.
+   */
+  readonly mayCacheUnshareablePlans: boolean;
+  /**
+   * True if code declares variables using a table or type name that exists in several schemas. PL/pgSQL resolves such a
+   * name once per connection, with the first caller's search path, so a later client with another search path would get
+   * the wrong type.
+   */
   readonly hasAmbiguousDeclarations: boolean;
   /** The session side effects that any DDL may have through event triggers. */
-  readonly ddlSideEffects: SessionSideEffect;
+  readonly ddlSideEffects: SideEffectLevel;
   /** True if the database has foreign tables. A commit may then commit on other servers before it does locally. */
   readonly hasForeignTables: boolean;
-  readonly #names: NameIndex;
+  readonly #nameIndex: NameIndex;
   readonly #closure: DependencyClosure;
-  /** The node IDs of the relations that depend on another object that needs the primary. The relation's own kind does not matter here. An example is an unlogged table whose policy calls a function that writes. */
-  readonly #hasPrimaryOnlyDependency: ReadonlySet<string>;
+  /**
+   * The node IDs of the relations that depend on another object that needs the primary. The relation's own kind does
+   * not matter here. An example is an unlogged table whose policy calls a function that writes.
+   */
+  readonly #idsWithPrimaryOnlyDependency: ReadonlySet<string>;
 
   constructor(catalog: CatalogRows) {
     const names = new NameIndex(catalog);
-    const nodes = new Map<string, DirectEffects>(names.relations());
-    const edges: [string, string][] = catalog.edges.map(([from, to]) => [names.toNodeId(from), names.toNodeId(to)]);
-    const sources = [...catalog.sources.values()];
-    const settingReaders = catalog.builtins.filter(([, name]) => name === 'current_setting');
-    this.readsSettings = settingReaders.length > 0 || sources.some(({ calls }) => calls.has('current_setting'));
+    const nodes = new Map<string, DirectEffects>(names.primaryOnlyRelations());
+    const edges: [string, string][] = catalog.dependencies.map(([from, to]) => [
+      names.toNodeId(from),
+      names.toNodeId(to),
+    ]);
+    const sources = [...catalog.sourceFacts.values()];
+    const settingReaders = catalog.builtinCalls.filter(([, name]) => name === 'current_setting');
+    this.readsSettings =
+      settingReaders.length > 0 || sources.some(({ calledNames }) => calledNames.has('current_setting'));
     this.readsSequenceState =
-      catalog.builtins.some(([, name]) => SEQUENCE_STATE_READERS.has(name)) ||
-      sources.some(({ calls }) => calls.has('currval') || calls.has('lastval'));
+      catalog.builtinCalls.some(([, name]) => SEQUENCE_STATE_READERS.has(name)) ||
+      sources.some(({ calledNames }) => calledNames.has('currval') || calledNames.has('lastval'));
     this.readsStatementTime =
-      catalog.builtins.some(([, name]) => name === STATEMENT_TIME_MARKER) ||
-      sources.some(({ calls }) => calls.has('statement_timestamp'));
+      catalog.builtinCalls.some(([, name]) => name === STATEMENT_TIMESTAMP_CALL_MARKER) ||
+      sources.some(({ calledNames }) => calledNames.has('statement_timestamp'));
     this.hasSessionDependentPlans =
       sources.some(({ hasTimeLiteral, changesParseContext }) => hasTimeLiteral || changesParseContext) ||
       hasMislabeledImmutableFunction(catalog, names);
-    this.leavesPrivatePlans = sources.some(({ leavesPrivatePlans }) => leavesPrivatePlans);
+    this.mayCacheUnshareablePlans = sources.some(({ mayCacheUnshareablePlans }) => mayCacheUnshareablePlans);
     this.hasAmbiguousDeclarations = sources.some(({ declaredNames }) =>
       [...declaredNames].some(name => names.isAmbiguous(name)),
     );
-    for (const [from, name] of catalog.builtins) {
-      if (name === 'current_setting' || name === SEQUENCE_STATE_MARKER || name === STATEMENT_TIME_MARKER) continue;
+    for (const [from, name] of catalog.builtinCalls) {
+      if (name === 'current_setting' || name === CURRVAL_CALL_MARKER || name === STATEMENT_TIMESTAMP_CALL_MARKER)
+        continue;
       nodes.set(
         `b${name}`,
-        name === CURRENT_TIME_MARKER
-          ? TIME_DEPENDENT
-          : { primaryReason: getBuiltinPrimaryReason(name) ?? name, sideEffects: getBuiltinSideEffect(name) },
+        name === CURRENT_TIME_CALL_MARKER
+          ? TIME_DEPENDENT_EFFECTS
+          : { primaryReason: getBuiltinPrimaryOnlyReason(name) ?? name, sideEffects: getBuiltinSideEffect(name) },
       );
       edges.push([names.toNodeId(from), `b${name}`]);
     }
@@ -122,76 +145,82 @@ export class CatalogSnapshot implements DatabaseFacts {
     for (const row of catalog.functions) {
       const id = `f${row[0]}`;
       edges.push([ANY_FUNCTION, id]);
-      const source = catalog.sources.get(row[0]) ?? null;
-      nodes.set(id, getFunctionEffects(row, source));
+      const source = catalog.sourceFacts.get(row[0]) ?? null;
+      nodes.set(id, getDirectFunctionEffects(row, source));
       if (source === null) continue;
       for (const to of names.findReferencedIds(source))
         if (to.startsWith('f') || WILDCARD_IDS.has(to) || relevantIds.has(to)) edges.push([id, to]);
-      for (const name of source.settings) settings.add(name);
+      for (const name of source.customSettingNames) settings.add(name);
     }
-    this.settings = settings;
-    this.resets = new Set(sources.flatMap(({ resets }) => [...resets]));
+    this.customSettingNames = settings;
+    this.resetSettingNames = new Set(sources.flatMap(({ resetSettingNames }) => [...resetSettingNames]));
     this.hasForeignTables = catalog.relations.some(([, kind]) => kind === 'foreign');
-    this.#names = names;
-    this.#closure = computeDependencyClosure(nodes, edges, id => names.getLabel(id));
-    this.#hasPrimaryOnlyDependency = new Set(
+    this.#nameIndex = names;
+    this.#closure = computeDependencyClosure(nodes, edges, id => names.getDisplayName(id));
+    this.#idsWithPrimaryOnlyDependency = new Set(
       edges.flatMap(([from, to]) =>
         from.startsWith('r') && this.#closure.getEffects(to).primaryReason !== null ? [from] : [],
       ),
     );
-    this.implicitCasts = this.#closure.getEffects('*');
+    this.implicitCastEffects = this.#closure.getEffects('*');
     this.worstSideEffect = this.#closure.worstSideEffect;
     this.ddlSideEffects = this.#closure.getEffects('d').sideEffects;
   }
 
-  function({ schema, name }: FunctionCall): TransitiveEffects | null {
-    const found = this.#names.functions.get(schema === null ? name : `${schema}.${name}`);
-    return found === undefined ? null : this.#mergeEffectsOf(found);
+  getFunctionEffects({ schema, name }: FunctionCall): TransitiveEffects | null {
+    const functionIds = this.#nameIndex.functionIdsByName.get(schema === null ? name : `${schema}.${name}`);
+    return functionIds === undefined ? null : this.#mergeEffectsOf(functionIds);
   }
 
-  relation(schema: string | null, name: string): RelationFacts | null {
-    const schemas = this.#names.schemas.get(name);
+  getRelationFacts(schema: string | null, name: string): RelationFacts | null {
+    const schemas = this.#nameIndex.schemasByRelation.get(name);
     if (schemas === undefined || (schema !== null && !schemas.includes(schema))) return null;
-    let facts = PLAIN_RELATION_FACTS;
+    let facts = ORDINARY_TABLE_FACTS;
     let dependsOnPrimaryOnly = false;
     for (const candidate of schema === null ? schemas : [schema]) {
-      const read = this.#closure.getEffects(`r${candidate}.${name}`);
-      const written = this.#closure.getEffects(`w${candidate}.${name}`);
-      if (read === NO_EFFECTS && written === NO_EFFECTS) continue;
-      const { primaryReason, sideEffects, dependsOnTime = false } = mergeEffects(facts, read);
-      dependsOnPrimaryOnly ||= this.#hasPrimaryOnlyDependency.has(`r${candidate}.${name}`);
-      const isPrimaryOnly =
-        !dependsOnPrimaryOnly && (facts.isPrimaryOnly || this.#names.getKind(candidate, name) !== '');
+      const readEffects = this.#closure.getEffects(`r${candidate}.${name}`);
+      const writeEffects = this.#closure.getEffects(`w${candidate}.${name}`);
+      if (readEffects === NO_EFFECTS && writeEffects === NO_EFFECTS) continue;
+      const { primaryReason, sideEffects, dependsOnTime = false } = mergeEffects(facts, readEffects);
+      dependsOnPrimaryOnly ||= this.#idsWithPrimaryOnlyDependency.has(`r${candidate}.${name}`);
+      const isPrimaryOnlyByKind =
+        !dependsOnPrimaryOnly && (facts.isPrimaryOnlyByKind || this.#nameIndex.getRelationKind(candidate, name) !== '');
       facts = {
         primaryReason,
         sideEffects,
         dependsOnTime,
-        isPrimaryOnly,
-        writeSideEffects: worseSideEffect(facts.writeSideEffects, worseSideEffect(sideEffects, written.sideEffects)),
+        isPrimaryOnlyByKind,
+        writeSideEffects: maxSideEffectLevel(
+          facts.writeSideEffects,
+          maxSideEffectLevel(sideEffects, writeEffects.sideEffects),
+        ),
       };
     }
     return facts;
   }
 
-  operator(name: string): TransitiveEffects {
-    return this.#mergeEffectsOf(this.#names.operators.get(name) ?? []);
+  getOperatorEffects(name: string): TransitiveEffects {
+    return this.#mergeEffectsOf(this.#nameIndex.operatorFunctionIdsByName.get(name) ?? []);
   }
 
-  /** Returns the effects of casting to the type. Relations are looked up too, because a relation's name is also the name of its row type. */
-  type(name: string): TransitiveEffects {
+  /**
+   * Returns the effects of casting to the type. Relations are looked up too, because a relation's name is also the name
+   * of its row type.
+   */
+  getTypeEffects(name: string): TransitiveEffects {
     return mergeEffects(
-      this.#mergeEffectsOf(this.#names.types.get(name) ?? []),
-      this.relation(null, name) ?? NO_EFFECTS,
+      this.#mergeEffectsOf(this.#nameIndex.typeIdsByName.get(name) ?? []),
+      this.getRelationFacts(null, name) ?? NO_EFFECTS,
     );
   }
 
-  field(name: string): TransitiveEffects {
-    return this.#mergeEffectsOf(this.#names.fields.get(name) ?? []);
+  getFieldEffects(name: string): TransitiveEffects {
+    return this.#mergeEffectsOf(this.#nameIndex.fieldFunctionIdsByName.get(name) ?? []);
   }
 
-  source(text: string): TransitiveEffects {
+  getCodeBlockEffects(text: string): TransitiveEffects {
     const source = analyzeFunctionSource(text, 'plpgsql');
-    return mergeEffects(source, this.#mergeEffectsOf([...this.#names.findReferencedIds(source)]));
+    return mergeEffects(source, this.#mergeEffectsOf([...this.#nameIndex.findReferencedIds(source)]));
   }
 
   #mergeEffectsOf(ids: readonly string[]): TransitiveEffects {
@@ -201,14 +230,14 @@ export class CatalogSnapshot implements DatabaseFacts {
   }
 }
 
-const TIME_DEPENDENT: DirectEffects = { ...NO_EFFECTS, dependsOnTime: true };
-const SEQUENCE_STATE_READERS: ReadonlySet<string> = new Set(['currval', 'lastval', SEQUENCE_STATE_MARKER]);
+const TIME_DEPENDENT_EFFECTS: DirectEffects = { ...NO_EFFECTS, dependsOnTime: true };
+const SEQUENCE_STATE_READERS: ReadonlySet<string> = new Set(['currval', 'lastval', CURRVAL_CALL_MARKER]);
 
 const ANY_RELATION = 'anything';
 const ANY_FUNCTION = 'any function';
 const WILDCARD_IDS: ReadonlySet<string> = new Set([ANY_RELATION, ANY_FUNCTION]);
 
-function getFunctionEffects([, , name, kind]: FunctionRow, source: FunctionSourceFacts | null): DirectEffects {
+function getDirectFunctionEffects([, , name, kind]: FunctionRow, source: FunctionSourceFacts | null): DirectEffects {
   switch (kind) {
     case 'trusted':
       return DYNAMIC_SQL_EXTENSION_FUNCTIONS.has(name)
@@ -224,7 +253,7 @@ function getFunctionEffects([, , name, kind]: FunctionRow, source: FunctionSourc
       return { primaryReason: 'volatile', sideEffects: 'nothing' };
     case 'opaque':
       return { primaryReason: 'in a language that is not read', sideEffects: 'state' };
-    case 'keeping':
+    case 'session-variables':
       return { primaryReason: 'keeps variables for the session', sideEffects: 'unknown' };
     default:
       return kind satisfies never;
@@ -234,78 +263,85 @@ function getFunctionEffects([, , name, kind]: FunctionRow, source: FunctionSourc
 /** Resolves names to graph node IDs and back. Relations are identified by name, all other objects by OID. */
 class NameIndex {
   /** For each relation name, the schemas that contain such a relation. */
-  readonly schemas: Map<string, readonly string[]> = new Map();
+  readonly schemasByRelation: Map<string, readonly string[]> = new Map();
   /** Function node IDs, keyed by both `name` and `schema.name`. */
-  readonly functions: Map<string, string[]> = new Map();
-  readonly fields: Map<string, string[]> = new Map();
-  readonly operators: Map<string, string[]> = new Map();
-  readonly types: Map<string, string[]> = new Map();
+  readonly functionIdsByName: Map<string, string[]> = new Map();
+  readonly fieldFunctionIdsByName: Map<string, string[]> = new Map();
+  readonly operatorFunctionIdsByName: Map<string, string[]> = new Map();
+  readonly typeIdsByName: Map<string, string[]> = new Map();
   /** The kinds of the relations whose contents differ between servers, keyed by `schema.name`. */
-  readonly #kinds: Map<string, RelationKind> = new Map();
-  readonly #functionLabels: Map<string, string> = new Map();
-  readonly #labels: Map<string, string> = new Map();
-  readonly #labelRows: readonly RelationNameRow[];
+  readonly #relationKinds: Map<string, NonReplicatedRelationKind> = new Map();
+  readonly #functionNamesById: Map<string, string> = new Map();
+  readonly #relationNamesByOid: Map<string, string> = new Map();
+  readonly #relationNameRows: readonly RelationNameRow[];
 
   constructor(catalog: CatalogRows) {
-    this.#labelRows = catalog.labels;
+    this.#relationNameRows = catalog.relationNames;
     for (const [schema, kind, names] of catalog.relations) {
       const singleSchema = [schema];
       for (const name of names.split('\u0001')) {
         // Most names occur in one schema only, so those relations share a single array.
-        const known = this.schemas.get(name);
-        this.schemas.set(name, known === undefined ? singleSchema : [...known, schema]);
-        if (kind !== '') this.#kinds.set(`${schema}.${name}`, kind);
+        const existing = this.schemasByRelation.get(name);
+        this.schemasByRelation.set(name, existing === undefined ? singleSchema : [...existing, schema]);
+        if (kind !== '') this.#relationKinds.set(`${schema}.${name}`, kind);
       }
     }
-    for (const [id, schema, name] of catalog.labels) this.#labels.set(String(id), `${schema}.${name}`);
+    for (const [id, schema, name] of catalog.relationNames)
+      this.#relationNamesByOid.set(String(id), `${schema}.${name}`);
     for (const [id, schema, name, , , isCallableAsField] of catalog.functions) {
-      addToIndex(this.functions, name, `f${id}`);
-      addToIndex(this.functions, `${schema}.${name}`, `f${id}`);
-      this.#functionLabels.set(`f${id}`, `${schema}.${name}()`);
-      if (isCallableAsField) addToIndex(this.fields, name, `f${id}`);
+      addToIndex(this.functionIdsByName, name, `f${id}`);
+      addToIndex(this.functionIdsByName, `${schema}.${name}`, `f${id}`);
+      this.#functionNamesById.set(`f${id}`, `${schema}.${name}()`);
+      if (isCallableAsField) addToIndex(this.fieldFunctionIdsByName, name, `f${id}`);
     }
-    for (const [, name, functionId] of catalog.operators) addToIndex(this.operators, name, `f${functionId}`);
+    for (const [, name, functionId] of catalog.operators)
+      addToIndex(this.operatorFunctionIdsByName, name, `f${functionId}`);
     // PostgreSQL names the array type by prefixing an underscore.
     for (const [id, , name] of catalog.types)
-      for (const candidate of [name, `_${name}`]) addToIndex(this.types, candidate, `t${id}`);
+      for (const candidate of [name, `_${name}`]) addToIndex(this.typeIdsByName, candidate, `t${id}`);
   }
 
   /** Returns true if several relations or types have this name, so that its meaning depends on the search path. */
   isAmbiguous(name: string): boolean {
-    return (this.schemas.get(name)?.length ?? 0) > 1 || (this.types.get(name)?.length ?? 0) > 1;
+    return (this.schemasByRelation.get(name)?.length ?? 0) > 1 || (this.typeIdsByName.get(name)?.length ?? 0) > 1;
   }
 
-  getKind(schema: string, name: string): RelationKind {
-    return this.#kinds.get(`${schema}.${name}`) ?? '';
+  getRelationKind(schema: string, name: string): NonReplicatedRelationKind {
+    return this.#relationKinds.get(`${schema}.${name}`) ?? '';
   }
 
   /** Converts an edge endpoint to a node ID by replacing a relation's OID with its qualified name. */
   toNodeId(endpoint: string): string {
     const letter = endpoint.charAt(0);
     return letter === 'r' || letter === 'w'
-      ? letter + (this.#labels.get(endpoint.slice(1)) ?? endpoint.slice(1))
+      ? letter + (this.#relationNamesByOid.get(endpoint.slice(1)) ?? endpoint.slice(1))
       : endpoint;
   }
 
-  getLabel(id: string): string {
+  getDisplayName(id: string): string {
     const letter = id.charAt(0);
-    return letter === 'r' || letter === 'w' ? id.slice(1) : (this.#functionLabels.get(id) ?? '');
+    return letter === 'r' || letter === 'w' ? id.slice(1) : (this.#functionNamesById.get(id) ?? '');
   }
 
-  /** Yields the node ID and direct effects of each relation that needs the primary because of what it is: a server-specific or session-specific system view, a sequence, an unlogged table and so on. */
-  *relations(): IterableIterator<readonly [id: string, thing: DirectEffects]> {
-    for (const [, schema, name] of this.#labelRows) {
-      const scope = schema === 'pg_catalog' ? getRelationScope(schema, name) : null;
+  /**
+   * Yields the node ID and direct effects of each relation that needs the primary because of what it is: a
+   * server-specific or session-specific system view, a sequence, an unlogged table and so on.
+   */
+  *primaryOnlyRelations(): IterableIterator<readonly [id: string, thing: DirectEffects]> {
+    for (const [, schema, name] of this.#relationNameRows) {
+      const scope = schema === 'pg_catalog' ? getLocalRelationScope(schema, name) : null;
       if (scope !== null)
         yield [`r${schema}.${name}`, { primaryReason: `tells of the ${scope}`, sideEffects: 'nothing' }];
       // A built-in rule turns an UPDATE of pg_settings into a SET, even through a view.
       if (scope !== null && name === 'pg_settings')
         yield [`w${schema}.${name}`, { primaryReason: 'UPDATE', sideEffects: 'state' }];
     }
-    for (const [full, kind] of this.#kinds) {
-      yield [`r${full}`, { primaryReason: PRIMARY_REASON_BY_KIND[kind], sideEffects: 'nothing' }];
-      // The remote server may commit a write to a foreign table even if the local transaction is lost. Marking the write as a side effect prevents the router from replaying it after a failover.
-      if (kind === 'foreign') yield [`w${full}`, { primaryReason: PRIMARY_REASON_BY_KIND[kind], sideEffects: 'state' }];
+    for (const [qualifiedName, kind] of this.#relationKinds) {
+      yield [`r${qualifiedName}`, { primaryReason: PRIMARY_REASON_BY_KIND[kind], sideEffects: 'nothing' }];
+      // The remote server may commit a write to a foreign table even if the local transaction is lost. Marking the
+      // write as a side effect prevents the router from replaying it after a failover.
+      if (kind === 'foreign')
+        yield [`w${qualifiedName}`, { primaryReason: PRIMARY_REASON_BY_KIND[kind], sideEffects: 'state' }];
     }
   }
 
@@ -314,25 +350,26 @@ class NameIndex {
    * to write to every relation it names.
    */
   *findReferencedIds(source: FunctionSourceFacts): IterableIterator<string> {
-    for (const word of source.words) {
-      for (const schema of this.schemas.get(word) ?? []) {
+    for (const word of source.identifiers) {
+      for (const schema of this.schemasByRelation.get(word) ?? []) {
         yield `r${schema}.${word}`;
-        // Write edges to pg_catalog are skipped. The only relevant write there is an UPDATE of pg_settings, which the source analysis detects itself.
+        // Write edges to pg_catalog are skipped. The only relevant write there is an UPDATE of pg_settings, which the
+        // source analysis detects itself.
         if (source.primaryReason !== null && schema !== 'pg_catalog') yield `w${schema}.${word}`;
       }
-      yield* this.types.get(word) ?? [];
+      yield* this.typeIdsByName.get(word) ?? [];
     }
-    for (const name of source.calls) yield* this.functions.get(name) ?? [];
-    for (const name of source.fields) yield* this.fields.get(name) ?? [];
-    for (const name of source.operators) yield* this.operators.get(name) ?? [];
+    for (const name of source.calledNames) yield* this.functionIdsByName.get(name) ?? [];
+    for (const name of source.fieldNames) yield* this.fieldFunctionIdsByName.get(name) ?? [];
+    for (const name of source.operators) yield* this.operatorFunctionIdsByName.get(name) ?? [];
     if (source.mayRunDdl) yield 'd';
     if (source.mayUseAnyRelation) yield ANY_RELATION;
     if (source.mayCallAnyFunction) yield ANY_FUNCTION;
   }
 }
 
-function addToIndex(to: Map<string, string[]>, name: string, id: string): void {
-  const known = to.get(name);
-  if (known === undefined) to.set(name, [id]);
-  else known.push(id);
+function addToIndex(index: Map<string, string[]>, name: string, id: string): void {
+  const existing = index.get(name);
+  if (existing === undefined) index.set(name, [id]);
+  else existing.push(id);
 }

@@ -2,9 +2,9 @@
 // snapshots are replaced.
 
 import type { FunctionCall } from '../statement/parsed-query.ts';
-import type { SessionSideEffect } from '../statement/side-effects.ts';
+import type { SideEffectLevel } from '../statement/side-effects.ts';
 import type { CatalogSnapshot } from './catalog-snapshot.ts';
-import type { DatabaseFacts, RelationFacts } from './database-facts.ts';
+import type { CatalogFacts, RelationFacts } from './database-facts.ts';
 import { NO_EFFECTS, type TransitiveEffects } from './dependency-closure.ts';
 
 const CATALOG_NOT_LOADED: TransitiveEffects = {
@@ -16,42 +16,42 @@ const CATALOG_NOT_LOADED: TransitiveEffects = {
  * Answers lookups from the latest catalog snapshot. Until the first snapshot is loaded, all functions and relations are
  * unknown.
  */
-export class CurrentDatabaseFacts implements DatabaseFacts {
+export class LatestCatalogFacts implements CatalogFacts {
   snapshot: CatalogSnapshot | null = null;
 
-  function(call: FunctionCall): TransitiveEffects | null {
-    return this.snapshot?.function(call) ?? null;
+  getFunctionEffects(call: FunctionCall): TransitiveEffects | null {
+    return this.snapshot?.getFunctionEffects(call) ?? null;
   }
 
-  relation(schema: string | null, name: string): RelationFacts | null {
-    return this.snapshot?.relation(schema, name) ?? null;
+  getRelationFacts(schema: string | null, name: string): RelationFacts | null {
+    return this.snapshot?.getRelationFacts(schema, name) ?? null;
   }
 
-  operator(name: string): TransitiveEffects {
-    return this.snapshot?.operator(name) ?? NO_EFFECTS;
+  getOperatorEffects(name: string): TransitiveEffects {
+    return this.snapshot?.getOperatorEffects(name) ?? NO_EFFECTS;
   }
 
-  type(name: string): TransitiveEffects {
-    return this.snapshot === null ? CATALOG_NOT_LOADED : this.snapshot.type(name);
+  getTypeEffects(name: string): TransitiveEffects {
+    return this.snapshot === null ? CATALOG_NOT_LOADED : this.snapshot.getTypeEffects(name);
   }
 
-  field(name: string): TransitiveEffects {
-    return this.snapshot?.field(name) ?? NO_EFFECTS;
+  getFieldEffects(name: string): TransitiveEffects {
+    return this.snapshot?.getFieldEffects(name) ?? NO_EFFECTS;
   }
 
-  source(source: string): TransitiveEffects {
-    return this.snapshot?.source(source) ?? CATALOG_NOT_LOADED;
+  getCodeBlockEffects(source: string): TransitiveEffects {
+    return this.snapshot?.getCodeBlockEffects(source) ?? CATALOG_NOT_LOADED;
   }
 
-  get implicitCasts(): TransitiveEffects {
-    return this.snapshot?.implicitCasts ?? NO_EFFECTS;
+  get implicitCastEffects(): TransitiveEffects {
+    return this.snapshot?.implicitCastEffects ?? NO_EFFECTS;
   }
 
-  get worstSideEffect(): SessionSideEffect {
+  get worstSideEffect(): SideEffectLevel {
     return this.snapshot?.worstSideEffect ?? 'state';
   }
 
-  get ddlSideEffects(): SessionSideEffect {
+  get ddlSideEffects(): SideEffectLevel {
     return this.snapshot?.ddlSideEffects ?? 'state';
   }
 }

@@ -3,8 +3,8 @@
 
 import { getBuiltinCategory } from '../builtins/functions.ts';
 import type { FunctionCall } from '../statement/parsed-query.ts';
-import type { ReasonCode } from '../statement/reasons.ts';
-import type { SessionSideEffect } from '../statement/side-effects.ts';
+import type { ClassificationReasonCode } from '../statement/reasons.ts';
+import type { SideEffectLevel } from '../statement/side-effects.ts';
 import { NO_EFFECTS, type TransitiveEffects } from './dependency-closure.ts';
 import { REPLICA_SAFE_EXTENSION_FUNCTIONS } from './extensions.ts';
 
@@ -12,27 +12,27 @@ import { REPLICA_SAFE_EXTENSION_FUNCTIONS } from './extensions.ts';
  * Facts from a database's catalog. An unqualified name is looked up in every schema, and the worst match wins. Lookups
  * run for every new statement, so they must be fast and must not throw.
  */
-export interface DatabaseFacts {
+export interface CatalogFacts {
   /** Returns the effects of a user-defined function, or null if no function of that name is known. */
-  function(call: FunctionCall): TransitiveEffects | null;
+  getFunctionEffects(call: FunctionCall): TransitiveEffects | null;
   /** Returns the facts of a relation, or null if it is unknown. */
-  relation(schema: string | null, name: string): RelationFacts | null;
-  operator(name: string): TransitiveEffects;
+  getRelationFacts(schema: string | null, name: string): RelationFacts | null;
+  getOperatorEffects(name: string): TransitiveEffects;
   /** Returns the effects of casting a value to the type. */
-  type(name: string): TransitiveEffects;
+  getTypeEffects(name: string): TransitiveEffects;
   /** Returns the effects of `row.name`, which may call a function. */
-  field(name: string): TransitiveEffects;
+  getFieldEffects(name: string): TransitiveEffects;
   /** Returns the effects of a PL/pgSQL block. */
-  source(source: string): TransitiveEffects;
+  getCodeBlockEffects(source: string): TransitiveEffects;
   /** The effects that any statement may have through implicit casts. */
-  readonly implicitCasts: TransitiveEffects;
+  readonly implicitCastEffects: TransitiveEffects;
   /**
    * The worst session side effect of any object in the database. It applies to commands that may run arbitrary
    * user-defined code.
    */
-  readonly worstSideEffect: SessionSideEffect;
+  readonly worstSideEffect: SideEffectLevel;
   /** The session side effects that any DDL may have through event triggers. */
-  readonly ddlSideEffects: SessionSideEffect;
+  readonly ddlSideEffects: SideEffectLevel;
 }
 
 /** The effects of reading a relation, and the side effects of writing to it. */
@@ -41,9 +41,9 @@ export interface RelationFacts extends TransitiveEffects {
    * True if the relation needs the primary only because of its kind, such as a sequence, an unlogged table or a foreign
    * table.
    */
-  readonly isPrimaryOnly: boolean;
+  readonly isPrimaryOnlyByKind: boolean;
   /** The session side effects that a write may have through triggers, defaults and check constraints. */
-  readonly writeSideEffects: SessionSideEffect;
+  readonly writeSideEffects: SideEffectLevel;
 }
 
 /**
@@ -57,48 +57,57 @@ export interface FunctionOverrides {
 }
 
 /** The facts of an ordinary table. */
-export const PLAIN_RELATION_FACTS: RelationFacts = { ...NO_EFFECTS, isPrimaryOnly: false, writeSideEffects: 'nothing' };
+export const ORDINARY_TABLE_FACTS: RelationFacts = {
+  ...NO_EFFECTS,
+  isPrimaryOnlyByKind: false,
+  writeSideEffects: 'nothing',
+};
 /** Facts for classifying statements by their text alone, without a catalog. */
-export const NO_DATABASE_FACTS: DatabaseFacts = {
-  function: () => null,
-  relation: () => PLAIN_RELATION_FACTS,
-  operator: () => NO_EFFECTS,
-  type: () => NO_EFFECTS,
-  field: () => NO_EFFECTS,
-  source: () => ({ primaryReason: 'DO', sideEffects: 'state' }),
-  implicitCasts: NO_EFFECTS,
+export const EMPTY_CATALOG_FACTS: CatalogFacts = {
+  getFunctionEffects: () => null,
+  getRelationFacts: () => ORDINARY_TABLE_FACTS,
+  getOperatorEffects: () => NO_EFFECTS,
+  getTypeEffects: () => NO_EFFECTS,
+  getFieldEffects: () => NO_EFFECTS,
+  getCodeBlockEffects: () => ({ primaryReason: 'DO', sideEffects: 'state' }),
+  implicitCastEffects: NO_EFFECTS,
   worstSideEffect: 'nothing',
   ddlSideEffects: 'nothing',
 };
 export const NO_FUNCTION_OVERRIDES: FunctionOverrides = { allow: new Set(), deny: new Set() };
 
-/** How a function call restricts its statement. A `multiplexable` read can share a backend with other clients' reads; a `replicaSafe` one can run on a replica but needs the backend to itself. */
+/**
+ * How a function call restricts its statement. A `multiplexable` read can share a backend with other clients' reads; a
+ * `replicaSafe` one can run on a replica but needs the backend to itself.
+ */
 export type FunctionClassification =
-  | { readonly kind: 'plain' }
-  | { readonly kind: 'harmless' }
-  | { readonly kind: 'primary'; readonly code: ReasonCode; readonly detail?: string }
+  | { readonly kind: 'multiplexable' }
+  | { readonly kind: 'replicaSafe' }
+  | { readonly kind: 'primary'; readonly code: ClassificationReasonCode; readonly detail?: string }
   | { readonly kind: 'unknown' };
 
-const PLAIN_FUNCTION: FunctionClassification = { kind: 'plain' };
-const REPLICA_SAFE_FUNCTION: FunctionClassification = { kind: 'harmless' };
+const MULTIPLEXABLE_FUNCTION: FunctionClassification = { kind: 'multiplexable' };
+const REPLICA_SAFE_FUNCTION: FunctionClassification = { kind: 'replicaSafe' };
 const UNKNOWN_FUNCTION: FunctionClassification = { kind: 'unknown' };
-const primaryOnly = (code: ReasonCode): FunctionClassification => ({ kind: 'primary', code });
+const primaryOnly = (code: ClassificationReasonCode): FunctionClassification => ({ kind: 'primary', code });
 
 /** Classifies a function by the configured overrides first, then the table of built-ins, then the catalog facts. */
 export function classifyFunction(
   call: FunctionCall,
-  facts: DatabaseFacts,
+  facts: CatalogFacts,
   overrides: FunctionOverrides,
 ): FunctionClassification {
   const qualifiedName = call.schema === null ? call.name : `${call.schema}.${call.name}`;
   if (overrides.deny.has(qualifiedName) || overrides.deny.has(call.name)) return primaryOnly('function-denied');
   if (overrides.allow.has(qualifiedName) || overrides.allow.has(call.name)) return REPLICA_SAFE_FUNCTION;
-  // The schema-qualified call goes to the primary, because tools use that form and act on the result. For example, pg_dump omits the rows of unlogged tables if it finds itself on a replica.
+  // The schema-qualified call goes to the primary, because tools use that form and act on the result. For example,
+  // pg_dump omits the rows of unlogged tables if it finds itself on a replica.
   if (qualifiedName === 'pg_catalog.pg_is_in_recovery') return primaryOnly('function-of-server');
-  const userFunction = facts.function(call);
+  const userFunction = facts.getFunctionEffects(call);
   if (call.schema === null || call.schema === 'pg_catalog') {
     const builtin = classifyBuiltin(call.name);
-    // A user-defined function may have the same name as the built-in, and the argument types decide which one is called. The stricter classification of the two therefore applies.
+    // A user-defined function may have the same name as the built-in, and the argument types decide which one is
+    // called. The stricter classification of the two therefore applies.
     if (
       builtin !== null &&
       (builtin.kind === 'primary' || userFunction === null || userFunction.primaryReason === null)
@@ -109,7 +118,7 @@ export function classifyFunction(
   if (userFunction === null)
     return REPLICA_SAFE_EXTENSION_FUNCTIONS.has(call.name) ? REPLICA_SAFE_FUNCTION : UNKNOWN_FUNCTION;
   return userFunction.primaryReason === null
-    ? PLAIN_FUNCTION
+    ? MULTIPLEXABLE_FUNCTION
     : { kind: 'primary', code: 'function-leads', detail: userFunction.primaryReason };
 }
 
@@ -118,9 +127,9 @@ function classifyBuiltin(name: string): FunctionClassification | null {
   switch (category) {
     case null:
       return null;
-    case 'plain':
-      return PLAIN_FUNCTION;
-    case 'harmless':
+    case 'multiplexable':
+      return MULTIPLEXABLE_FUNCTION;
+    case 'replicaSafe':
       return REPLICA_SAFE_FUNCTION;
     case 'writes':
       return primaryOnly('function-writes');

@@ -2,13 +2,13 @@
 // primary, for example, and so does everything that uses the view. The same propagation applies to session side effects
 // and to dependence on the current time.
 
-import { type SessionSideEffect, worseSideEffect } from '../statement/side-effects.ts';
+import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import type { DependencyRow } from './queries.ts';
 
 /** The effects of one database object itself, without those of the objects it depends on. */
 export interface DirectEffects {
   readonly primaryReason: string | null;
-  readonly sideEffects: SessionSideEffect;
+  readonly sideEffects: SideEffectLevel;
   /** True if the object reads the current time. */
   readonly dependsOnTime?: boolean;
 }
@@ -17,7 +17,7 @@ export interface DirectEffects {
 export interface TransitiveEffects {
   /** The human-readable dependency path to something that needs the primary, or null if a replica can do all of it. */
   readonly primaryReason: string | null;
-  readonly sideEffects: SessionSideEffect;
+  readonly sideEffects: SideEffectLevel;
   /** True if the result depends on the current time. */
   readonly dependsOnTime?: boolean;
 }
@@ -32,27 +32,28 @@ const MAX_PATH_STEPS = 4;
 export interface DependencyClosure {
   getEffects(id: string): TransitiveEffects;
   /** The worst session side effect of any object. */
-  readonly worstSideEffect: SessionSideEffect;
+  readonly worstSideEffect: SideEffectLevel;
 }
 
 /**
- * Propagates effects backwards along the dependency edges, in time linear in their number. All objects in a cycle get the effects of the whole cycle. If several paths lead to an object that needs the primary, the shortest is reported.
+ * Propagates effects backwards along the dependency edges, in time linear in their number. All objects in a cycle get
+ * the effects of the whole cycle. If several paths lead to an object that needs the primary, the shortest is reported.
  *
  * @param getDisplayName Returns an object's display name, or an empty string if it has none.
  */
 export function computeDependencyClosure(
   nodes: ReadonlyMap<string, DirectEffects>,
   edges: readonly DependencyRow[],
-  getLabel: (id: string) => string,
+  getDisplayName: (id: string) => string,
 ): DependencyClosure {
   const dependents = new Map<string, string[]>();
   for (const [from, to] of edges) {
-    const known = dependents.get(to);
-    if (known === undefined) dependents.set(to, [from]);
-    else known.push(from);
+    const existing = dependents.get(to);
+    if (existing === undefined) dependents.set(to, [from]);
+    else existing.push(from);
   }
-  const nextSteps = findPathsToPrimaryOnly(nodes, dependents);
-  const sideEffectsById = new Map<string, SessionSideEffect>();
+  const nextIdOnPath = findPathsToPrimaryOnly(nodes, dependents);
+  const sideEffectsById = new Map<string, SideEffectLevel>();
   for (const level of ['unknown', 'state', 'transaction'] as const)
     propagateSideEffect(nodes, dependents, sideEffectsById, level);
   const timeDependent = findDependents(dependents, nodes, ({ dependsOnTime }) => dependsOnTime === true);
@@ -60,13 +61,13 @@ export function computeDependencyClosure(
     getEffects: id => {
       const sideEffects = sideEffectsById.get(id) ?? 'nothing';
       const dependsOnTime = timeDependent.has(id);
-      if (nextSteps.has(id))
-        return { primaryReason: formatPath(id, nextSteps, nodes, getLabel), sideEffects, dependsOnTime };
+      if (nextIdOnPath.has(id))
+        return { primaryReason: formatPath(id, nextIdOnPath, nodes, getDisplayName), sideEffects, dependsOnTime };
       return sideEffects === 'nothing' && !dependsOnTime
         ? NO_EFFECTS
         : { primaryReason: null, sideEffects, dependsOnTime };
     },
-    worstSideEffect: [...sideEffectsById.values()].reduce(worseSideEffect, 'nothing'),
+    worstSideEffect: [...sideEffectsById.values()].reduce(maxSideEffectLevel, 'nothing'),
   };
 }
 
@@ -78,22 +79,22 @@ function findPathsToPrimaryOnly(
   nodes: ReadonlyMap<string, DirectEffects>,
   dependents: ReadonlyMap<string, readonly string[]>,
 ): ReadonlyMap<string, string | null> {
-  const nextSteps = new Map<string, string | null>();
-  for (const [id, { primaryReason }] of nodes) if (primaryReason !== null) nextSteps.set(id, null);
+  const nextIdOnPath = new Map<string, string | null>();
+  for (const [id, { primaryReason }] of nodes) if (primaryReason !== null) nextIdOnPath.set(id, null);
   // Map iteration visits entries added during the loop, which makes this a breadth-first search.
-  for (const id of nextSteps.keys())
-    for (const from of dependents.get(id) ?? []) if (!nextSteps.has(from)) nextSteps.set(from, id);
-  return nextSteps;
+  for (const id of nextIdOnPath.keys())
+    for (const from of dependents.get(id) ?? []) if (!nextIdOnPath.has(from)) nextIdOnPath.set(from, id);
+  return nextIdOnPath;
 }
 
 function propagateSideEffect(
   nodes: ReadonlyMap<string, DirectEffects>,
   dependents: ReadonlyMap<string, readonly string[]>,
-  found: Map<string, SessionSideEffect>,
-  level: SessionSideEffect,
+  sideEffectsById: Map<string, SideEffectLevel>,
+  level: SideEffectLevel,
 ): void {
   for (const id of findDependents(dependents, nodes, ({ sideEffects }) => sideEffects === level))
-    found.set(id, worseSideEffect(found.get(id) ?? 'nothing', level));
+    sideEffectsById.set(id, maxSideEffectLevel(sideEffectsById.get(id) ?? 'nothing', level));
 }
 
 /** Returns the matching objects and everything that depends on them. */
@@ -111,17 +112,17 @@ function findDependents(
 
 function formatPath(
   id: string,
-  nextSteps: ReadonlyMap<string, string | null>,
+  nextIdOnPath: ReadonlyMap<string, string | null>,
   nodes: ReadonlyMap<string, DirectEffects>,
-  getLabel: (id: string) => string,
+  getDisplayName: (id: string) => string,
 ): string {
   const steps: string[] = [];
-  for (let at: string | null = id; at !== null; ) {
-    const label = getLabel(at);
-    if (label !== '' && steps.at(-1) !== label && steps.length < MAX_PATH_STEPS) steps.push(label);
-    const next: string | null = nextSteps.get(at) ?? null;
-    if (next === null) steps.push(nodes.get(at)?.primaryReason ?? '');
-    at = next;
+  for (let currentId: string | null = id; currentId !== null; ) {
+    const displayName = getDisplayName(currentId);
+    if (displayName !== '' && steps.at(-1) !== displayName && steps.length < MAX_PATH_STEPS) steps.push(displayName);
+    const next: string | null = nextIdOnPath.get(currentId) ?? null;
+    if (next === null) steps.push(nodes.get(currentId)?.primaryReason ?? '');
+    currentId = next;
   }
   return steps.join(' → ');
 }

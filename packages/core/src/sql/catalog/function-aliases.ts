@@ -1,29 +1,35 @@
-// Finds the aliases of functions in FROM clauses. PostgreSQL treats `alias.name` as the call `name(alias)`. The alias of a function can have any type, not only a row type, so this notation may call any one-argument function.
+// Finds the aliases of functions in FROM clauses. PostgreSQL treats `aliasIndex.nameIndex` as the call
+// `nameIndex(aliasIndex)`. The alias of a function can have any type, not only a row type, so this notation may call
+// any one-argument function.
 
 import type { SqlToken } from '../syntax/tokenizer.ts';
 
 /** A FROM item can start after these tokens. */
-const BEFORE_ITEM: ReadonlySet<string> = new Set(['from', 'join', 'lateral', 'using', 'rows', ',']);
+const TOKENS_BEFORE_FROM_ITEM: ReadonlySet<string> = new Set(['from', 'join', 'lateral', 'using', 'rows', ',']);
 /** These keywords can appear between a function in FROM and its alias. */
-const BEFORE_ALIAS: ReadonlySet<string> = new Set(['with', 'ordinality', 'as']);
+const KEYWORDS_BEFORE_ALIAS: ReadonlySet<string> = new Set(['with', 'ordinality', 'as']);
 /** A parenthesis after these keywords opens a subquery rather than a call. */
-const BEFORE_SUBQUERY: ReadonlySet<string> = new Set(['from', 'join', 'lateral']);
+const KEYWORDS_BEFORE_SUBQUERY: ReadonlySet<string> = new Set(['from', 'join', 'lateral']);
 
 /** Returns the names by which functions in FROM can be referenced: their own names and their aliases. */
-export function findFunctionAliases(tokens: readonly SqlToken[]): ReadonlySet<string> {
+export function findFromClauseFunctionAliases(tokens: readonly SqlToken[]): ReadonlySet<string> {
   const textAt = (at: number): string => tokens[at]?.text ?? '';
   const aliases = new Set<string>();
   const openParentheses: number[] = [];
   for (const [at, { kind, text }] of tokens.entries()) {
-    if (kind === 'mark' && text === '(') openParentheses.push(at);
-    if (kind !== 'mark' || text !== ')') continue;
-    const name = (openParentheses.pop() ?? 0) - 1;
-    let before = name - 1;
-    while (textAt(before) === '.') before -= 2;
-    if (!BEFORE_ITEM.has(textAt(before)) || (BEFORE_SUBQUERY.has(textAt(name)) && textAt(before) !== 'rows')) continue;
-    let alias = at + 1;
-    while (BEFORE_ALIAS.has(textAt(alias))) alias++;
-    aliases.add(textAt(name)).add(textAt(alias));
+    if (kind === 'punctuation' && text === '(') openParentheses.push(at);
+    if (kind !== 'punctuation' || text !== ')') continue;
+    const nameIndex = (openParentheses.pop() ?? 0) - 1;
+    let precedingIndex = nameIndex - 1;
+    while (textAt(precedingIndex) === '.') precedingIndex -= 2;
+    if (
+      !TOKENS_BEFORE_FROM_ITEM.has(textAt(precedingIndex)) ||
+      (KEYWORDS_BEFORE_SUBQUERY.has(textAt(nameIndex)) && textAt(precedingIndex) !== 'rows')
+    )
+      continue;
+    let aliasIndex = at + 1;
+    while (KEYWORDS_BEFORE_ALIAS.has(textAt(aliasIndex))) aliasIndex++;
+    aliases.add(textAt(nameIndex)).add(textAt(aliasIndex));
   }
   return aliases;
 }

@@ -5,15 +5,15 @@
 // command counts as one. It also collects the names in the source, which the catalog snapshot resolves to other
 // objects. If the function uses EXECUTE, its string literals are analyzed as possible fragments of SQL.
 
-import { getBuiltinCategory, getRelationScope, isCommandIdColumn } from '../builtins/functions.ts';
+import { getBuiltinCategory, getLocalRelationScope, isCommandIdColumn } from '../builtins/functions.ts';
 import { isParserSetting, isRoleSetting } from '../builtins/parser-settings.ts';
 import { isServerSpecificSetting } from '../builtins/server-settings.ts';
 import { CURRENT_TIME_FUNCTIONS, isTimeDependentFunction } from '../builtins/time-functions.ts';
 import { normalizeSettingName, parseBooleanSetting } from '../statement/set-statement.ts';
-import { type SessionSideEffect, worseSideEffect } from '../statement/side-effects.ts';
+import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import { type SqlToken, tokenizeSql } from '../syntax/tokenizer.ts';
 import { hasNonTransactionalEffect } from '../transaction/replayable.ts';
-import { findFunctionAliases } from './function-aliases.ts';
+import { findFromClauseFunctionAliases } from './function-aliases.ts';
 import { getTokenOperators } from './operators.ts';
 
 /**
@@ -23,7 +23,7 @@ import { getTokenOperators } from './operators.ts';
 export interface FunctionSourceFacts {
   /** Why the body itself needs the primary, regardless of the objects it names. Null if it does not. */
   readonly primaryReason: string | null;
-  readonly sideEffects: SessionSideEffect;
+  readonly sideEffects: SideEffectLevel;
   /**
    * True if the function may use any relation, because it runs dynamic SQL of which only the start is known, or
    * TRUNCATE … CASCADE.
@@ -32,16 +32,16 @@ export interface FunctionSourceFacts {
   /** True if the function may run DDL, which fires event triggers. */
   readonly mayRunDdl: boolean;
   /** All identifiers, some of which may name relations or types. */
-  readonly words: ReadonlySet<string>;
+  readonly identifiers: ReadonlySet<string>;
   /** The names that are followed by an opening parenthesis. */
-  readonly calls: ReadonlySet<string>;
+  readonly calledNames: ReadonlySet<string>;
   /** The names that follow a dot, since `row.f` can call f(row). */
-  readonly fields: ReadonlySet<string>;
+  readonly fieldNames: ReadonlySet<string>;
   readonly operators: ReadonlySet<string>;
   /** The custom settings that the function sets for the session. */
-  readonly settings: ReadonlySet<string>;
+  readonly customSettingNames: ReadonlySet<string>;
   /** The settings that the function resets to their login values. `all` stands for any setting. */
-  readonly resets: ReadonlySet<string>;
+  readonly resetSettingNames: ReadonlySet<string>;
   /** True if the function's dynamic SQL may call any function. */
   readonly mayCallAnyFunction: boolean;
   /** True if the result may depend on the time, the user or the settings. */
@@ -58,8 +58,12 @@ export interface FunctionSourceFacts {
    * remain afterwards.
    */
   readonly changesParseContext: boolean;
-  /** True if the call may leave cached plans that other clients must not use, for example because the function assumes a role for the rest of the transaction. Such a function always has a session side effect too, so the router needs to suspect only the statements that have one. */
-  readonly leavesPrivatePlans: boolean;
+  /**
+   * True if the call may leave cached plans that other clients must not use, for example because the function assumes a
+   * role for the rest of the transaction. Such a function always has a session side effect too, so the router needs to
+   * suspect only the statements that have one.
+   */
+  readonly mayCacheUnshareablePlans: boolean;
   /**
    * The table, column and type names that variable declarations may use. PL/pgSQL resolves them on the function's first
    * call on a connection.
@@ -92,7 +96,7 @@ const SESSION_COMMANDS: ReadonlySet<string> = new Set([
 /** A PL/pgSQL statement can start after these tokens. */
 const TOKENS_BEFORE_STATEMENT: ReadonlySet<string> = new Set(['begin', 'then', 'else', 'loop', 'atomic', ';', '>>']);
 /** Dynamic SQL that starts with one of these keywords has no side effects beyond those of the relations it uses. */
-const ROW_COMMANDS: ReadonlySet<string> = new Set([
+const QUERY_AND_DML_COMMANDS: ReadonlySet<string> = new Set([
   'select',
   'insert',
   'update',
@@ -106,7 +110,10 @@ const ROW_COMMANDS: ReadonlySet<string> = new Set([
 ]);
 /** The built-in functions that take session-level advisory locks. */
 const SESSION_LOCK_FUNCTIONS = /^pg_(try_)?advisory_lock(_shared)?$/;
-/** The built-in functions that create session state that the router cannot reliably detect by querying the backend afterwards. */
+/**
+ * The built-in functions that create session state that the router cannot reliably detect by querying the backend
+ * afterwards.
+ */
 const HIDDEN_STATE_FUNCTIONS: ReadonlySet<string> = new Set([
   'set_config',
   'setseed',
@@ -134,11 +141,11 @@ export function analyzeFunctionSource(
     dependsOnTime,
     hasTimeLiteral,
     changesParseContext,
-    leavesPrivatePlans,
+    mayCacheUnshareablePlans,
     declaredNames,
-    words,
-    calls,
-    fields,
+    identifiers,
+    calledNames,
+    fieldNames,
     operators,
   } = analyzer;
   return {
@@ -151,37 +158,38 @@ export function analyzeFunctionSource(
     dependsOnTime,
     hasTimeLiteral,
     changesParseContext,
-    leavesPrivatePlans,
+    mayCacheUnshareablePlans,
     declaredNames,
-    words,
-    calls,
-    fields,
+    identifiers,
+    calledNames,
+    fieldNames,
     operators,
-    settings: analyzer.settings,
-    resets: analyzer.resets,
+    customSettingNames: analyzer.customSettingNames,
+    resetSettingNames: analyzer.resetSettingNames,
   };
 }
 
 /** Returns the session side effect of a built-in function when its arguments are unknown. */
-export function getBuiltinSideEffect(name: string): SessionSideEffect {
+export function getBuiltinSideEffect(name: string): SideEffectLevel {
   if (HIDDEN_STATE_FUNCTIONS.has(name) || getBuiltinCategory(name) === 'volatile') return 'unknown';
-  // An action that a rollback does not undo counts as a side effect, so that the router does not replay the statement after a failover.
+  // An action that a rollback does not undo counts as a side effect, so that the router does not replay the statement
+  // after a failover.
   return SESSION_LOCK_FUNCTIONS.test(name) || hasNonTransactionalEffect(name) ? 'state' : 'nothing';
 }
 
 /** Returns why a built-in function needs the primary, or null if a replica can run it. */
-export function getBuiltinPrimaryReason(name: string): string | null {
+export function getBuiltinPrimaryOnlyReason(name: string): string | null {
   const category = getBuiltinCategory(name);
-  return category === null || category === 'plain' || category === 'harmless' ? null : `${name}()`;
+  return category === null || category === 'multiplexable' || category === 'replicaSafe' ? null : `${name}()`;
 }
 
 /** A single pass over the tokens of a function body or, with the language `fragment`, of a piece of dynamic SQL. */
 class SourceAnalyzer implements FunctionSourceFacts {
   readonly #tokens: readonly SqlToken[];
-  readonly #language: SourceLanguage | 'part';
+  readonly #language: SourceLanguage | 'fragment';
   readonly #functionAliases: ReadonlySet<string>;
   primaryReason: string | null = null;
-  sideEffects: SessionSideEffect = 'nothing';
+  sideEffects: SideEffectLevel = 'nothing';
   mayUseAnyRelation = false;
   mayRunDdl = false;
   mayCallAnyFunction = false;
@@ -189,28 +197,30 @@ class SourceAnalyzer implements FunctionSourceFacts {
   dependsOnTime = false;
   hasTimeLiteral = false;
   changesParseContext = false;
-  leavesPrivatePlans = false;
+  mayCacheUnshareablePlans = false;
   readonly declaredNames: Set<string> = new Set();
   #inDeclareSection = false;
   #usesExecute = false;
-  readonly words: Set<string> = new Set();
-  readonly calls: Set<string> = new Set();
-  readonly fields: Set<string> = new Set();
+  readonly identifiers: Set<string> = new Set();
+  readonly calledNames: Set<string> = new Set();
+  readonly fieldNames: Set<string> = new Set();
   readonly operators: Set<string> = new Set();
-  readonly settings: Set<string> = new Set();
-  readonly resets: Set<string> = new Set();
+  readonly customSettingNames: Set<string> = new Set();
+  readonly resetSettingNames: Set<string> = new Set();
 
-  constructor(tokens: readonly SqlToken[], language: SourceLanguage | 'part') {
+  constructor(tokens: readonly SqlToken[], language: SourceLanguage | 'fragment') {
     this.#tokens = tokens;
     this.#language = language;
-    this.#functionAliases = findFunctionAliases(tokens);
+    this.#functionAliases = findFromClauseFunctionAliases(tokens);
   }
 
   runWithSettings(settings: readonly string[]): void {
     for (const setting of settings) {
       const [name = '', value = ''] = setting.split(/=(.*)/s);
       this.#recordLocalSet(name.toLowerCase());
-      // A role in a SET clause is reverted when the function returns, so the calling statement has no side effect by which the router could recognize it. The role is therefore treated like a parser setting, which marks the plans of the whole database as session-dependent.
+      // A role in a SET clause is reverted when the function returns, so the calling statement has no side effect by
+      // which the router could recognize it. The role is therefore treated like a parser setting, which marks the plans
+      // of the whole database as session-dependent.
       this.changesParseContext ||= isRoleSetting(name.toLowerCase());
       // With pg_temp first in the search path, every object created without a schema is temporary.
       if (name === 'search_path' && /^\s*"?pg_temp"?\s*(?:,|$)/.test(value)) this.#recordSideEffect('state', 'pg_temp');
@@ -220,15 +230,15 @@ class SourceAnalyzer implements FunctionSourceFacts {
 
   #recordLocalSet(name: string | null): void {
     this.changesParseContext ||= name === null || isParserSetting(name);
-    this.leavesPrivatePlans ||= name !== null && isRoleSetting(name);
+    this.mayCacheUnshareablePlans ||= name !== null && isRoleSetting(name);
     if (name === 'seed') this.#recordSessionSet(name);
   }
 
   run(): void {
     this.#tokens.forEach((token, at) => {
       for (const name of getTokenOperators(token)) this.operators.add(name);
-      if (token.kind === 'text') this.hasTimeLiteral ||= isRelativeTimeLiteral(token.text);
-      else if (token.kind === 'name' || token.kind === 'word') this.#visitIdentifier(token, at);
+      if (token.kind === 'string') this.hasTimeLiteral ||= isRelativeTimeLiteral(token.text);
+      else if (token.kind === 'quoted-identifier' || token.kind === 'word') this.#visitIdentifier(token, at);
     });
     if (this.#usesExecute) for (const text of this.#joinedStrings()) this.#analyzeDynamicSql(text);
   }
@@ -239,41 +249,53 @@ class SourceAnalyzer implements FunctionSourceFacts {
    */
   *#joinedStrings(): IterableIterator<string> {
     let joined = '';
-    let isMessage = false;
+    let inRaiseStatement = false;
     for (const [at, { kind, text }] of this.#tokens.entries()) {
-      if (this.#isToken(at, ';')) isMessage = false;
-      else if (this.#isToken(at, 'raise') && this.#isStatementStart(at)) isMessage = this.#language === 'plpgsql';
+      if (this.#isToken(at, ';')) inRaiseStatement = false;
+      else if (this.#isToken(at, 'raise') && this.#isStatementStart(at))
+        inRaiseStatement = this.#language === 'plpgsql';
       // Semicolons in the text of a RAISE message do not start a command.
-      if (kind === 'text' && isMessage) joined += ` ${text.replaceAll(';', ' ')}`;
-      else if (kind === 'text')
-        joined += this.#isToken(at - 1, '||') && this.#tokens[at - 2]?.kind === 'text' ? text : ` ${text}`;
+      if (kind === 'string' && inRaiseStatement) joined += ` ${text.replaceAll(';', ' ')}`;
+      else if (kind === 'string')
+        joined += this.#isToken(at - 1, '||') && this.#tokens[at - 2]?.kind === 'string' ? text : ` ${text}`;
       if (joined === '' || !(this.#isToken(at, ';') || at === this.#tokens.length - 1)) continue;
       yield joined;
       joined = '';
     }
   }
 
-  /** Analyzes a string that may become part of dynamic SQL. The names in it are always collected. Command keywords count only after a semicolon, because the string could also be a plain message that happens to contain such a word. */
+  /**
+   * Analyzes a string that may become part of dynamic SQL. The names in it are always collected. Command keywords count
+   * only after a semicolon, because the string could also be a plain message that happens to contain such a word.
+   */
   #analyzeDynamicSql(text: string): void {
     const tokens = tokenizeSql(text);
-    const end = tokens.findIndex(token => token.kind === 'mark' && token.text === ';');
-    this.#mergeFragment(new SourceAnalyzer(tokens, 'part'));
-    // `#visitExecute` classifies only the first statement, by its leading keyword. Any further statements are analyzed in full here.
+    const end = tokens.findIndex(token => token.kind === 'punctuation' && token.text === ';');
+    this.#mergeFragment(new SourceAnalyzer(tokens, 'fragment'));
+    // `#visitExecute` classifies only the first statement, by its leading keyword. Any further statements are analyzed
+    // in full here.
     if (end !== -1) this.#mergeFragment(new SourceAnalyzer(tokens.slice(end + 1), 'sql'));
   }
 
-  #mergeFragment(part: SourceAnalyzer): void {
-    part.run();
-    this.mayRunDdl ||= part.mayRunDdl;
-    this.leavesPrivatePlans ||= part.leavesPrivatePlans || part.changesParseContext;
-    this.sideEffects = worseSideEffect(this.sideEffects, part.sideEffects);
-    for (const names of ['words', 'calls', 'fields', 'operators', 'settings', 'resets'] as const)
-      for (const name of part[names]) this[names].add(name);
+  #mergeFragment(fragment: SourceAnalyzer): void {
+    fragment.run();
+    this.mayRunDdl ||= fragment.mayRunDdl;
+    this.mayCacheUnshareablePlans ||= fragment.mayCacheUnshareablePlans || fragment.changesParseContext;
+    this.sideEffects = maxSideEffectLevel(this.sideEffects, fragment.sideEffects);
+    for (const names of [
+      'identifiers',
+      'calledNames',
+      'fieldNames',
+      'operators',
+      'customSettingNames',
+      'resetSettingNames',
+    ] as const)
+      for (const name of fragment[names]) this[names].add(name);
   }
 
   #isToken(at: number, text: string): boolean {
     const token = this.#tokens[at];
-    return token !== undefined && token.kind !== 'text' && token.kind !== 'name' && token.text === text;
+    return token !== undefined && token.kind !== 'string' && token.kind !== 'quoted-identifier' && token.text === text;
   }
 
   #requirePrimary(reason: string): void {
@@ -281,9 +303,10 @@ class SourceAnalyzer implements FunctionSourceFacts {
   }
 
   #visitIdentifier({ kind, text }: SqlToken, at: number): void {
-    this.words.add(text);
+    this.identifiers.add(text);
     // A U&"…" identifier can hide any name behind Unicode escapes.
-    if (kind === 'name' && text.includes('\\') && this.#isToken(at - 1, '&')) return this.#recordEscapedName();
+    if (kind === 'quoted-identifier' && text.includes('\\') && this.#isToken(at - 1, '&'))
+      return this.#recordEscapedName();
     // `(value).f` calls f(value) for a value of any type.
     if (this.#isToken(at + 1, '(') || (this.#isToken(at - 1, '.') && this.#isToken(at - 2, ')')))
       this.#visitCall(text, at);
@@ -291,19 +314,19 @@ class SourceAnalyzer implements FunctionSourceFacts {
     this.dependsOnContext ||= CONTEXT_DEPENDENT_NAMES.has(text) || OID_ALIAS_TYPES.test(text);
     this.dependsOnTime ||= isTimeDependentFunction(text);
     if (this.#language === 'plpgsql') this.#visitDeclaration(text, at);
-    const scope = getRelationScope(null, text);
+    const scope = getLocalRelationScope(null, text);
     if (scope !== null || isCommandIdColumn(text)) this.#requirePrimary(text);
     // A built-in rule turns an UPDATE of pg_settings into a SET.
-    if (text === 'pg_settings' && this.words.has('update')) this.#recordSideEffect('state', 'UPDATE');
+    if (text === 'pg_settings' && this.identifiers.has('update')) this.#recordSideEffect('state', 'UPDATE');
     if (text === 'pg_temp') this.#recordSideEffect('state', 'pg_temp');
-    if (kind === 'word' && this.#language !== 'part' && !this.#isToken(at - 1, '.')) this.#visitKeyword(text, at);
+    if (kind === 'word' && this.#language !== 'fragment' && !this.#isToken(at - 1, '.')) this.#visitKeyword(text, at);
   }
 
   /** `alias.f` calls f(alias). If the alias belongs to a function in FROM, the argument can have any type. */
   #visitField(name: string, at: number): void {
-    this.fields.add(name);
+    this.fieldNames.add(name);
     if (!this.#functionAliases.has(this.#tokens[at - 2]?.text ?? '')) return;
-    if ((getBuiltinCategory(name) ?? 'plain') === 'plain') this.calls.add(name);
+    if ((getBuiltinCategory(name) ?? 'multiplexable') === 'multiplexable') this.calledNames.add(name);
     else this.#visitCall(name, at);
   }
 
@@ -317,27 +340,27 @@ class SourceAnalyzer implements FunctionSourceFacts {
     this.#recordSideEffect('unknown', 'a name in escapes');
   }
 
-  #recordSideEffect(level: SessionSideEffect, reason: string): void {
+  #recordSideEffect(level: SideEffectLevel, reason: string): void {
     this.#requirePrimary(reason);
-    this.sideEffects = worseSideEffect(this.sideEffects, level);
+    this.sideEffects = maxSideEffectLevel(this.sideEffects, level);
   }
 
   #visitCall(name: string, at: number): void {
-    this.calls.add(name);
+    this.calledNames.add(name);
     if (name === 'set_config') return this.#visitSetConfig(at);
     if (name === 'current_setting') return this.#visitCurrentSetting(at);
-    const primaryReason = getBuiltinPrimaryReason(name);
+    const primaryReason = getBuiltinPrimaryOnlyReason(name);
     if (primaryReason !== null) this.#requirePrimary(primaryReason);
     this.dependsOnContext ||=
-      primaryReason !== null || getBuiltinCategory(name) === 'harmless' || CATALOG_LOOKUP_FUNCTIONS.test(name);
-    this.sideEffects = worseSideEffect(this.sideEffects, getBuiltinSideEffect(name));
+      primaryReason !== null || getBuiltinCategory(name) === 'replicaSafe' || CATALOG_LOOKUP_FUNCTIONS.test(name);
+    this.sideEffects = maxSideEffectLevel(this.sideEffects, getBuiltinSideEffect(name));
   }
 
   /** Analyzes `set_config(name, value, is_local)`. A transaction-local change does not need the primary. */
   #visitSetConfig(at: number): void {
     const name = this.#tokens[at + 2];
-    const isConstant = name?.kind === 'text' && this.#isToken(at + 3, ',');
-    if (isConstant && this.#isToken(at + 4, 'null')) this.resets.add(normalizeSettingName(name.text));
+    const isConstant = name?.kind === 'string' && this.#isToken(at + 3, ',');
+    if (isConstant && this.#isToken(at + 4, 'null')) this.resetSettingNames.add(normalizeSettingName(name.text));
     if (this.#isLastArgumentTrue(at + 1)) {
       this.#recordLocalSet(isConstant ? normalizeSettingName(name.text) : null);
       return this.#recordTransactionSideEffect();
@@ -348,32 +371,32 @@ class SourceAnalyzer implements FunctionSourceFacts {
 
   #visitCurrentSetting(at: number): void {
     const name = this.#tokens[at + 2];
-    const isConstant = name?.kind === 'text' && (this.#isToken(at + 3, ',') || this.#isToken(at + 3, ')'));
+    const isConstant = name?.kind === 'string' && (this.#isToken(at + 3, ',') || this.#isToken(at + 3, ')'));
     if (isServerSpecificSetting(isConstant ? name.text : null)) this.#requirePrimary('current_setting()');
   }
 
   #recordSessionSet(name: string): void {
     // The random seed outlasts the transaction, and the router cannot read it back from the backend.
     this.#recordSideEffect(normalizeSettingName(name) === 'seed' ? 'unknown' : 'state', `sets ${name}`);
-    if (name.includes('.')) this.settings.add(normalizeSettingName(name));
+    if (name.includes('.')) this.customSettingNames.add(normalizeSettingName(name));
   }
 
   #recordTransactionSideEffect(): void {
-    this.sideEffects = worseSideEffect(this.sideEffects, 'transaction');
+    this.sideEffects = maxSideEffectLevel(this.sideEffects, 'transaction');
   }
 
   /**
    * Returns true if the last argument of the call whose parenthesis opens at `open` is the constant true. An unquoted
    * `t` does not count, since it may be a variable.
    */
-  #isLastArgumentTrue(open: number): boolean {
+  #isLastArgumentTrue(openParenIndex: number): boolean {
     let depth = 0;
-    for (let at = open; at < this.#tokens.length; at++) {
+    for (let at = openParenIndex; at < this.#tokens.length; at++) {
       if (this.#isToken(at, '(')) depth++;
       else if (this.#isToken(at, ')') && --depth === 0) {
         const last = this.#tokens[at - 1];
         if (!this.#isToken(at - 2, ',') || last === undefined) return false;
-        return last.kind === 'text'
+        return last.kind === 'string'
           ? parseBooleanSetting(last.text) === true
           : last.kind === 'word' && last.text === 'true';
       }
@@ -402,7 +425,7 @@ class SourceAnalyzer implements FunctionSourceFacts {
         return this.#recordSideEffect('state', 'temporary objects');
       case 'cascade':
         // TRUNCATE … CASCADE fires the triggers of tables that it does not name.
-        this.mayUseAnyRelation ||= this.words.has('truncate');
+        this.mayUseAnyRelation ||= this.identifiers.has('truncate');
         return;
       case 'execute':
         return this.#visitExecute(at);
@@ -413,10 +436,12 @@ class SourceAnalyzer implements FunctionSourceFacts {
 
   /** Returns true if a statement can start at this token. */
   #isStatementStart(at: number): boolean {
-    const before = this.#tokens[at - 1];
+    const previousToken = this.#tokens[at - 1];
     return (
-      before === undefined ||
-      (before.kind !== 'text' && before.kind !== 'name' && TOKENS_BEFORE_STATEMENT.has(before.text))
+      previousToken === undefined ||
+      (previousToken.kind !== 'string' &&
+        previousToken.kind !== 'quoted-identifier' &&
+        TOKENS_BEFORE_STATEMENT.has(previousToken.text))
     );
   }
 
@@ -425,7 +450,7 @@ class SourceAnalyzer implements FunctionSourceFacts {
     if (word === 'copy') return this.#recordSideEffect('state', 'COPY');
     this.mayRunDdl ||= DDL_COMMANDS.has(word);
     if (WRITE_COMMANDS.has(word)) return this.#requirePrimary(word.toUpperCase());
-    if (word === 'reset') this.resets.add(this.#parseSettingName(at + 1).name);
+    if (word === 'reset') this.resetSettingNames.add(this.#parseSettingName(at + 1).name);
     if (SESSION_COMMANDS.has(word))
       return this.#recordSideEffect(word === 'reset' ? 'unknown' : 'state', word.toUpperCase());
     if (word === 'show' && isServerSpecificSetting(next)) return this.#requirePrimary('SHOW');
@@ -442,7 +467,7 @@ class SourceAnalyzer implements FunctionSourceFacts {
 
   #visitSet(next: string, at: number): void {
     const { name, end } = this.#parseSettingName(next === 'session' || next === 'local' ? at + 2 : at + 1);
-    if (this.#isToken(end, 'default') || this.#isToken(end + 1, 'default')) this.resets.add(name);
+    if (this.#isToken(end, 'default') || this.#isToken(end + 1, 'default')) this.resetSettingNames.add(name);
     if (next === 'local') this.#recordLocalSet(name);
     if (next === 'local' || next === 'transaction' || next === 'constraints')
       return this.#recordTransactionSideEffect();
@@ -473,33 +498,33 @@ class SourceAnalyzer implements FunctionSourceFacts {
     let from = at + 1;
     while (this.#isToken(from, '(') || this.#isToken(from, 'format')) from++;
     const text = this.#tokens[from];
-    const first = text?.kind === 'text' ? tokenizeSql(text.text)[0] : undefined;
-    if (text === undefined || first === undefined || !ROW_COMMANDS.has(first.text)) {
+    const first = text?.kind === 'string' ? tokenizeSql(text.text)[0] : undefined;
+    if (text === undefined || first === undefined || !QUERY_AND_DML_COMMANDS.has(first.text)) {
       const mayChangeSettings = this.#tokens.some(
-        token => token.kind === 'text' && /\b(set|reset|set_config)\b/i.test(token.text),
+        token => token.kind === 'string' && /\b(set|reset|set_config)\b/i.test(token.text),
       );
       return this.#recordSideEffect(mayChangeSettings ? 'unknown' : 'state', 'EXECUTE');
     }
     this.#requirePrimary('EXECUTE');
     this.mayUseAnyRelation = true;
-    this.mayCallAnyFunction ||= this.#mayNameFunction(from);
-    const inner = new SourceAnalyzer(tokenizeSql(text.text), 'sql');
-    inner.run();
-    this.sideEffects = worseSideEffect(this.sideEffects, inner.sideEffects);
-    for (const name of inner.calls) this.calls.add(name);
-    for (const name of inner.settings) this.settings.add(name);
-    for (const name of inner.resets) this.resets.add(name);
+    this.mayCallAnyFunction ||= this.#mayCallRuntimeNamedFunction(from);
+    const innerAnalyzer = new SourceAnalyzer(tokenizeSql(text.text), 'sql');
+    innerAnalyzer.run();
+    this.sideEffects = maxSideEffectLevel(this.sideEffects, innerAnalyzer.sideEffects);
+    for (const name of innerAnalyzer.calledNames) this.calledNames.add(name);
+    for (const name of innerAnalyzer.customSettingNames) this.customSettingNames.add(name);
+    for (const name of innerAnalyzer.resetSettingNames) this.resetSettingNames.add(name);
   }
 
   /**
    * Returns true if dynamic SQL may call a function whose name is supplied at run time: through `%s`, `%I(`, or `||`
    * followed by anything but a `quote_*` call.
    */
-  #mayNameFunction(from: number): boolean {
+  #mayCallRuntimeNamedFunction(from: number): boolean {
     for (let at = from; at < this.#tokens.length && !this.#isToken(at, ';'); at++) {
       const { kind, text } = this.#tokens[at] as SqlToken;
       if (
-        kind === 'text'
+        kind === 'string'
           ? /%(?:\d+\$)?(?:-?\d+)?(?:s|I"?\s*\()|^\s*\(/.test(text)
           : this.#isToken(at - 1, '||') && !text.startsWith('quote_')
       )

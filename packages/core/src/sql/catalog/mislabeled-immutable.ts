@@ -8,10 +8,10 @@ import type { CatalogRows, FunctionRow } from './queries.ts';
 /** The part of the snapshot's name index that this check needs. */
 interface NameLookup {
   /** Function node IDs (`f` and an OID) by name. */
-  readonly functions: ReadonlyMap<string, readonly string[]>;
-  readonly operators: ReadonlyMap<string, readonly string[]>;
+  readonly functionIdsByName: ReadonlyMap<string, readonly string[]>;
+  readonly operatorFunctionIdsByName: ReadonlyMap<string, readonly string[]>;
   /** For each relation name, the schemas that contain such a relation. */
-  readonly schemas: ReadonlyMap<string, readonly string[]>;
+  readonly schemasByRelation: ReadonlyMap<string, readonly string[]>;
 }
 
 /**
@@ -20,18 +20,21 @@ interface NameLookup {
  */
 export function hasMislabeledImmutableFunction(catalog: CatalogRows, names: NameLookup): boolean {
   const rows = new Map(catalog.functions.map(row => [`f${row[0]}`, row]));
-  const results = new Map<string, boolean>();
+  const isMutableById = new Map<string, boolean>();
   const isMutable = (id: string): boolean => {
-    const known = results.get(id);
-    if (known !== undefined) return known;
-    // Store a provisional "immutable" first, so that a recursive call does not loop forever. A recursive function is then classified by the rest of its body.
-    results.set(id, false);
+    const cached = isMutableById.get(id);
+    if (cached !== undefined) return cached;
+    // Store a provisional "immutable" first, so that a recursive call does not loop forever. A recursive function is
+    // then classified by the rest of its body.
+    isMutableById.set(id, false);
     const row = rows.get(id);
-    const found =
+    const isMutableResult =
       row !== undefined &&
-      (row[3] === 'source' ? isSourceMutable(catalog.sources.get(row[0]), names, isMutable) : !isAssumedImmutable(row));
-    results.set(id, found);
-    return found;
+      (row[3] === 'source'
+        ? isSourceMutable(catalog.sourceFacts.get(row[0]), names, isMutable)
+        : !isAssumedImmutable(row));
+    isMutableById.set(id, isMutableResult);
+    return isMutableResult;
   };
   return catalog.functions.some(row => row[7] && row[3] === 'source' && isMutable(`f${row[0]}`));
 }
@@ -45,13 +48,13 @@ const isAssumedImmutable = ([, , name, , , , , isImmutable]: FunctionRow): boole
 
 function isSourceMutable(
   source: FunctionSourceFacts | undefined,
-  { functions, operators, schemas }: NameLookup,
+  { functionIdsByName, operatorFunctionIdsByName, schemasByRelation }: NameLookup,
   isMutable: (id: string) => boolean,
 ): boolean {
   if (source === undefined || source.dependsOnContext || source.mayUseAnyRelation) return true;
-  const reads = source.words.has('from') || source.words.has('table');
-  if (reads && [...source.words].some(word => schemas.has(word))) return true;
-  const called = [...source.calls].flatMap(name => functions.get(name) ?? []);
-  const used = [...source.operators].flatMap(name => operators.get(name) ?? []);
-  return [...called, ...used].some(isMutable);
+  const mayReadTables = source.identifiers.has('from') || source.identifiers.has('table');
+  if (mayReadTables && [...source.identifiers].some(word => schemasByRelation.has(word))) return true;
+  const calledFunctionIds = [...source.calledNames].flatMap(name => functionIdsByName.get(name) ?? []);
+  const operatorFunctionIds = [...source.operators].flatMap(name => operatorFunctionIdsByName.get(name) ?? []);
+  return [...calledFunctionIds, ...operatorFunctionIds].some(isMutable);
 }

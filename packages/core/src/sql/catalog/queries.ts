@@ -8,13 +8,20 @@ import { PARSER_SETTINGS } from '../builtins/parser-settings.ts';
 import { SERVER_SPECIFIC_SETTINGS } from '../builtins/server-settings.ts';
 import type { FunctionSourceFacts } from './function-source.ts';
 
-/** Runs before the catalog queries. The catalogs may not have been analyzed yet, and without statistics the planner could choose slow nested loops. */
+/**
+ * Runs before the catalog queries. The catalogs may not have been analyzed yet, and without statistics the planner
+ * could choose slow nested loops.
+ */
 export const CATALOG_SETUP_STATEMENT = 'SET enable_nestloop = off';
 
 /**
- * Returns a value that changes whenever user-defined code or the dependencies leading to it change. It scans the user-defined catalog rows.
+ * Returns a value that changes whenever user-defined code or the dependencies leading to it change. It scans the
+ * user-defined catalog rows.
  *
- * For relations, the relevant columns are hashed instead of the row version (xmin), because every TRUNCATE creates a new version of the pg_class row. Temporary tables are excluded: they change constantly, and the snapshot never lists them. The value also covers the settings that affect parsing, because a prepared statement keeps its constants as they were parsed under the old settings.
+ * For relations, the relevant columns are hashed instead of the row version (xmin), because every TRUNCATE creates a
+ * new version of the pg_class row. Temporary tables are excluded: they change constantly, and the snapshot never lists
+ * them. The value also covers the settings that affect parsing, because a prepared statement keeps its constants as
+ * they were parsed under the old settings.
  */
 export const CATALOG_FINGERPRINT_QUERY: string = `SELECT concat_ws(' ',
   (SELECT sum(xmin::text::int8) FROM pg_proc WHERE oid >= 16384),
@@ -38,11 +45,14 @@ export const CATALOG_FINGERPRINT_QUERY: string = `SELECT concat_ws(' ',
   (SELECT max(oid) FROM pg_attrdef), (SELECT max(oid) FROM pg_amproc), (SELECT max(oid) FROM pg_amop),
   ${[...PARSER_SETTINGS].map(name => `current_setting('${name}')`).join(', ')})`;
 
-/** The kind of a relation whose contents differ between servers, or an empty string for any other relation. `storage` is a table with an access method other than heap. */
-export type RelationKind = '' | 'sequence' | 'foreign' | 'unlogged' | 'storage';
+/**
+ * The kind of a relation whose contents differ between servers, or an empty string for any other relation. `storage` is
+ * a table with an access method other than heap.
+ */
+export type NonReplicatedRelationKind = '' | 'sequence' | 'foreign' | 'unlogged' | 'storage';
 
 /** The relation names of one schema and kind, separated by U+0001. */
-export type RelationRow = readonly [schema: string, kind: RelationKind, names: string];
+export type RelationRow = readonly [schema: string, kind: NonReplicatedRelationKind, names: string];
 
 export const RELATIONS_QUERY = `SELECT json_agg(json_build_array(schema, kind, names)) FROM (
   SELECT n.nspname AS schema, k.kind, string_agg(c.relname, chr(1)) AS names
@@ -61,14 +71,17 @@ export const RELATIONS_QUERY = `SELECT json_agg(json_build_array(schema, kind, n
  * - `volatile`: any other extension function.
  * - `trigger`: a volatile extension trigger function, assumed to affect only rows.
  * - `opaque`: written in another language.
- * - `keeping`: like `opaque`, and it uses variables that outlive the call.
+ * - `session-variables`: like `opaque`, and it uses variables that outlive the call.
  */
-export type FunctionKind = 'source' | 'trusted' | 'volatile' | 'trigger' | 'opaque' | 'keeping';
+export type FunctionKind = 'source' | 'trusted' | 'volatile' | 'trigger' | 'opaque' | 'session-variables';
 
 /** Matches the variables of PL/Perl, PL/Python, PL/Tcl and PL/v8 that live as long as the connection. */
 const SESSION_VARIABLE_PATTERN = '_SHARED|\\m(GD|SD|global|our)\\M|globalThis';
 
-/** One function. `version` changes whenever the function does. `onRow` is true if the function can be called with field notation (`row.name`). */
+/**
+ * One function. `version` changes whenever the function does. `onRow` is true if the function can be called with field
+ * notation (`row.name`).
+ */
 export type FunctionRow = readonly [
   id: number,
   schema: string,
@@ -92,7 +105,7 @@ export const FUNCTIONS_QUERY: string = `SELECT json_agg(json_build_array(p.oid::
       WHEN e.objid IS NOT NULL AND p.provolatile = 's' THEN 'trusted'
       WHEN e.objid IS NOT NULL THEN CASE p.prorettype WHEN 'trigger'::regtype THEN 'trigger' ELSE 'volatile' END
       WHEN l.lanname = 'internal' AND EXISTS (SELECT 1 FROM pg_proc own WHERE own.oid < 16384 AND own.prosrc = p.prosrc AND own.provolatile <> 'v') THEN 'trusted'
-      WHEN l.lanname NOT IN ('c', 'internal') AND p.prosrc ~ '${SESSION_VARIABLE_PATTERN}' THEN 'keeping'
+      WHEN l.lanname NOT IN ('c', 'internal') AND p.prosrc ~ '${SESSION_VARIABLE_PATTERN}' THEN 'session-variables'
       ELSE 'opaque' END,
     p.xmin::text, p.pronargs > 0 AND p.pronargs - p.pronargdefaults <= 1 AND (t.typtype IN ('c', 'd', 'p') OR p.provariadic <> 0), l.lanname, p.provolatile = 'i'))
   FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace JOIN pg_language l ON l.oid = p.prolang
@@ -116,7 +129,11 @@ export type OperatorRow = readonly [schema: string, name: string, functionId: nu
 export const OPERATORS_QUERY = `SELECT json_agg(json_build_array(n.nspname, o.oprname, o.oprcode::oid::int8))
   FROM pg_operator o JOIN pg_namespace n ON n.oid = o.oprnamespace WHERE o.oid >= 16384`;
 
-/** A type that can run user-defined code when a value is cast to it or compared, such as a domain or a type with user-defined casts or operators. Enums are listed too, so that an enum name that exists in several schemas is recognized as ambiguous. */
+/**
+ * A type that can run user-defined code when a value is cast to it or compared, such as a domain or a type with
+ * user-defined casts or operators. Enums are listed too, so that an enum name that exists in several schemas is
+ * recognized as ambiguous.
+ */
 export type TypeRow = readonly [id: number, schema: string, name: string];
 
 export const TYPES_QUERY = `SELECT json_agg(json_build_array(t.oid::int8, n.nspname, t.typname)) FROM pg_type t JOIN pg_namespace n ON n.oid = t.typnamespace
@@ -176,14 +193,14 @@ export const DEPENDENCY_QUERIES: readonly string[] = [
 ];
 
 /** The pseudo function name reported for a definition that calls currval() or lastval(). */
-export const SEQUENCE_STATE_MARKER = 'numbers drawn before';
+export const CURRVAL_CALL_MARKER = 'numbers drawn before';
 /** The pseudo function name reported for a definition that calls statement_timestamp(). */
-export const STATEMENT_TIME_MARKER = 'the time of the statement';
+export const STATEMENT_TIMESTAMP_CALL_MARKER = 'the time of the statement';
 /**
  * The pseudo function name reported for a definition that depends on the current or transaction time: now(), age(),
  * CURRENT_DATE and similar.
  */
-export const CURRENT_TIME_MARKER = 'the time';
+export const CURRENT_TIME_CALL_MARKER = 'the time';
 
 /**
  * A call of a built-in function in a view, rule, policy, check constraint, default or trigger. The name is `FOR UPDATE`
@@ -191,7 +208,10 @@ export const CURRENT_TIME_MARKER = 'the time';
  */
 export type BuiltinCallRow = readonly [from: string, name: string];
 
-/** Finds built-in functions that implement a user-defined operator, cast, aggregate or function. The arguments of such an indirect call are not visible, so they are treated as non-constant. */
+/**
+ * Finds built-in functions that implement a user-defined operator, cast, aggregate or function. The arguments of such
+ * an indirect call are not visible, so they are treated as non-constant.
+ */
 const ALIASED_BUILTINS_QUERY = `SELECT 'f' || oprcode::oid AS node, oprcode::oid::int8 AS builtin FROM pg_operator WHERE oid >= 16384
       UNION ALL SELECT unnest(ARRAY['t' || castsource, 't' || casttarget]), castfunc::int8 FROM pg_cast WHERE oid >= 16384
       UNION ALL SELECT '*', castfunc::int8 FROM pg_cast WHERE oid >= 16384 AND castsource < 16384 AND castcontext <> 'e'
@@ -229,9 +249,9 @@ export const buildBuiltinCallsQuery = (
     UNION ALL SELECT node, 'FOR UPDATE' FROM trees WHERE node NOT LIKE 'w%' AND strpos(tree, ':hasForUpdate true ') > 0
     UNION ALL SELECT node, 'cmin or cmax' FROM trees WHERE node NOT LIKE 'w%' AND tree ~ ':varattno -[35] '
     UNION ALL SELECT node, 'current_setting' FROM calls WHERE id IN ('2077', '3294')
-    UNION ALL SELECT node, '${SEQUENCE_STATE_MARKER}' FROM calls WHERE id IN ('1575', '2559')
-    UNION ALL SELECT node, '${STATEMENT_TIME_MARKER}' FROM calls WHERE id = '2648'
-    UNION ALL SELECT node, '${CURRENT_TIME_MARKER}' FROM trees WHERE node NOT LIKE 'w%' AND tree ~ ':funcid (1299|2647|2648|2649|274|1386|2059) |SQLVALUEFUNCTION :op [0-8] '
+    UNION ALL SELECT node, '${CURRVAL_CALL_MARKER}' FROM calls WHERE id IN ('1575', '2559')
+    UNION ALL SELECT node, '${STATEMENT_TIMESTAMP_CALL_MARKER}' FROM calls WHERE id = '2648'
+    UNION ALL SELECT node, '${CURRENT_TIME_CALL_MARKER}' FROM trees WHERE node NOT LIKE 'w%' AND tree ~ ':funcid (1299|2647|2648|2649|274|1386|2059) |SQLVALUEFUNCTION :op [0-8] '
     UNION ALL SELECT node, 'the state of the server' FROM calls WHERE node NOT LIKE 'w%' AND id IN ('2077', '3294')
       AND (split_part(setting, '{', 2) NOT LIKE 'CONST %' OR split_part(setting, '[', 2) ~ '^( [-0-9]+){4}(${[...SERVER_SPECIFIC_SETTINGS].map(toConstBytesPattern).join('|')})')) AS found`;
 
@@ -259,9 +279,9 @@ export interface CatalogRows {
   readonly functions: readonly FunctionRow[];
   readonly operators: readonly OperatorRow[];
   readonly types: readonly TypeRow[];
-  readonly edges: readonly DependencyRow[];
-  readonly builtins: readonly BuiltinCallRow[];
-  readonly labels: readonly RelationNameRow[];
+  readonly dependencies: readonly DependencyRow[];
+  readonly builtinCalls: readonly BuiltinCallRow[];
+  readonly relationNames: readonly RelationNameRow[];
   /** The analysis of each function's source, by OID. Sources that were too long are missing. */
-  readonly sources: ReadonlyMap<number, FunctionSourceFacts>;
+  readonly sourceFacts: ReadonlyMap<number, FunctionSourceFacts>;
 }

@@ -51,40 +51,56 @@ export function* readCatalog(cache: FunctionSourceCache): Generator<string, Cata
   );
   const operators = parseRows<OperatorRow>(yield OPERATORS_QUERY);
   const types = parseRows<TypeRow>(yield TYPES_QUERY);
-  const edges: DependencyRow[] = [];
-  for (const query of DEPENDENCY_QUERIES) for (const edge of parseRows<DependencyRow>(yield query)) edges.push(edge);
-  const builtins = parseRows<BuiltinCallRow>(
+  const dependencies: DependencyRow[] = [];
+  for (const query of DEPENDENCY_QUERIES)
+    for (const edge of parseRows<DependencyRow>(yield query)) dependencies.push(edge);
+  const builtinCalls = parseRows<BuiltinCallRow>(
     yield buildBuiltinCallsQuery(PRIMARY_ONLY_BUILTINS, BUILTINS_WITH_SIDE_EFFECTS),
   );
   const relationIds = new Set(
-    [...edges.flat(), ...builtins.map(([from]) => from)]
+    [...dependencies.flat(), ...builtinCalls.map(([from]) => from)]
       .filter(endpoint => /^[rw]/.test(endpoint))
       .map(endpoint => Number(endpoint.slice(1))),
   );
-  const labels =
+  const relationNames =
     relationIds.size === 0 ? [] : parseRows<RelationNameRow>(yield buildRelationNamesQuery([...relationIds]));
-  const sources = yield* readSources(functions, cache);
-  return { fingerprint, relations, functions, operators, types, edges, builtins, labels, sources };
+  const sourceFacts = yield* readSources(functions, cache);
+  return {
+    fingerprint,
+    relations,
+    functions,
+    operators,
+    types,
+    dependencies,
+    builtinCalls,
+    relationNames,
+    sourceFacts,
+  };
 }
 
 function* readSources(
   functions: readonly FunctionRow[],
   cache: FunctionSourceCache,
 ): Generator<string, ReadonlyMap<number, FunctionSourceFacts>, string | null> {
-  const wanted = new Map(functions.filter(([, , , kind]) => kind === 'source').map(row => [row[0], row] as const));
-  const cacheKey = (id: number): string => `${id} ${wanted.get(id)?.[4]}`;
+  const sourceFunctionsById = new Map(
+    functions.filter(([, , , kind]) => kind === 'source').map(row => [row[0], row] as const),
+  );
+  const cacheKey = (id: number): string => `${id} ${sourceFunctionsById.get(id)?.[4]}`;
   const sources = new Map<number, FunctionSourceFacts>();
-  const uncached: number[] = [];
-  for (const id of wanted.keys()) {
+  const uncachedIds: number[] = [];
+  for (const id of sourceFunctionsById.keys()) {
     const cached = cache.get(cacheKey(id));
-    if (cached === undefined) uncached.push(id);
+    if (cached === undefined) uncachedIds.push(id);
     else sources.set(id, cached);
   }
-  for (let at = 0; at < uncached.length; at += SOURCE_BATCH_SIZE) {
+  for (let batchStart = 0; batchStart < uncachedIds.length; batchStart += SOURCE_BATCH_SIZE) {
     for (const [id, source, settings] of parseRows<FunctionSourceRow>(
-      yield buildFunctionSourcesQuery(uncached.slice(at, at + SOURCE_BATCH_SIZE)),
+      yield buildFunctionSourcesQuery(uncachedIds.slice(batchStart, batchStart + SOURCE_BATCH_SIZE)),
     )) {
-      sources.set(id, analyzeFunctionSource(source, wanted.get(id)?.[6] === 'sql' ? 'sql' : 'plpgsql', settings ?? []));
+      sources.set(
+        id,
+        analyzeFunctionSource(source, sourceFunctionsById.get(id)?.[6] === 'sql' ? 'sql' : 'plpgsql', settings ?? []),
+      );
     }
   }
   cache.clear();

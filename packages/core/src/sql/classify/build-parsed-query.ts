@@ -1,25 +1,28 @@
 // Combines the classified statements of one query into a `ParsedQuery` and applies its routing hints.
 
 import { NO_HINTS, type RoutingHints } from '../statement/hints.ts';
-import type { FunctionCall, ParsedQuery, RouteDemand, Statement } from '../statement/parsed-query.ts';
-import type { ClassificationReason, ReasonCode } from '../statement/reasons.ts';
-import { type SessionSideEffect, worseSideEffect } from '../statement/side-effects.ts';
+import type { FunctionCall, ParsedQuery, QueryDestination, Statement } from '../statement/parsed-query.ts';
+import type { ClassificationReason, ClassificationReasonCode } from '../statement/reasons.ts';
+import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import type { ParseTree } from '../syntax/parser.ts';
 import {
   type ClassificationContext,
   type ClassifiedStatement,
   classifyStatement,
-  isReplicaRead,
+  isReplicaReadReason,
 } from './classify-statement.ts';
 
-/** Classifies all statements of one query. They run on the same server, so the query goes to the primary if any of them needs it. */
+/**
+ * Classifies all statements of one query. They run on the same server, so the query goes to the primary if any of them
+ * needs it.
+ */
 export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: ClassificationContext): ParsedQuery {
   const classified: ClassifiedStatement[] = [];
   for (const { stmt } of tree.stmts ?? []) if (stmt !== undefined) classified.push(classifyStatement(stmt, context));
   const statements = classified.map(item => item.statement);
-  const [demand, reason] = applyHints(statements, hints);
+  const [destination, reason] = applyHints(statements, hints);
   return {
-    demand,
+    destination,
     reason,
     statements,
     effects: classified.flatMap(item => item.effects),
@@ -27,23 +30,26 @@ export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: 
     functions: distinctCalls(classified.flatMap(item => item.functions)),
     unknownFunctions: distinctCalls(classified.flatMap(item => item.unknownFunctions)),
     unknownRelations: [...new Set(classified.flatMap(item => item.unknownRelations))],
-    sideEffects: classified.reduce<SessionSideEffect>(
-      (sideEffects, item) => worseSideEffect(sideEffects, item.sideEffects),
+    sideEffects: classified.reduce<SideEffectLevel>(
+      (sideEffects, item) => maxSideEffectLevel(sideEffects, item.sideEffects),
       'nothing',
     ),
     dependsOnTime: classified.some(item => item.dependsOnTime === true),
     hints,
-    plainRead: demand === 'replica' && classified.length === 1 && classified[0]?.plain === true,
+    isMultiplexable: destination === 'replica' && classified.length === 1 && classified[0]?.isMultiplexable === true,
   };
 }
 
 /**
  * Returns the classification of a query that could not be parsed: it goes to the primary and may leave session state.
  */
-export function buildUnparsedQuery(code: ReasonCode, hints: RoutingHints = NO_HINTS): ParsedQuery {
+export function buildFallbackClassification(
+  code: ClassificationReasonCode,
+  hints: RoutingHints = NO_HINTS,
+): ParsedQuery {
   const reason: ClassificationReason = { code, detail: '' };
   return {
-    demand: 'primary',
+    destination: 'primary',
     reason,
     statements: [{ kind: 'unknown', reason }],
     effects: [],
@@ -54,26 +60,26 @@ export function buildUnparsedQuery(code: ReasonCode, hints: RoutingHints = NO_HI
     sideEffects: 'state',
     dependsOnTime: false,
     hints,
-    plainRead: false,
+    isMultiplexable: false,
   };
 }
 
-function combinedDemand(statements: readonly Statement[]): [RouteDemand, ClassificationReason] {
+function getCombinedDestination(statements: readonly Statement[]): [QueryDestination, ClassificationReason] {
   const first = statements[0];
   if (first === undefined) return ['session', { code: 'empty', detail: '' }];
-  if (statements.length === 1) return [statementDemand(first), first.reason];
+  if (statements.length === 1) return [getStatementDestination(first), first.reason];
   for (const statement of statements)
-    if (statementDemand(statement) === 'primary') return ['primary', statement.reason];
-  if (statements.every(statement => statementDemand(statement) === 'replica')) return ['replica', first.reason];
+    if (getStatementDestination(statement) === 'primary') return ['primary', statement.reason];
+  if (statements.every(statement => getStatementDestination(statement) === 'replica')) return ['replica', first.reason];
   if (statements.every(statement => statement.kind === 'session')) return ['session', first.reason];
   return ['primary', { code: 'several-statements', detail: '' }];
 }
 
-function statementDemand(statement: Statement): RouteDemand {
+function getStatementDestination(statement: Statement): QueryDestination {
   switch (statement.kind) {
     case 'read':
     case 'copy':
-      return isReplicaRead(statement.reason) ? 'replica' : 'primary';
+      return isReplicaReadReason(statement.reason) ? 'replica' : 'primary';
     case 'transaction':
       return statement.reason.code === 'two-phase-commit' ? 'primary' : 'session';
     case 'session':
@@ -89,8 +95,11 @@ function statementDemand(statement: Statement): RouteDemand {
   }
 }
 
-/** The reasons for which a read goes to the primary only as a precaution. An `understudy:replica` hint may override them. A statement that definitely writes stays on the primary. */
-const OVERRIDABLE_REASONS: ReadonlySet<ReasonCode> = new Set<ReasonCode>([
+/**
+ * The reasons for which a read goes to the primary only as a precaution. An `understudy:replica` hint may override
+ * them. A statement that definitely writes stays on the primary.
+ */
+const OVERRIDABLE_REASONS: ReadonlySet<ClassificationReasonCode> = new Set<ClassificationReasonCode>([
   'function-unknown',
   'function-volatile',
   'function-leads',
@@ -105,14 +114,14 @@ const OVERRIDABLE_REASONS: ReadonlySet<ReasonCode> = new Set<ReasonCode>([
 ]);
 
 const allowsReplicaHint = (statement: Statement): boolean =>
-  statementDemand(statement) === 'replica' || OVERRIDABLE_REASONS.has(statement.reason.code);
+  getStatementDestination(statement) === 'replica' || OVERRIDABLE_REASONS.has(statement.reason.code);
 
-function applyHints(statements: readonly Statement[], hints: RoutingHints): [RouteDemand, ClassificationReason] {
-  const [demand, reason] = combinedDemand(statements);
-  if (hints.route === 'primary' && demand === 'replica') return ['primary', { code: 'hint-primary', detail: '' }];
-  if (hints.route === 'replica' && demand === 'primary' && statements.every(allowsReplicaHint))
+function applyHints(statements: readonly Statement[], hints: RoutingHints): [QueryDestination, ClassificationReason] {
+  const [destination, reason] = getCombinedDestination(statements);
+  if (hints.route === 'primary' && destination === 'replica') return ['primary', { code: 'hint-primary', detail: '' }];
+  if (hints.route === 'replica' && destination === 'primary' && statements.every(allowsReplicaHint))
     return ['replica', { code: 'hint-replica', detail: '' }];
-  return [demand, reason];
+  return [destination, reason];
 }
 
 function distinctCalls(calls: readonly FunctionCall[]): readonly FunctionCall[] {

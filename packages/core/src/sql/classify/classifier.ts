@@ -1,19 +1,20 @@
-// The entry point of SQL classification. It computes a query's fingerprint (the normalized text without literals), looks the fingerprint up in the cache, and parses and classifies it only on a miss.
+// The entry point of SQL classification. It computes a query's fingerprint (the normalized text without literals),
+// looks the fingerprint up in the cache, and parses and classifies it only on a miss.
 
 import {
-  type DatabaseFacts,
+  type CatalogFacts,
+  EMPTY_CATALOG_FACTS,
   type FunctionOverrides,
-  NO_DATABASE_FACTS,
   NO_FUNCTION_OVERRIDES,
 } from '../catalog/database-facts.ts';
 import { Fingerprinter } from '../fingerprint/fingerprinter.ts';
 import { parseLeadingHints } from '../statement/hints.ts';
 import type { ParsedQuery } from '../statement/parsed-query.ts';
-import type { ReasonCode } from '../statement/reasons.ts';
-import { quoteReservedRoute } from '../statement/router-commands.ts';
+import type { ClassificationReasonCode } from '../statement/reasons.ts';
+import { quotePrimaryInSetRoute } from '../statement/router-commands.ts';
 import type { SqlParser } from '../syntax/parser.ts';
 import { decodeUtf8, encodeUtf8, maxUtf8Length } from '../syntax/utf8.ts';
-import { buildParsedQuery, buildUnparsedQuery } from './build-parsed-query.ts';
+import { buildFallbackClassification, buildParsedQuery } from './build-parsed-query.ts';
 import type { ClassificationContext } from './classify-statement.ts';
 import { type CachedStatement, StatementCache } from './statement-cache.ts';
 import { estimateUnparsedSideEffects } from './unparsed-text.ts';
@@ -21,7 +22,7 @@ import { estimateUnparsedSideEffects } from './unparsed-text.ts';
 export interface SqlClassifierOptions {
   readonly parser: SqlParser;
   /** Facts from the database's catalog. Each classifier serves one database. */
-  readonly facts?: DatabaseFacts;
+  readonly facts?: CatalogFacts;
   readonly overrides?: FunctionOverrides;
   /** Maximum number of cached fingerprints. Defaults to 10,000. */
   readonly maxEntries?: number;
@@ -30,7 +31,10 @@ export interface SqlClassifierOptions {
 const DEFAULT_MAX_ENTRIES = 10_000;
 
 /** Statements classified with these reasons have no fingerprint and cannot be reclassified. */
-const UNPARSED_REASONS: ReadonlySet<ReasonCode> = new Set<ReasonCode>(['too-long', 'read-otherwise']);
+const UNPARSED_REASONS: ReadonlySet<ClassificationReasonCode> = new Set<ClassificationReasonCode>([
+  'too-long',
+  'read-otherwise',
+]);
 
 /** Classifies the queries of one database, with a cache keyed by fingerprint. Classification never throws. */
 export class SqlClassifier {
@@ -43,7 +47,7 @@ export class SqlClassifier {
   constructor(options: SqlClassifierOptions) {
     this.#parser = options.parser;
     this.#context = {
-      facts: options.facts ?? NO_DATABASE_FACTS,
+      facts: options.facts ?? EMPTY_CATALOG_FACTS,
       overrides: options.overrides ?? NO_FUNCTION_OVERRIDES,
     };
     this.#cache = new StatementCache(options.maxEntries ?? DEFAULT_MAX_ENTRIES);
@@ -55,7 +59,7 @@ export class SqlClassifier {
    */
   classifyBytes(bytes: Uint8Array, start: number = 0, end: number = bytes.length): CachedStatement {
     this.#fingerprinter.scan(bytes, start, end);
-    return this.#fingerprinter.tooLong ? this.#classifyUnparsed('too-long', bytes, start, end) : this.#lookUp();
+    return this.#fingerprinter.tooLong ? this.#classifyUnparsed('too-long', bytes, start, end) : this.#findOrClassify();
   }
 
   /**
@@ -69,23 +73,32 @@ export class SqlClassifier {
   /** Classifies SQL given as a string. */
   classifyText(sql: string): CachedStatement {
     this.#fingerprinter.scanText(sql);
-    if (!this.#fingerprinter.tooLong) return this.#lookUp();
+    if (!this.#fingerprinter.tooLong) return this.#findOrClassify();
     const bytes = new Uint8Array(maxUtf8Length(sql));
     return this.#classifyUnparsed('too-long', bytes, 0, encodeUtf8(sql, bytes));
   }
 
-  #classifyUnparsed(code: ReasonCode, bytes: Uint8Array, start: number, end: number): CachedStatement {
-    const parsed = { ...buildUnparsedQuery(code), sideEffects: estimateUnparsedSideEffects(bytes, start, end) };
+  #classifyUnparsed(code: ClassificationReasonCode, bytes: Uint8Array, start: number, end: number): CachedStatement {
+    const parsed = {
+      ...buildFallbackClassification(code),
+      sideEffects: estimateUnparsedSideEffects(bytes, start, end),
+    };
     return newEntry(new Uint8Array(0), 0, parsed, this.#factsGeneration);
   }
 
-  /** Records that a replica rejected the statement with SQLSTATE 25006 (read_only_sql_transaction), so that it goes to the primary until the catalog changes. */
-  recordReadOnlyRefusal(statement: CachedStatement): void {
-    statement.runStats.refusedReadOnly = true;
-    statement.parsed = withReadOnlyRefusal(statement.parsed);
+  /**
+   * Records that a replica rejected the statement with SQLSTATE 25006 (read_only_sql_transaction), so that it goes to
+   * the primary until the catalog changes.
+   */
+  recordReadOnlyError(statement: CachedStatement): void {
+    statement.runStats.failedAsReadOnly = true;
+    statement.parsed = redirectToPrimary(statement.parsed);
   }
 
-  /** Marks all cached classifications as stale after a catalog change. Each statement is reclassified on its next use, which also clears a recorded read-only error. */
+  /**
+   * Marks all cached classifications as stale after a catalog change. Each statement is reclassified on its next use,
+   * which also clears a recorded read-only error.
+   */
   invalidate(): void {
     this.#factsGeneration++;
   }
@@ -99,24 +112,27 @@ export class SqlClassifier {
     return { size: this.#cache.size, hits: this.#cache.hits, misses: this.#cache.misses };
   }
 
-  #lookUp(): CachedStatement {
-    const scan = this.#fingerprinter;
-    const found = this.#cache.find(scan.bytes, scan.length, scan.hash);
-    if (found) {
-      if (found.factsGeneration !== this.#factsGeneration) this.#reclassify(found, scan.text());
-      return found;
+  #findOrClassify(): CachedStatement {
+    const fingerprinter = this.#fingerprinter;
+    const cached = this.#cache.find(fingerprinter.bytes, fingerprinter.length, fingerprinter.hash);
+    if (cached) {
+      if (cached.factsGeneration !== this.#factsGeneration) this.#reclassify(cached, fingerprinter.text());
+      return cached;
     }
     const entry = newEntry(
-      scan.bytes.slice(0, scan.length),
-      scan.hash,
-      this.#classify(scan.text()),
+      fingerprinter.bytes.slice(0, fingerprinter.length),
+      fingerprinter.hash,
+      this.#classify(fingerprinter.text()),
       this.#factsGeneration,
     );
     this.#cache.add(entry);
     return entry;
   }
 
-  /** Reclassifies a statement to which the caller holds a reference, if the catalog has changed since the statement was classified. */
+  /**
+   * Reclassifies a statement to which the caller holds a reference, if the catalog has changed since the statement was
+   * classified.
+   */
   reclassifyIfStale(statement: CachedStatement): void {
     if (statement.factsGeneration === this.#factsGeneration || UNPARSED_REASONS.has(statement.parsed.reason.code))
       return;
@@ -126,7 +142,7 @@ export class SqlClassifier {
   #reclassify(statement: CachedStatement, sql: string): void {
     statement.parsed = this.#classify(sql);
     statement.factsGeneration = this.#factsGeneration;
-    statement.runStats.refusedReadOnly = false;
+    statement.runStats.failedAsReadOnly = false;
   }
 
   /** Parses and classifies a fingerprint. */
@@ -135,23 +151,23 @@ export class SqlClassifier {
     // The parser rejects an empty text, but the server accepts it.
     if (sql === '') return buildParsedQuery({ stmts: [] }, hints, this.#context);
     try {
-      return buildParsedQuery(this.#parser.parse(quoteReservedRoute(sql)), hints, this.#context);
+      return buildParsedQuery(this.#parser.parse(quotePrimaryInSetRoute(sql)), hints, this.#context);
     } catch {
       // The statement goes to the primary, which reports the syntax error better than the router could.
-      return buildUnparsedQuery('unparsable', hints);
+      return buildFallbackClassification('unparsable', hints);
     }
   }
 }
 
-function withReadOnlyRefusal(parsed: ParsedQuery): ParsedQuery {
-  if (parsed.demand !== 'replica') return parsed;
+function redirectToPrimary(parsed: ParsedQuery): ParsedQuery {
+  if (parsed.destination !== 'replica') return parsed;
   const reason = { code: 'refused-read-only', detail: '' } as const;
   return {
     ...parsed,
-    demand: 'primary',
+    destination: 'primary',
     reason,
     statements: parsed.statements.map(statement => ({ ...statement, reason })),
-    plainRead: false,
+    isMultiplexable: false,
   };
 }
 
@@ -166,6 +182,6 @@ function newEntry(
     hash,
     parsed,
     factsGeneration,
-    runStats: { refusedReadOnly: false, meanMs: 0, meanBytes: 0, runs: 0 },
+    runStats: { failedAsReadOnly: false, meanDurationMs: 0, meanResponseBytes: 0, runCount: 0 },
   };
 }

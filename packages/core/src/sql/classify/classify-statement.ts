@@ -4,10 +4,10 @@
 import { getBuiltinCategory } from '../builtins/functions.ts';
 import { isServerSpecificSetting } from '../builtins/server-settings.ts';
 import { isTimeDependentFunction } from '../builtins/time-functions.ts';
-import { classifyFunction, type DatabaseFacts, type FunctionOverrides } from '../catalog/database-facts.ts';
+import { type CatalogFacts, classifyFunction, type FunctionOverrides } from '../catalog/database-facts.ts';
 import { analyzeFunctionSource } from '../catalog/function-source.ts';
 import type { FunctionCall, SessionEffect, Statement, TransactionControl } from '../statement/parsed-query.ts';
-import type { ClassificationReason, ReasonCode } from '../statement/reasons.ts';
+import type { ClassificationReason, ClassificationReasonCode } from '../statement/reasons.ts';
 import { parseRouterShow } from '../statement/router-commands.ts';
 import {
   classifySetStatement,
@@ -15,7 +15,7 @@ import {
   parseTransactionModes,
   ROUTER_SETTING_PREFIX,
 } from '../statement/set-statement.ts';
-import { type SessionSideEffect, worseSideEffect } from '../statement/side-effects.ts';
+import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import {
   getConstantText,
   getListField,
@@ -43,27 +43,30 @@ export interface ClassifiedStatement {
   readonly unknownFunctions: readonly FunctionCall[];
   readonly unknownRelations: readonly string[];
   /** The session side effects it may have through code that its text does not show, such as functions and triggers. */
-  readonly sideEffects: SessionSideEffect;
+  readonly sideEffects: SideEffectLevel;
   /** True if the result of a read is known to depend on the current time. */
   readonly dependsOnTime?: boolean;
-  /** True if the statement can share a backend with other clients' reads: it calls only `multiplexable` functions and neither locks nor changes anything. */
-  readonly plain: boolean;
+  /**
+   * True if the statement can share a backend with other clients' reads: it calls only `multiplexable` functions and
+   * neither locks nor changes anything.
+   */
+  readonly isMultiplexable: boolean;
 }
 
 /** The catalog facts and configured overrides that give meaning to the names in a statement. */
 export interface ClassificationContext {
-  readonly facts: DatabaseFacts;
+  readonly facts: CatalogFacts;
   readonly overrides: FunctionOverrides;
 }
 
-const reason = (code: ReasonCode, detail: string = ''): ClassificationReason => ({ code, detail });
+const reason = (code: ClassificationReasonCode, detail: string = ''): ClassificationReason => ({ code, detail });
 
 /** Classifies one statement, given the `stmt` node of its parse tree. */
 export function classifyStatement(node: unknown, context: ClassificationContext): ClassifiedStatement {
-  const top = unwrapNode(node);
-  if (!top)
+  const unwrapped = unwrapNode(node);
+  if (!unwrapped)
     return { ...toClassifiedStatement({ kind: 'unknown', reason: reason('unparsable') }), sideEffects: 'unknown' };
-  const { type, fields } = top;
+  const { type, fields } = unwrapped;
   switch (type) {
     case 'SelectStmt':
       return classifyQuery(fields, context);
@@ -101,30 +104,31 @@ function classifyUtility(type: string, fields: ParseNode, context: Classificatio
   const classified = toClassifiedStatement(classifyCommand(type, fields));
   if (type === 'PrepareStmt')
     return { ...classified, effects: [...classified.effects, ...getPreparedEffects(fields, context)] };
-  // Both statements evaluate expressions, which may call functions. ALTER TABLE evaluates a new default for the existing rows, and EXECUTE evaluates its arguments.
+  // Both statements evaluate expressions, which may call functions. ALTER TABLE evaluates a new default for the
+  // existing rows, and EXECUTE evaluates its arguments.
   if (type === 'AlterTableStmt' || type === 'ExecuteStmt') {
     const { effects, functions, sideEffects } = classifyCalls(collectReferences(fields).calls, context);
     return {
       ...classified,
       effects: [...classified.effects, ...effects],
       functions,
-      sideEffects: worseSideEffect(sideEffects, facts.worstSideEffect),
+      sideEffects: maxSideEffectLevel(sideEffects, facts.worstSideEffect),
     };
   }
   switch (classified.statement.reason.code) {
     case 'do-block': {
       const source = getDoBlockSource(fields);
       // A DO block is not in the catalog, so the settings it changes must be read from its source.
-      const { settings, resets } = analyzeFunctionSource(source, 'plpgsql');
-      const effects = [...settings].map(
+      const { customSettingNames, resetSettingNames } = analyzeFunctionSource(source, 'plpgsql');
+      const effects = [...customSettingNames].map(
         (name): SessionEffect => ({
           kind: 'set-config',
           name,
           scope: 'session',
-          ...(resets.has(name) && { resets: true }),
+          ...(resetSettingNames.has(name) && { resets: true }),
         }),
       );
-      return { ...classified, effects, sideEffects: facts.source(source).sideEffects };
+      return { ...classified, effects, sideEffects: facts.getCodeBlockEffects(source).sideEffects };
     }
     case 'ddl':
     case 'maintenance':
@@ -135,14 +139,18 @@ function classifyUtility(type: string, fields: ParseNode, context: Classificatio
   }
 }
 
-/** Returns the session effects to attribute to a PREPARE. The text of a later EXECUTE does not show which statement it runs, so the effects of the prepared statement are recorded at the PREPARE instead. A change of a session setting is recorded without the setting's name. */
+/**
+ * Returns the session effects to attribute to a PREPARE. The text of a later EXECUTE does not show which statement it
+ * runs, so the effects of the prepared statement are recorded at the PREPARE instead. A change of a session setting is
+ * recorded without the setting's name.
+ */
 function getPreparedEffects(fields: ParseNode, context: ClassificationContext): readonly SessionEffect[] {
   const { effects } = classifyStatement(fields['query'], context);
   const changesSessionSetting = effects.some(effect => effect.kind === 'set-config' && effect.scope !== 'transaction');
-  const others = effects.filter(
-    ({ kind }) => kind === 'read-sequence-state' || kind === 'random-seed' || kind === 'bind',
+  const otherEffects = effects.filter(
+    ({ kind }) => kind === 'read-sequence-state' || kind === 'random-seed' || kind === 'pin-backend',
   );
-  return changesSessionSetting ? [...others, { kind: 'set-config', name: null, scope: 'session' }] : others;
+  return changesSessionSetting ? [...otherEffects, { kind: 'set-config', name: null, scope: 'session' }] : otherEffects;
 }
 
 /**
@@ -154,7 +162,7 @@ function getDoBlockSource(fields: ParseNode): string {
     isRecord(option) ? getRecordField(option, 'DefElem') : null,
   );
   const getOption = (name: string): string | null => {
-    const option = options.find(each => each !== null && getTextField(each, 'defname') === name);
+    const option = options.find(candidate => candidate !== null && getTextField(candidate, 'defname') === name);
     return option ? getStringNodeValue(option['arg']) : null;
   };
   return (getOption('language') ?? 'plpgsql') === 'plpgsql' ? (getOption('as') ?? '') : 'DO';
@@ -169,7 +177,7 @@ function toClassifiedStatement(statement: Statement): ClassifiedStatement {
     unknownFunctions: [],
     unknownRelations: [],
     sideEffects: 'nothing',
-    plain: false,
+    isMultiplexable: false,
   };
 }
 
@@ -182,44 +190,46 @@ function classifyQuery(fields: ParseNode, context: ClassificationContext): Class
     ? [...classifiedCalls.effects, { kind: 'temporary-object' } as const]
     : classifiedCalls.effects;
   const statement = toQueryStatement(references, classifiedCalls.reason, resolved);
-  const plain = classifiedCalls.plain && isReplicaRead(statement.reason) && effects.length === 0;
+  const isMultiplexable =
+    classifiedCalls.isMultiplexable && isReplicaReadReason(statement.reason) && effects.length === 0;
   const { unknownRelations } = resolved;
-  const fromEventTriggers = references.writeReason?.code === 'select-into' ? context.facts.ddlSideEffects : 'nothing';
-  const sideEffects = worseSideEffect(
-    fromEventTriggers,
-    worseSideEffect(classifiedCalls.sideEffects, resolved.sideEffects),
+  const eventTriggerSideEffects =
+    references.writeReason?.code === 'select-into' ? context.facts.ddlSideEffects : 'nothing';
+  const sideEffects = maxSideEffectLevel(
+    eventTriggerSideEffects,
+    maxSideEffectLevel(classifiedCalls.sideEffects, resolved.sideEffects),
   );
   const dependsOnTime = classifiedCalls.dependsOnTime || resolved.dependsOnTime;
   return {
     statement,
     effects,
     functions: classifiedCalls.functions,
-    unknownFunctions: classifiedCalls.unknown,
+    unknownFunctions: classifiedCalls.unknownFunctions,
     unknownRelations,
     sideEffects,
     dependsOnTime,
-    plain,
+    isMultiplexable,
   };
 }
 
 function toQueryStatement(
   references: StatementReferences,
-  functions: ClassificationReason | null,
+  functionReason: ClassificationReason | null,
   resolved: ResolvedReferences,
 ): Statement {
   if (references.writeReason) return { kind: 'write', reason: references.writeReason };
-  if (functions?.code === 'function-writes') return { kind: 'write', reason: functions };
-  const mayWrite = resolved.reason?.code === 'relation-of-primary' ? null : resolved.reason;
+  if (functionReason?.code === 'function-writes') return { kind: 'write', reason: functionReason };
+  const mayWriteReason = resolved.reason?.code === 'relation-of-primary' ? null : resolved.reason;
   const statementReason =
-    functions ??
-    mayWrite ??
+    functionReason ??
+    mayWriteReason ??
     references.nonReplicatedReason ??
     resolved.reason ??
     reason(isCatalogRead(references) ? 'read-catalog' : 'read');
   return { kind: 'read', reason: statementReason };
 }
 
-const REPLICA_READS: ReadonlySet<ReasonCode> = new Set<ReasonCode>([
+const REPLICA_READ_REASONS: ReadonlySet<ClassificationReasonCode> = new Set<ClassificationReasonCode>([
   'read',
   'read-catalog',
   'explain-read',
@@ -227,8 +237,8 @@ const REPLICA_READS: ReadonlySet<ReasonCode> = new Set<ReasonCode>([
 ]);
 
 /** Returns true if the reason describes a read that a replica can serve. */
-export function isReplicaRead(statementReason: ClassificationReason): boolean {
-  return REPLICA_READS.has(statementReason.code);
+export function isReplicaReadReason(statementReason: ClassificationReason): boolean {
+  return REPLICA_READ_REASONS.has(statementReason.code);
 }
 
 function isCatalogRead(references: StatementReferences): boolean {
@@ -242,20 +252,20 @@ function isCatalogRead(references: StatementReferences): boolean {
  * session effects.
  */
 function classifyWrite(
-  code: ReasonCode,
+  code: ClassificationReasonCode,
   fields: ParseNode,
   context: ClassificationContext,
-  temporary: boolean = false,
+  createsTemporaryTable: boolean = false,
 ): ClassifiedStatement {
   const references = collectReferences(fields);
   const classifiedCalls = classifyCalls(references.calls, context);
-  const effects: SessionEffect[] = temporary
+  const effects: SessionEffect[] = createsTemporaryTable
     ? [...classifiedCalls.effects, { kind: 'temporary-object' }]
     : classifiedCalls.effects;
-  const fromEventTriggers = code === 'ddl' ? context.facts.ddlSideEffects : 'nothing';
-  const sideEffects = worseSideEffect(
-    fromEventTriggers,
-    worseSideEffect(classifiedCalls.sideEffects, resolveReferences(references, context.facts).sideEffects),
+  const eventTriggerSideEffects = code === 'ddl' ? context.facts.ddlSideEffects : 'nothing';
+  const sideEffects = maxSideEffectLevel(
+    eventTriggerSideEffects,
+    maxSideEffectLevel(classifiedCalls.sideEffects, resolveReferences(references, context.facts).sideEffects),
   );
   const statement: Statement = { kind: 'write', reason: reason(code) };
   return {
@@ -265,7 +275,7 @@ function classifyWrite(
     unknownFunctions: [],
     unknownRelations: [],
     sideEffects,
-    plain: false,
+    isMultiplexable: false,
   };
 }
 
@@ -273,45 +283,49 @@ interface ClassifiedCalls {
   readonly reason: ClassificationReason | null;
   readonly effects: SessionEffect[];
   readonly functions: readonly FunctionCall[];
-  readonly unknown: readonly FunctionCall[];
-  readonly sideEffects: SessionSideEffect;
+  readonly unknownFunctions: readonly FunctionCall[];
+  readonly sideEffects: SideEffectLevel;
   readonly dependsOnTime: boolean;
-  readonly plain: boolean;
+  readonly isMultiplexable: boolean;
 }
 
-/** Classifies a statement's function calls. If one call definitely needs the primary and another function is unknown, the definite reason is reported, because it would still apply after a catalog reload. */
+/**
+ * Classifies a statement's function calls. If one call definitely needs the primary and another function is unknown,
+ * the definite reason is reported, because it would still apply after a catalog reload.
+ */
 function classifyCalls(calls: readonly FunctionCallSite[], context: ClassificationContext): ClassifiedCalls {
   const effects: SessionEffect[] = [];
   const functions = new Map<string, FunctionCall>();
-  const unknown: FunctionCall[] = [];
+  const unknownFunctions: FunctionCall[] = [];
   let definiteReason: ClassificationReason | null = null;
-  let sideEffects: SessionSideEffect = 'nothing';
+  let sideEffects: SideEffectLevel = 'nothing';
   let dependsOnTime = false;
-  let plain = true;
+  let isMultiplexable = true;
   for (const call of calls) {
     const effect = getCallSessionEffect(call);
     if (effect) effects.push(effect);
-    const key = call.schema === null ? call.name : `${call.schema}.${call.name}`;
+    const qualifiedName = call.schema === null ? call.name : `${call.schema}.${call.name}`;
     if (readsServerSetting(call))
-      definiteReason ??= reason('function-of-server', `${key}(${call.constants[0] ?? '…'})`);
-    if (functions.has(key)) continue;
-    const named = { schema: call.schema, name: call.name };
-    functions.set(key, named);
-    const classification = classifyFunction(named, context.facts, context.overrides);
-    plain &&= classification.kind === 'plain';
-    if (classification.kind === 'primary') definiteReason ??= reason(classification.code, classification.detail ?? key);
-    if (classification.kind === 'unknown') unknown.push(named);
-    const userFunction = context.facts.function(named);
+      definiteReason ??= reason('function-of-server', `${qualifiedName}(${call.constantArguments[0] ?? '…'})`);
+    if (functions.has(qualifiedName)) continue;
+    const functionCall = { schema: call.schema, name: call.name };
+    functions.set(qualifiedName, functionCall);
+    const classification = classifyFunction(functionCall, context.facts, context.overrides);
+    isMultiplexable &&= classification.kind === 'multiplexable';
+    if (classification.kind === 'primary')
+      definiteReason ??= reason(classification.code, classification.detail ?? qualifiedName);
+    if (classification.kind === 'unknown') unknownFunctions.push(functionCall);
+    const userFunction = context.facts.getFunctionEffects(functionCall);
     dependsOnTime ||= isTimeDependentFunction(call.name) || userFunction?.dependsOnTime === true;
     // The side effects of built-in functions are already in `effects`, except for those that run SQL passed as text.
-    sideEffects = worseSideEffect(
+    sideEffects = maxSideEffectLevel(
       sideEffects,
       classification.kind === 'unknown' ? 'state' : (userFunction?.sideEffects ?? 'nothing'),
     );
     if (getBuiltinCategory(call.name) === 'volatile' && !call.name.startsWith('pg_input_'))
-      sideEffects = worseSideEffect(sideEffects, 'unknown');
+      sideEffects = maxSideEffectLevel(sideEffects, 'unknown');
   }
-  const first = unknown[0];
+  const first = unknownFunctions[0];
   const statementReason =
     definiteReason ??
     (first ? reason('function-unknown', first.schema === null ? first.name : `${first.schema}.${first.name}`) : null);
@@ -319,37 +333,37 @@ function classifyCalls(calls: readonly FunctionCallSite[], context: Classificati
     reason: statementReason,
     effects,
     functions: [...functions.values()],
-    unknown,
+    unknownFunctions,
     sideEffects,
     dependsOnTime,
-    plain,
+    isMultiplexable,
   };
 }
 
-const readsServerSetting = ({ schema, name, constants }: FunctionCallSite): boolean =>
+const readsServerSetting = ({ schema, name, constantArguments }: FunctionCallSite): boolean =>
   name === 'current_setting' &&
   (schema ?? 'pg_catalog') === 'pg_catalog' &&
-  isServerSpecificSetting(constants[0] ?? null);
+  isServerSpecificSetting(constantArguments[0] ?? null);
 
 function classifyExplain(fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
   const inner = classifyStatement(fields['query'], context);
-  if (isReplicaRead(inner.statement.reason))
-    return { ...inner, statement: { kind: 'read', reason: reason('explain-read') }, plain: false };
+  if (isReplicaReadReason(inner.statement.reason))
+    return { ...inner, statement: { kind: 'read', reason: reason('explain-read') }, isMultiplexable: false };
   const statementReason = reason('explain-write');
   if (isExplainAnalyze(fields))
-    return { ...inner, statement: { kind: 'write', reason: statementReason }, plain: false };
-  return { ...inner, statement: { kind: 'utility', reason: statementReason }, effects: [], plain: false };
+    return { ...inner, statement: { kind: 'write', reason: statementReason }, isMultiplexable: false };
+  return { ...inner, statement: { kind: 'utility', reason: statementReason }, effects: [], isMultiplexable: false };
 }
 
 /** Returns true for EXPLAIN ANALYZE, which executes its statement. If the option is repeated, the last value wins. */
 function isExplainAnalyze(fields: ParseNode): boolean {
-  let runs = false;
+  let isAnalyze = false;
   for (const option of getListField(fields, 'options')) {
     const element = isRecord(option) ? getRecordField(option, 'DefElem') : null;
     if (!element || getTextField(element, 'defname') !== 'analyze') continue;
-    runs = element['arg'] === undefined ? true : (parseBooleanSetting(argumentText(element['arg'])) ?? true);
+    isAnalyze = element['arg'] === undefined ? true : (parseBooleanSetting(argumentText(element['arg'])) ?? true);
   }
-  return runs;
+  return isAnalyze;
 }
 
 function argumentText(node: unknown): string {
@@ -361,21 +375,24 @@ function argumentText(node: unknown): string {
 
 function classifyCopy(fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
   const direction = fields['is_from'] === true ? 'in' : 'out';
-  const through = fields['filename'] !== undefined || fields['is_program'] === true ? 'server-file' : 'client';
-  const copy = (statementReason: ClassificationReason): Statement => ({
+  const via = fields['filename'] !== undefined || fields['is_program'] === true ? 'server-file' : 'client';
+  const toCopyStatement = (statementReason: ClassificationReason): Statement => ({
     kind: 'copy',
     reason: statementReason,
     direction,
-    through,
+    via,
   });
   const query = fields['query'] === undefined ? null : classifyStatement(fields['query'], context);
   if (direction === 'in') {
     const { relation, whereClause } = fields;
-    return { ...classifyWrite('copy-in', { relation, whereClause }, context), statement: copy(reason('copy-in')) };
+    return {
+      ...classifyWrite('copy-in', { relation, whereClause }, context),
+      statement: toCopyStatement(reason('copy-in')),
+    };
   }
   const resolved = resolveReferences(collectReferences({ RangeVar: fields['relation'] }), context.facts);
   const { unknownRelations, sideEffects, dependsOnTime = false } = query ?? resolved;
-  const source = {
+  const sourceClassification = {
     effects: [],
     functions: [],
     unknownFunctions: [],
@@ -384,11 +401,12 @@ function classifyCopy(fields: ParseNode, context: ClassificationContext): Classi
     sideEffects,
     dependsOnTime,
   };
-  if (through === 'server-file') return { ...source, statement: copy(reason('copy-server-file')), plain: false };
+  if (via === 'server-file')
+    return { ...sourceClassification, statement: toCopyStatement(reason('copy-server-file')), isMultiplexable: false };
   const nonReplicatedReason = query ? null : collectReferences({ RangeVar: fields['relation'] }).nonReplicatedReason;
-  const queryReason = query && !isReplicaRead(query.statement.reason) ? query.statement.reason : null;
+  const queryReason = query && !isReplicaReadReason(query.statement.reason) ? query.statement.reason : null;
   const statementReason = queryReason ?? nonReplicatedReason ?? (query ? null : resolved.reason) ?? reason('copy-out');
-  return { ...source, statement: copy(statementReason), plain: false };
+  return { ...sourceClassification, statement: toCopyStatement(statementReason), isMultiplexable: false };
 }
 
 function classifyTransaction(fields: ParseNode): Statement {
@@ -526,15 +544,15 @@ function getBackendEffect(type: string, fields: ParseNode): SessionEffect | null
 /** Classifies DECLARE CURSOR as a session statement, keeping the calls and effects of its query. */
 function classifyCursor(fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
   const query = classifyStatement(fields['query'], context);
-  const source = isReplicaRead(query.statement.reason) ? 'replica' : 'primary';
+  const source = isReplicaReadReason(query.statement.reason) ? 'replica' : 'primary';
   const effect: SessionEffect = {
     kind: 'declare-cursor',
     name: getTextField(fields, 'portalname'),
-    hold: isWithHold(fields['options']),
+    withHold: isWithHold(fields['options']),
     source,
   };
   const statement: Statement = { kind: 'session', reason: reason('cursor'), effect };
-  return { ...query, statement, effects: [...query.effects, effect], plain: false };
+  return { ...query, statement, effects: [...query.effects, effect], isMultiplexable: false };
 }
 
 /** From src/include/nodes/parsenodes.h. */
@@ -557,7 +575,7 @@ function discardTarget(target: string): 'all' | 'plans' | 'sequences' | 'temp' {
   }
 }
 
-function effectReason(effect: SessionEffect): ReasonCode {
+function effectReason(effect: SessionEffect): ClassificationReasonCode {
   switch (effect.kind) {
     case 'listen':
     case 'unlisten':

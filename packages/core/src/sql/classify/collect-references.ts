@@ -1,9 +1,9 @@
 // Walks a statement's parse tree and collects the functions, relations, operators, types and locking clauses that
 // affect routing.
 
-import { getBuiltinCategory, getRelationScope, isCommandIdColumn } from '../builtins/functions.ts';
+import { getBuiltinCategory, getLocalRelationScope, isCommandIdColumn } from '../builtins/functions.ts';
 import type { FunctionCall } from '../statement/parsed-query.ts';
-import type { ClassificationReason, ReasonCode } from '../statement/reasons.ts';
+import type { ClassificationReason, ClassificationReasonCode } from '../statement/reasons.ts';
 import {
   getConstantText,
   getListField,
@@ -20,9 +20,9 @@ export interface FunctionCallSite extends FunctionCall {
   /**
    * The constant arguments as text, in order. An entry is null if the argument is not a constant or is passed by name.
    */
-  readonly constants: readonly (string | null)[];
+  readonly constantArguments: readonly (string | null)[];
   /** For each argument, whether it is the constant NULL. */
-  readonly nulls?: readonly boolean[];
+  readonly isNullArgument?: readonly boolean[];
 }
 
 /** Everything that a statement refers to, including in its subqueries and WITH queries. */
@@ -38,15 +38,15 @@ export interface StatementReferences {
   /** All names used as relations, including references to WITH queries. */
   readonly relations: RelationName[];
   /** The relations that the statement writes to. */
-  readonly written: RelationName[];
+  readonly writtenRelations: RelationName[];
   /** The names of the WITH queries. */
-  readonly withQueries: Set<string>;
+  readonly cteNames: Set<string>;
   readonly operators: Set<string>;
   readonly types: Set<string>;
   /** The names used as `row.name`: a column, or a function called with field notation. */
-  readonly fields: Set<string>;
+  readonly fieldNames: Set<string>;
   /** The names used as `(value).name`: a field, or a function applied to a value of any type. */
-  readonly indirections: Set<string>;
+  readonly indirectionNames: Set<string>;
   /** The aliases of functions in FROM, which can stand for values of any type. */
   readonly functionAliases: Set<string>;
   /** The two parts of each `qualifier.name` column reference, where the qualifier is a table name or an alias. */
@@ -59,9 +59,13 @@ export interface RelationName {
 }
 
 /** If a statement has several of these constructs, the earliest in this list is reported as the reason. */
-const WRITE_REASON_PRIORITY: readonly ReasonCode[] = ['select-into', 'writing-cte', 'row-lock'];
+const WRITE_REASON_PRIORITY: readonly ClassificationReasonCode[] = ['select-into', 'writing-cte', 'row-lock'];
 
-/** Collects the references in a parse tree. It uses an explicit stack rather than recursion, because a client could send a tree deep enough to overflow the call stack. Every node is visited, whatever its parent is, so a function call or relation inside an unfamiliar construct is still found. */
+/**
+ * Collects the references in a parse tree. It uses an explicit stack rather than recursion, because a client could send
+ * a tree deep enough to overflow the call stack. Every node is visited, whatever its parent is, so a function call or
+ * relation inside an unfamiliar construct is still found.
+ */
 export function collectReferences(root: unknown): StatementReferences {
   const references: StatementReferences = {
     writeReason: null,
@@ -69,13 +73,13 @@ export function collectReferences(root: unknown): StatementReferences {
     calls: [],
     createsTemporaryTable: false,
     relations: [],
-    written: [],
-    withQueries: new Set(),
+    writtenRelations: [],
+    cteNames: new Set(),
     // JOIN … USING, IN and CASE use `=` without naming it.
     operators: new Set(['=']),
     types: new Set(),
-    fields: new Set(),
-    indirections: new Set(),
+    fieldNames: new Set(),
+    indirectionNames: new Set(),
     functionAliases: new Set(),
     qualifiedColumns: [],
   };
@@ -97,8 +101,8 @@ export function collectReferences(root: unknown): StatementReferences {
   }
   // A function in FROM without an alias is referenced by its own name.
   if (references.functionAliases.has('')) for (const { name } of references.calls) references.functionAliases.add(name);
-  for (const [range, name] of references.qualifiedColumns)
-    if (references.functionAliases.has(range)) recordIndirection(references, name);
+  for (const [qualifier, name] of references.qualifiedColumns)
+    if (references.functionAliases.has(qualifier)) recordIndirection(references, name);
   return references;
 }
 
@@ -112,7 +116,7 @@ function visitNode(references: StatementReferences, tag: string, node: ParseNode
       references.calls.push({
         schema: 'pg_catalog',
         name: getValueFunctionName(getTextField(node, 'op')),
-        constants: [],
+        constantArguments: [],
       });
       return;
     case 'LockingClause':
@@ -128,20 +132,20 @@ function visitNode(references: StatementReferences, tag: string, node: ParseNode
     case 'RangeVar':
       return recordRelation(references, node);
     case 'relation':
-      if (node['relname'] !== undefined) references.written.push(relationName(node));
+      if (node['relname'] !== undefined) references.writtenRelations.push(relationName(node));
       return;
     case 'CommonTableExpr':
-      references.withQueries.add(getTextField(node, 'ctename'));
+      references.cteNames.add(getTextField(node, 'ctename'));
       return;
     case 'A_Expr':
-      return recordOperator(references, lastName(node, 'name'));
+      return recordOperator(references, lastNamePart(node, 'name'));
     case 'SubLink':
-      return recordOperator(references, lastName(node, 'operName'));
+      return recordOperator(references, lastNamePart(node, 'operName'));
     case 'SortBy':
-      return recordOperator(references, lastName(node, 'useOp'));
+      return recordOperator(references, lastNamePart(node, 'useOp'));
     case 'TypeName':
     case 'typeName':
-      references.types.add(lastName(node, 'names'));
+      references.types.add(lastNamePart(node, 'names'));
       return;
     case 'ColumnRef':
       return recordColumn(references, node);
@@ -152,7 +156,7 @@ function visitNode(references: StatementReferences, tag: string, node: ParseNode
       references.functionAliases.add(getTextField(getRecordField(node, 'alias') ?? {}, 'aliasname'));
       return;
     case 'RangeTableSample':
-      return recordSamplingMethod(references, lastName(node, 'method'));
+      return recordSamplingMethod(references, lastNamePart(node, 'method'));
     default:
   }
 }
@@ -180,38 +184,39 @@ const relationName = (relation: ParseNode): RelationName => ({
 });
 
 /** Returns the last part of a qualified name. */
-const lastName = (node: ParseNode, field: string): string => getStringNodeValue(getListField(node, field).at(-1));
+const lastNamePart = (node: ParseNode, field: string): string => getStringNodeValue(getListField(node, field).at(-1));
 
 function recordOperator(references: StatementReferences, name: string): void {
-  if (name.includes('BETWEEN')) for (const bound of ['<', '<=', '>', '>=']) references.operators.add(bound);
+  if (name.includes('BETWEEN')) for (const operator of ['<', '<=', '>', '>=']) references.operators.add(operator);
   else references.operators.add(name);
 }
 
 function recordColumn(references: StatementReferences, column: ParseNode): void {
-  const name = lastName(column, 'fields');
+  const name = lastNamePart(column, 'fields');
   if (isCommandIdColumn(name)) references.nonReplicatedReason ??= { code: 'relation-of-primary', detail: name };
-  const range = getListField(column, 'fields').at(-2);
-  if (range === undefined) return;
-  references.fields.add(name);
-  references.qualifiedColumns.push([getStringNodeValue(range), name]);
+  const qualifier = getListField(column, 'fields').at(-2);
+  if (qualifier === undefined) return;
+  references.fieldNames.add(name);
+  references.qualifiedColumns.push([getStringNodeValue(qualifier), name]);
 }
 
 function recordIndirection(references: StatementReferences, name: string): void {
-  references.indirections.add(name);
-  if ((getBuiltinCategory(name) ?? 'plain') !== 'plain') references.calls.push({ schema: null, name, constants: [] });
+  references.indirectionNames.add(name);
+  if ((getBuiltinCategory(name) ?? 'multiplexable') !== 'multiplexable')
+    references.calls.push({ schema: null, name, constantArguments: [] });
 }
 
 /** A TABLESAMPLE method is a function. */
 function recordSamplingMethod(references: StatementReferences, method: string): void {
   if (method !== 'system' && method !== 'bernoulli')
-    references.calls.push({ schema: null, name: method, constants: [] });
+    references.calls.push({ schema: null, name: method, constantArguments: [] });
 }
 
 function recordRelation(references: StatementReferences, relation: ParseNode): void {
-  const found = relationName(relation);
-  const { schema, name } = found;
-  references.relations.push(found);
-  const scope = getRelationScope(schema, name);
+  const reference = relationName(relation);
+  const { schema, name } = reference;
+  references.relations.push(reference);
+  const scope = getLocalRelationScope(schema, name);
   if (scope)
     references.nonReplicatedReason ??= {
       code: scope === 'server' ? 'relation-of-server' : 'relation-of-session',
@@ -231,7 +236,7 @@ function toCallSite(node: ParseNode): FunctionCallSite {
   return {
     schema: path.length > 1 ? (path[path.length - 2] as string) : null,
     name: path[path.length - 1] ?? '',
-    constants: getListField(node, 'args').map(getConstantText),
-    nulls: getListField(node, 'args').map(isNullConstant),
+    constantArguments: getListField(node, 'args').map(getConstantText),
+    isNullArgument: getListField(node, 'args').map(isNullConstant),
   };
 }

@@ -35,12 +35,12 @@ export function getCallSessionEffect(call: FunctionCallSite): SessionEffect | nu
     case 'pg_replication_origin_session_setup':
     case 'pg_backup_start':
     case 'pg_start_backup':
-      return { kind: 'bind' };
+      return { kind: 'pin-backend' };
     case 'pg_create_physical_replication_slot':
     case 'pg_create_logical_replication_slot':
     case 'pg_copy_physical_replication_slot':
     case 'pg_copy_logical_replication_slot':
-      return call.constants.length > 2 ? { kind: 'bind' } : null;
+      return call.constantArguments.length > 2 ? { kind: 'pin-backend' } : null;
     case 'pg_export_snapshot':
       return { kind: 'export-snapshot' };
     default:
@@ -50,19 +50,20 @@ export function getCallSessionEffect(call: FunctionCallSite): SessionEffect | nu
 }
 
 function getSetConfigEffect(call: FunctionCallSite): SessionEffect {
-  const [name = null] = call.constants;
-  // The random seed is not an ordinary setting: the router cannot restore it on another connection, and it outlasts the transaction.
+  const [name = null] = call.constantArguments;
+  // The random seed is not an ordinary setting: the router cannot restore it on another connection, and it outlasts the
+  // transaction.
   if (name !== null && normalizeSettingName(name) === 'seed') return { kind: 'random-seed' };
   const effect = {
     kind: 'set-config',
     name: name === null ? null : normalizeSettingName(name),
     scope: getSetConfigScope(call),
   } as const;
-  return call.nulls?.[1] === true ? { ...effect, resets: true } : effect;
+  return call.isNullArgument?.[1] === true ? { ...effect, resets: true } : effect;
 }
 
 function getSetConfigScope(call: FunctionCallSite): SettingScope {
-  const local = call.constants[2];
-  const isLocal = typeof local === 'string' ? parseBooleanSetting(local) : null;
+  const isLocalArgument = call.constantArguments[2];
+  const isLocal = typeof isLocalArgument === 'string' ? parseBooleanSetting(isLocalArgument) : null;
   return isLocal === null ? 'unknown' : isLocal ? 'transaction' : 'session';
 }

@@ -1,10 +1,12 @@
-// Looks up the relations, operators and types of a statement in the catalog facts. They can make the statement need the primary, or give it session side effects, through code that its text does not show: views, policies, triggers and casts.
+// Looks up the relations, operators and types of a statement in the catalog facts. They can make the statement need the
+// primary, or give it session side effects, through code that its text does not show: views, policies, triggers and
+// casts.
 
-import { getRelationScope } from '../builtins/functions.ts';
-import type { DatabaseFacts } from '../catalog/database-facts.ts';
+import { getLocalRelationScope } from '../builtins/functions.ts';
+import type { CatalogFacts } from '../catalog/database-facts.ts';
 import { NO_EFFECTS, type TransitiveEffects } from '../catalog/dependency-closure.ts';
-import type { ClassificationReason, ReasonCode } from '../statement/reasons.ts';
-import { type SessionSideEffect, worseSideEffect } from '../statement/side-effects.ts';
+import type { ClassificationReason, ClassificationReasonCode } from '../statement/reasons.ts';
+import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import type { RelationName, StatementReferences } from './collect-references.ts';
 
 /**
@@ -14,50 +16,52 @@ export interface ResolvedReferences {
   /** Why the statement needs the primary, or null if none of these objects requires it. */
   readonly reason: ClassificationReason | null;
   readonly unknownRelations: readonly string[];
-  readonly sideEffects: SessionSideEffect;
+  readonly sideEffects: SideEffectLevel;
   /** True if the result depends on the current time. */
   readonly dependsOnTime: boolean;
 }
 
 /** Looks up everything that a statement refers to, except its explicit function calls, in the catalog facts. */
-export function resolveReferences(references: StatementReferences, facts: DatabaseFacts): ResolvedReferences {
+export function resolveReferences(references: StatementReferences, facts: CatalogFacts): ResolvedReferences {
   const unknownRelations: string[] = [];
   let mayWriteReason: ClassificationReason | null = null;
   let primaryOnlyReason: ClassificationReason | null = null;
-  let sideEffects: SessionSideEffect = 'nothing';
+  let sideEffects: SideEffectLevel = 'nothing';
   let dependsOnTime = false;
-  const applyEffects = (code: ReasonCode, effects: TransitiveEffects): void => {
+  const applyEffects = (code: ClassificationReasonCode, effects: TransitiveEffects): void => {
     dependsOnTime ||= effects.dependsOnTime === true;
-    sideEffects = worseSideEffect(sideEffects, effects.sideEffects);
+    sideEffects = maxSideEffectLevel(sideEffects, effects.sideEffects);
     if (effects.primaryReason === null) return;
-    // Only one reason is reported, and callers also use it to decide whether the statement may write. A reason that implies a possible write must therefore win over `relation-of-primary`, which only means that the data is on the primary.
+    // Only one reason is reported, and callers also use it to decide whether the statement may write. A reason that
+    // implies a possible write must therefore win over `relation-of-primary`, which only means that the data is on the
+    // primary.
     if (code === 'relation-of-primary') primaryOnlyReason ??= { code, detail: effects.primaryReason };
     else mayWriteReason ??= { code, detail: effects.primaryReason };
   };
   for (const relation of references.relations) {
-    const relationFacts = facts.relation(relation.schema, relation.name);
-    const isServerOrSessionLocal = getRelationScope(relation.schema, relation.name) !== null;
+    const relationFacts = facts.getRelationFacts(relation.schema, relation.name);
+    const isServerOrSessionLocal = getLocalRelationScope(relation.schema, relation.name) !== null;
     if (relationFacts !== null)
       applyEffects(
-        relationFacts.isPrimaryOnly || isServerOrSessionLocal ? 'relation-of-primary' : 'relation-leads',
+        relationFacts.isPrimaryOnlyByKind || isServerOrSessionLocal ? 'relation-of-primary' : 'relation-leads',
         relationFacts,
       );
-    else if (relation.schema !== null || !references.withQueries.has(relation.name))
+    else if (relation.schema !== null || !references.cteNames.has(relation.name))
       unknownRelations.push(formatRelationName(relation));
   }
-  for (const name of references.operators) applyEffects('operator-leads', facts.operator(name));
-  for (const name of references.types) applyEffects('type-leads', facts.type(name));
-  for (const name of references.fields) applyEffects('function-leads', facts.field(name));
-  for (const name of references.indirections)
-    applyEffects('function-leads', facts.function({ schema: null, name }) ?? NO_EFFECTS);
-  applyEffects('cast-leads', facts.implicitCasts);
-  sideEffects = worseSideEffect(sideEffects, getWriteSideEffects(references.written, facts));
-  const [first] = unknownRelations;
-  if (first !== undefined)
+  for (const name of references.operators) applyEffects('operator-leads', facts.getOperatorEffects(name));
+  for (const name of references.types) applyEffects('type-leads', facts.getTypeEffects(name));
+  for (const name of references.fieldNames) applyEffects('function-leads', facts.getFieldEffects(name));
+  for (const name of references.indirectionNames)
+    applyEffects('function-leads', facts.getFunctionEffects({ schema: null, name }) ?? NO_EFFECTS);
+  applyEffects('cast-leads', facts.implicitCastEffects);
+  sideEffects = maxSideEffectLevel(sideEffects, getWriteSideEffects(references.writtenRelations, facts));
+  const [firstUnknownRelation] = unknownRelations;
+  if (firstUnknownRelation !== undefined)
     return {
-      reason: mayWriteReason ?? { code: 'relation-unknown', detail: first },
+      reason: mayWriteReason ?? { code: 'relation-unknown', detail: firstUnknownRelation },
       unknownRelations,
-      sideEffects: worseSideEffect(sideEffects, 'state'),
+      sideEffects: maxSideEffectLevel(sideEffects, 'state'),
       dependsOnTime,
     };
   return { reason: mayWriteReason ?? primaryOnlyReason, unknownRelations, sideEffects, dependsOnTime };
@@ -67,12 +71,12 @@ export function resolveReferences(references: StatementReferences, facts: Databa
  * Returns the session side effects that writing to these relations may have through triggers, defaults and check
  * constraints.
  */
-export function getWriteSideEffects(relations: readonly RelationName[], facts: DatabaseFacts): SessionSideEffect {
-  let sideEffects: SessionSideEffect = 'nothing';
+export function getWriteSideEffects(relations: readonly RelationName[], facts: CatalogFacts): SideEffectLevel {
+  let sideEffects: SideEffectLevel = 'nothing';
   for (const { schema, name } of relations) {
     // A built-in rule turns an UPDATE of pg_settings into a SET.
-    const relationFacts = name === 'pg_settings' ? null : facts.relation(schema, name);
-    sideEffects = worseSideEffect(sideEffects, relationFacts?.writeSideEffects ?? 'state');
+    const relationFacts = name === 'pg_settings' ? null : facts.getRelationFacts(schema, name);
+    sideEffects = maxSideEffectLevel(sideEffects, relationFacts?.writeSideEffects ?? 'state');
   }
   return sideEffects;
 }

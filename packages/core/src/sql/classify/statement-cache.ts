@@ -1,4 +1,5 @@
-// Caches the classification of statements by fingerprint (the normalized text without literals), so that each distinct statement is parsed only once.
+// Caches the classification of statements by fingerprint (the normalized text without literals), so that each distinct
+// statement is parsed only once.
 
 import type { ParsedQuery } from '../statement/parsed-query.ts';
 
@@ -8,11 +9,11 @@ export interface StatementRunStats {
    * True if a replica rejected the statement with 25006 (read_only_sql_transaction), which means it writes in a way
    * that the parse tree does not show.
    */
-  refusedReadOnly: boolean;
+  failedAsReadOnly: boolean;
   /** Moving averages over past runs; 0 before the first run. */
-  meanMs: number;
-  meanBytes: number;
-  runs: number;
+  meanDurationMs: number;
+  meanResponseBytes: number;
+  runCount: number;
 }
 
 /** A statement's fingerprint with its classification and run statistics. */
@@ -34,7 +35,7 @@ const MAX_ENTRIES_PER_HASH = 8;
 /**
  * Limit on the total size of all fingerprints. Some applications send thousands of long statements that never repeat.
  */
-const MAX_BYTES = 32 * 1024 * 1024;
+const MAX_TOTAL_BYTES = 32 * 1024 * 1024;
 
 /**
  * A bounded cache from fingerprint to statement, with clock (second-chance) eviction. Lookups compare the whole
@@ -44,8 +45,8 @@ export class StatementCache {
   readonly #capacity: number;
   readonly #byHash: Map<number, Slot[]> = new Map();
   readonly #ring: Slot[] = [];
-  #hand = 0;
-  #bytes = 0;
+  #clockHand = 0;
+  #totalBytes = 0;
   hits = 0;
   misses = 0;
 
@@ -66,7 +67,7 @@ export class StatementCache {
     if (slots) {
       for (const slot of slots) {
         if (!sameBytes(slot.entry.fingerprint, bytes, length)) continue;
-        slot.used = true;
+        slot.recentlyUsed = true;
         this.hits++;
         return slot.entry;
       }
@@ -80,9 +81,10 @@ export class StatementCache {
    * evicted.
    */
   add(entry: CachedStatement): void {
-    const slot: Slot = { entry, used: false };
-    this.#bytes += entry.fingerprint.length;
-    while (this.#ring.length >= this.#capacity || (this.#bytes > MAX_BYTES && this.#ring.length > 0)) this.#evict();
+    const slot: Slot = { entry, recentlyUsed: false };
+    this.#totalBytes += entry.fingerprint.length;
+    while (this.#ring.length >= this.#capacity || (this.#totalBytes > MAX_TOTAL_BYTES && this.#ring.length > 0))
+      this.#evict();
     this.#ring.push(slot);
     const slots = this.#byHash.get(entry.hash);
     if (!slots) this.#byHash.set(entry.hash, [slot]);
@@ -95,32 +97,32 @@ export class StatementCache {
     const victim = this.#ring[index] as Slot;
     const last = this.#ring.pop() as Slot;
     if (last !== victim) this.#ring[index] = last;
-    this.#bytes -= victim.entry.fingerprint.length;
+    this.#totalBytes -= victim.entry.fingerprint.length;
     this.#unlink(victim);
   }
 
   #findVictim(): number {
     for (;;) {
-      const index = this.#hand % this.#ring.length;
+      const index = this.#clockHand % this.#ring.length;
       const slot = this.#ring[index] as Slot;
-      this.#hand = index + 1;
-      if (!slot.used) return index;
-      slot.used = false;
+      this.#clockHand = index + 1;
+      if (!slot.recentlyUsed) return index;
+      slot.recentlyUsed = false;
     }
   }
 
   #unlink(slot: Slot): void {
     const slots = this.#byHash.get(slot.entry.hash);
-    const at = slots?.indexOf(slot) ?? -1;
-    if (!slots || at < 0) return;
-    slots.splice(at, 1);
+    const index = slots?.indexOf(slot) ?? -1;
+    if (!slots || index < 0) return;
+    slots.splice(index, 1);
     if (slots.length === 0) this.#byHash.delete(slot.entry.hash);
   }
 }
 
 interface Slot {
   readonly entry: CachedStatement;
-  used: boolean;
+  recentlyUsed: boolean;
 }
 
 function sameBytes(a: Uint8Array, b: Uint8Array, length: number): boolean {

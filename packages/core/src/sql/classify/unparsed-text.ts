@@ -1,21 +1,23 @@
 // Estimates the session side effects of a query that cannot be parsed because it is too long or uses an ambiguous
 // encoding.
 
-import type { SessionSideEffect } from '../statement/side-effects.ts';
+import type { SideEffectLevel } from '../statement/side-effects.ts';
 import { BYTE_SEMICOLON, BYTE_SPACE, getByteClass, IS_IDENTIFIER_BYTE } from '../syntax/byte-classes.ts';
 
 /**
  * Searches the raw bytes for SET, RESET, set_config and setseed, erring on the safe side.
  *
- * Returns `unknown` if any of them may be present. The query may then have set a custom setting, and the router cannot read such a setting back from the backend without its name. Otherwise returns `state`, meaning session state that the router can detect by querying the backend.
+ * Returns `unknown` if any of them may be present. The query may then have set a custom setting, and the router cannot
+ * read such a setting back from the backend without its name. Otherwise returns `state`, meaning session state that the
+ * router can detect by querying the backend.
  */
-export function estimateUnparsedSideEffects(bytes: Uint8Array, start: number, end: number): SessionSideEffect {
+export function estimateUnparsedSideEffects(bytes: Uint8Array, start: number, end: number): SideEffectLevel {
   for (let at = start; at + 3 < end; at++) {
     if (!matchesAt(bytes, at, SET)) continue;
     if (matchesAt(bytes, at, SET_CONFIG) || matchesAt(bytes, at, SETSEED)) return 'unknown';
     if (
       IS_IDENTIFIER_BYTE[bytes[at + 3] as number] !== 1 &&
-      isStatementStart(bytes, start, matchesAt(bytes, at - 2, RE) ? at - 2 : at)
+      isStatementStart(bytes, start, matchesAt(bytes, at - 2, RESET_PREFIX) ? at - 2 : at)
     )
       return 'unknown';
   }
@@ -23,7 +25,7 @@ export function estimateUnparsedSideEffects(bytes: Uint8Array, start: number, en
 }
 
 const toLowercaseBytes = (word: string): readonly number[] => [...word].map(letter => letter.charCodeAt(0) | 32);
-const [RE, SET, SET_CONFIG, SETSEED] = [
+const [RESET_PREFIX, SET, SET_CONFIG, SETSEED] = [
   toLowercaseBytes('re'),
   toLowercaseBytes('set'),
   toLowercaseBytes('set_config'),
@@ -40,14 +42,16 @@ const matchesAt = (bytes: Uint8Array, at: number, letters: readonly number[]): b
  * Returns true if a statement can start at this offset: at the start of the text, or after a semicolon or a comment.
  */
 function isStatementStart(bytes: Uint8Array, start: number, at: number): boolean {
-  let before = at - 1;
-  for (; before >= start && getByteClass(bytes[before]) === BYTE_SPACE; before--)
-    if (bytes[before] === NEWLINE && endsLineComment(bytes, start, before)) return true;
-  return before < start || getByteClass(bytes[before]) === BYTE_SEMICOLON || bytes[before] === SLASH;
+  let previousOffset = at - 1;
+  for (; previousOffset >= start && getByteClass(bytes[previousOffset]) === BYTE_SPACE; previousOffset--)
+    if (bytes[previousOffset] === NEWLINE && endsLineComment(bytes, start, previousOffset)) return true;
+  return (
+    previousOffset < start || getByteClass(bytes[previousOffset]) === BYTE_SEMICOLON || bytes[previousOffset] === SLASH
+  );
 }
 
-function endsLineComment(bytes: Uint8Array, start: number, newline: number): boolean {
-  for (let at = newline - 1; at > start && bytes[at] !== NEWLINE; at--)
+function endsLineComment(bytes: Uint8Array, start: number, newlineOffset: number): boolean {
+  for (let at = newlineOffset - 1; at > start && bytes[at] !== NEWLINE; at--)
     if (bytes[at] === HYPHEN && bytes[at - 1] === HYPHEN) return true;
   return false;
 }

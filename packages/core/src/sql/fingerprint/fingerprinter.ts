@@ -28,7 +28,10 @@ import {
 import { encodeUtf8, maxUtf8Length } from '../syntax/utf8.ts';
 import { ListFoldingBuffer } from './list-folding.ts';
 
-/** The longest text that is scanned, in bytes. A longer text goes to the primary unclassified, because scanning it would block the event loop for longer than the primary needs to run it. */
+/**
+ * The longest text that is scanned, in bytes. A longer text goes to the primary unclassified, because scanning it would
+ * block the event loop for longer than the primary needs to run it.
+ */
 export const MAX_SCAN_BYTES = 262_144;
 
 // The kind of the previous token, which determines spacing and list folding.
@@ -36,11 +39,11 @@ const AFTER_PUNCTUATION = 0;
 const AFTER_TOKEN = 1;
 
 // How literals are treated in the current statement.
-const UNDECIDED = 0;
-const STRIP = 1;
-const KEEP = 2;
+const LITERALS_UNDECIDED = 0;
+const STRIP_LITERALS = 1;
+const KEEP_LITERALS = 2;
 /** For EXPLAIN: keep the option values, but strip the literals of the explained statement. */
-const KEEP_UNTIL_QUERY = 3;
+const KEEP_LITERALS_UNTIL_QUERY = 3;
 
 const HYPHEN = 45;
 const SLASH = 47;
@@ -90,19 +93,22 @@ const CONSTANT_WORDS = ['null', 'true', 'false', 'default'];
  */
 export class Fingerprinter extends ListFoldingBuffer {
   #source: Uint8Array = new Uint8Array(0);
-  #encoded: Uint8Array = new Uint8Array(1024);
+  #utf8Buffer: Uint8Array = new Uint8Array(1024);
   #position = 0;
   #end = 0;
   #previousToken = AFTER_PUNCTUATION;
-  #literalMode = UNDECIDED;
-  /** True after a U&"…" identifier. Its Unicode escapes are not decoded here, so it could spell set_config or current_setting, whose arguments affect classification. All later literals are therefore kept. */
-  #keepAll = false;
+  #literalMode = LITERALS_UNDECIDED;
+  /**
+   * True after a U&"…" identifier. Its Unicode escapes are not decoded here, so it could spell set_config or
+   * current_setting, whose arguments affect classification. All later literals are therefore kept.
+   */
+  #keepAllLiterals = false;
   #beforeFirstToken = true;
-  #depth = 0;
+  #parenDepth = 0;
   /** The parenthesis depth of the set_config() or current_setting() call being scanned, or 0 outside such a call. */
-  #configDepth = 0;
-  #configArgument = 0;
-  #expectsConfigCall = false;
+  #settingCallDepth = 0;
+  #settingCallArgumentIndex = 0;
+  #expectsSettingCallParen = false;
 
   /** Scans `source[start..end)`. */
   scan(source: Uint8Array, start: number = 0, end: number = source.length): void {
@@ -117,13 +123,13 @@ export class Fingerprinter extends ListFoldingBuffer {
   /** Scans the UTF-8 encoding of a string. */
   scanText(sql: string): void {
     if (sql.length > MAX_SCAN_BYTES) {
-      this.#reset(this.#encoded, 0, 0);
+      this.#reset(this.#utf8Buffer, 0, 0);
       this.tooLong = true;
       return;
     }
-    const bound = maxUtf8Length(sql);
-    if (this.#encoded.length < bound) this.#encoded = new Uint8Array(bound);
-    this.scan(this.#encoded, 0, encodeUtf8(sql, this.#encoded));
+    const maxLength = maxUtf8Length(sql);
+    if (this.#utf8Buffer.length < maxLength) this.#utf8Buffer = new Uint8Array(maxLength);
+    this.scan(this.#utf8Buffer, 0, encodeUtf8(sql, this.#utf8Buffer));
   }
 
   #reset(source: Uint8Array, start: number, end: number): void {
@@ -132,17 +138,17 @@ export class Fingerprinter extends ListFoldingBuffer {
     this.#position = start;
     this.#end = end;
     this.#previousToken = AFTER_PUNCTUATION;
-    this.#keepAll = false;
+    this.#keepAllLiterals = false;
     this.#beforeFirstToken = true;
     this.#beginStatement();
   }
 
   #beginStatement(): void {
-    this.#literalMode = this.#keepAll ? KEEP : UNDECIDED;
-    this.#depth = 0;
-    this.endLists();
-    this.#configDepth = 0;
-    this.#expectsConfigCall = false;
+    this.#literalMode = this.#keepAllLiterals ? KEEP_LITERALS : LITERALS_UNDECIDED;
+    this.#parenDepth = 0;
+    this.resetListState();
+    this.#settingCallDepth = 0;
+    this.#expectsSettingCallParen = false;
   }
 
   #scanToken(): void {
@@ -153,9 +159,12 @@ export class Fingerprinter extends ListFoldingBuffer {
       case BYTE_WORD:
         return this.#scanWord(byte);
       case BYTE_DIGIT:
-        return this.#writeConstant(findNumberEnd(this.#source, this.#position, this.#end), NUMBER);
+        return this.#writeConstant(findNumberEnd(this.#source, this.#position, this.#end), NUMBER_PLACEHOLDER);
       case BYTE_SINGLE_QUOTE:
-        return this.#writeConstant(findStringLiteralEnd(this.#source, this.#position, this.#end, false), STRING);
+        return this.#writeConstant(
+          findStringLiteralEnd(this.#source, this.#position, this.#end, false),
+          STRING_PLACEHOLDER,
+        );
       case BYTE_DOUBLE_QUOTE:
         return this.#scanQuotedIdentifier(this.#position);
       case BYTE_OPERATOR:
@@ -164,7 +173,7 @@ export class Fingerprinter extends ListFoldingBuffer {
         return this.#scanDollar();
       case BYTE_DOT:
         if (getByteClass(this.#byteAt(1)) === BYTE_DIGIT)
-          return this.#writeConstant(findNumberEnd(this.#source, this.#position, this.#end), NUMBER);
+          return this.#writeConstant(findNumberEnd(this.#source, this.#position, this.#end), NUMBER_PLACEHOLDER);
         return this.#scanPunctuation(byte);
       case BYTE_COLON:
         return this.#scanColon();
@@ -180,7 +189,9 @@ export class Fingerprinter extends ListFoldingBuffer {
     }
   }
 
-  /** Skips whitespace in a loop of its own for speed, because some applications send thousands of whitespace characters. */
+  /**
+   * Skips whitespace in a loop of its own for speed, because some applications send thousands of whitespace characters.
+   */
   #skipWhitespace(): void {
     const source = this.#source;
     const end = this.#end;
@@ -201,8 +212,8 @@ export class Fingerprinter extends ListFoldingBuffer {
       const quote = this.#byteAt(2);
       if (quote === 39) return this.#scanUnicodeString();
       if (quote === 34) {
-        this.#keepAll = true;
-        this.#literalMode = KEEP;
+        this.#keepAllLiterals = true;
+        this.#literalMode = KEEP_LITERALS;
         return this.#scanQuotedIdentifier(this.#position + 2);
       }
     }
@@ -212,7 +223,10 @@ export class Fingerprinter extends ListFoldingBuffer {
     this.#afterWord(from);
   }
 
-  /** Copies an unquoted word in lower case. Most of a statement consists of words, so the loops here avoid function calls. */
+  /**
+   * Copies an unquoted word in lower case. Most of a statement consists of words, so the loops here avoid function
+   * calls.
+   */
   #copyWord(): void {
     const source = this.#source;
     const end = this.#end;
@@ -234,20 +248,20 @@ export class Fingerprinter extends ListFoldingBuffer {
     const length = this.length - from;
     this.#beforeFirstToken = false;
     this.#previousToken = AFTER_TOKEN;
-    if (this.#literalMode === UNDECIDED)
-      this.#literalMode = this.isOneOf(LITERAL_STRIPPING_COMMANDS, from)
-        ? STRIP
-        : this.isWord('explain', from)
-          ? KEEP_UNTIL_QUERY
-          : KEEP;
-    else if (this.#literalMode === KEEP_UNTIL_QUERY && this.isOneOf(LITERAL_STRIPPING_COMMANDS, from))
-      this.#literalMode = STRIP;
-    if (length <= 7 && this.#literalMode === STRIP && this.isOneOf(CONSTANT_WORDS, from))
+    if (this.#literalMode === LITERALS_UNDECIDED)
+      this.#literalMode = this.endsWithOneOf(LITERAL_STRIPPING_COMMANDS, from)
+        ? STRIP_LITERALS
+        : this.endsWithWord('explain', from)
+          ? KEEP_LITERALS_UNTIL_QUERY
+          : KEEP_LITERALS;
+    else if (this.#literalMode === KEEP_LITERALS_UNTIL_QUERY && this.endsWithOneOf(LITERAL_STRIPPING_COMMANDS, from))
+      this.#literalMode = STRIP_LITERALS;
+    if (length <= 7 && this.#literalMode === STRIP_LITERALS && this.endsWithOneOf(CONSTANT_WORDS, from))
       return this.#afterConstant(from);
-    if (this.isWord('set_config', from) || this.isWord('current_setting', from)) this.#enterConfig();
-    else this.#expectsConfigCall = false;
-    if (this.isWord('uescape', from)) this.#copyUescape();
-    this.endLists();
+    if (this.endsWithWord('set_config', from) || this.endsWithWord('current_setting', from)) this.#beginSettingCall();
+    else this.#expectsSettingCallParen = false;
+    if (this.endsWithWord('uescape', from)) this.#copyUescape();
+    this.resetListState();
   }
 
   /** Keeps the literal in `UESCAPE '!'`, which determines how the preceding identifier or string is decoded. */
@@ -261,19 +275,26 @@ export class Fingerprinter extends ListFoldingBuffer {
     this.#position = end;
   }
 
-  #enterConfig(): void {
-    // This set_config() or current_setting() call is nested in another one. Keep all literals instead of tracking both argument lists.
-    if (this.#configDepth > 0) this.#literalMode = KEEP;
-    this.#expectsConfigCall = true;
+  #beginSettingCall(): void {
+    // This set_config() or current_setting() call is nested in another one. Keep all literals instead of tracking both
+    // argument lists.
+    if (this.#settingCallDepth > 0) this.#literalMode = KEEP_LITERALS;
+    this.#expectsSettingCallParen = true;
   }
 
   #scanPrefixedString(prefix: number): void {
     const end = findStringLiteralEnd(this.#source, this.#position + 1, this.#end, prefix === 101);
-    this.#writeConstant(end, prefix === 98 ? BITS : prefix === 120 ? HEX : STRING);
+    this.#writeConstant(
+      end,
+      prefix === 98 ? BIT_STRING_PLACEHOLDER : prefix === 120 ? HEX_STRING_PLACEHOLDER : STRING_PLACEHOLDER,
+    );
   }
 
   #scanUnicodeString(): void {
-    this.#writeConstant(findStringLiteralEnd(this.#source, this.#position + 2, this.#end, false), UNICODE_STRING);
+    this.#writeConstant(
+      findStringLiteralEnd(this.#source, this.#position + 2, this.#end, false),
+      UNICODE_STRING_PLACEHOLDER,
+    );
   }
 
   #scanQuotedIdentifier(quoteAt: number): void {
@@ -283,14 +304,15 @@ export class Fingerprinter extends ListFoldingBuffer {
     this.copy(this.#source, this.#position, Math.min(end, this.#end));
     this.#position = end;
     this.#afterOtherToken(AFTER_TOKEN);
-    if (this.isWord('"set_config"', from) || this.isWord('"current_setting"', from)) this.#enterConfig();
+    if (this.endsWithWord('"set_config"', from) || this.endsWithWord('"current_setting"', from))
+      this.#beginSettingCall();
   }
 
   /**
    * Writes the literal that ends at `end`, or its placeholder. An `end` past the text means that the literal is
    * unterminated; a lone quote is then written so that the parser rejects the fingerprint.
    */
-  #writeConstant(end: number, replacement: Uint8Array): void {
+  #writeConstant(end: number, placeholder: Uint8Array): void {
     this.#beforeFirstToken = false;
     this.#writeSeparator();
     const from = this.length;
@@ -300,18 +322,19 @@ export class Fingerprinter extends ListFoldingBuffer {
       this.#previousToken = AFTER_TOKEN;
       return;
     }
-    const keep = this.#literalMode !== STRIP || (this.#configDepth > 0 && this.#configArgument !== 1);
-    if (keep) this.copy(this.#source, this.#position, Math.min(end, this.#end));
-    else for (let i = 0; i < replacement.length; i++) this.push(replacement[i] as number);
+    const keepLiteral =
+      this.#literalMode !== STRIP_LITERALS || (this.#settingCallDepth > 0 && this.#settingCallArgumentIndex !== 1);
+    if (keepLiteral) this.copy(this.#source, this.#position, Math.min(end, this.#end));
+    else for (let i = 0; i < placeholder.length; i++) this.push(placeholder[i] as number);
     this.#position = end;
-    if (keep) this.#afterOtherToken(AFTER_TOKEN);
+    if (keepLiteral) this.#afterOtherToken(AFTER_TOKEN);
     else this.#afterConstant(from);
   }
 
   #afterConstant(from: number): void {
     this.#previousToken = AFTER_TOKEN;
-    this.#expectsConfigCall = false;
-    this.addConstant(from, this.#configDepth === 0);
+    this.#expectsSettingCallParen = false;
+    this.addConstant(from, this.#settingCallDepth === 0);
   }
 
   #scanPunctuation(byte: number): void {
@@ -332,28 +355,28 @@ export class Fingerprinter extends ListFoldingBuffer {
   }
 
   #openParen(): void {
-    this.#depth++;
-    this.openList(this.#literalMode === STRIP);
+    this.#parenDepth++;
+    this.openList(this.#literalMode === STRIP_LITERALS);
     this.#previousToken = AFTER_PUNCTUATION;
-    if (!this.#expectsConfigCall) return;
-    this.#expectsConfigCall = false;
-    this.#configDepth = this.#depth;
-    this.#configArgument = 0;
+    if (!this.#expectsSettingCallParen) return;
+    this.#expectsSettingCallParen = false;
+    this.#settingCallDepth = this.#parenDepth;
+    this.#settingCallArgumentIndex = 0;
   }
 
   #closeParen(): void {
     this.closeList();
-    if (this.#depth === this.#configDepth) this.#configDepth = 0;
-    if (this.#depth > 0) this.#depth--;
+    if (this.#parenDepth === this.#settingCallDepth) this.#settingCallDepth = 0;
+    if (this.#parenDepth > 0) this.#parenDepth--;
     this.#previousToken = AFTER_PUNCTUATION;
-    this.#expectsConfigCall = false;
+    this.#expectsSettingCallParen = false;
   }
 
   #writeComma(): void {
-    this.nextElement();
+    this.writeComma();
     this.#previousToken = AFTER_PUNCTUATION;
-    this.#expectsConfigCall = false;
-    if (this.#depth === this.#configDepth) this.#configArgument++;
+    this.#expectsSettingCallParen = false;
+    if (this.#parenDepth === this.#settingCallDepth) this.#settingCallArgumentIndex++;
   }
 
   #scanColon(): void {
@@ -394,7 +417,7 @@ export class Fingerprinter extends ListFoldingBuffer {
     if (
       (byte !== HYPHEN && byte !== 43) ||
       getByteClass(next) !== BYTE_DIGIT ||
-      this.#literalMode !== STRIP ||
+      this.#literalMode !== STRIP_LITERALS ||
       this.length === 0
     )
       return false;
@@ -438,19 +461,19 @@ export class Fingerprinter extends ListFoldingBuffer {
     if (getByteClass(this.#byteAt(1)) === BYTE_DIGIT) {
       let end = this.#position + 1;
       while (end < this.#end && getByteClass(this.#source[end]) === BYTE_DIGIT) end++;
-      return this.#writeConstant(end, PARAMETER);
+      return this.#writeConstant(end, PARAMETER_PLACEHOLDER);
     }
-    const tag = findDollarTagEnd(this.#source, this.#position, this.#end);
-    if (tag < 0) return this.#scanPunctuation(this.#source[this.#position] as number);
-    this.#writeConstant(findStringLiteralEnd(this.#source, this.#position, this.#end, false), STRING);
+    const tagEnd = findDollarTagEnd(this.#source, this.#position, this.#end);
+    if (tagEnd < 0) return this.#scanPunctuation(this.#source[this.#position] as number);
+    this.#writeConstant(findStringLiteralEnd(this.#source, this.#position, this.#end, false), STRING_PLACEHOLDER);
   }
 
   /** Updates the state after a token other than a constant, comma or parenthesis. */
-  #afterOtherToken(after: number): void {
+  #afterOtherToken(tokenKind: number): void {
     this.#beforeFirstToken = false;
-    this.#previousToken = after;
-    this.endLists();
-    this.#expectsConfigCall = false;
+    this.#previousToken = tokenKind;
+    this.resetListState();
+    this.#expectsSettingCallParen = false;
   }
 
   /** Writes a space between words, literals and operators, but not after punctuation. */
@@ -460,12 +483,12 @@ export class Fingerprinter extends ListFoldingBuffer {
 }
 
 const ascii = (text: string): Uint8Array => Uint8Array.from(text, char => char.charCodeAt(0));
-const NUMBER = ascii('1');
-const STRING = ascii("''");
-const BITS = ascii("b''");
-const HEX = ascii("x''");
-const UNICODE_STRING = ascii("u&''");
-const PARAMETER = ascii('$1');
+const NUMBER_PLACEHOLDER = ascii('1');
+const STRING_PLACEHOLDER = ascii("''");
+const BIT_STRING_PLACEHOLDER = ascii("b''");
+const HEX_STRING_PLACEHOLDER = ascii("x''");
+const UNICODE_STRING_PLACEHOLDER = ascii("u&''");
+const PARAMETER_PLACEHOLDER = ascii('$1');
 
 /** Returns true for e, b, x or n in either case. */
 function isStringPrefix(byte: number): boolean {

@@ -1,4 +1,5 @@
-// Rewrites an INSERT to supply explicit values for columns that are filled from a sequence. When the router replays a transaction after a failover, the rows then get the same values that the client has already seen.
+// Rewrites an INSERT to supply explicit values for columns that are filled from a sequence. When the router replays a
+// transaction after a failover, the rows then get the same values that the client has already seen.
 
 import { type SqlTokenWithSpan, tokenizeSqlWithSpans } from '../syntax/tokenizer.ts';
 import { encodeUtf8, maxUtf8Length } from '../syntax/utf8.ts';
@@ -14,11 +15,14 @@ export interface GeneratedColumnValues {
  * Rewrites `INSERT … VALUES` or `INSERT … DEFAULT VALUES` (in UTF-8) to use the given values instead of the column
  * defaults. Values already in the statement are kept. Returns null if the statement has any other form.
  */
-export function rewriteInsertWithValues(sql: Uint8Array, columns: readonly GeneratedColumnValues[]): Uint8Array | null {
+export function rewriteInsertWithGeneratedValues(
+  sql: Uint8Array,
+  columns: readonly GeneratedColumnValues[],
+): Uint8Array | null {
   const tokens = tokenizeSqlWithSpans(sql);
   const isToken = (at: number, text: string): boolean => {
     const token = tokens[at];
-    return token !== undefined && token.text === text && (token.kind === 'word' || token.kind === 'mark');
+    return token !== undefined && token.text === text && (token.kind === 'word' || token.kind === 'punctuation');
   };
   if (!isToken(0, 'insert') || !isToken(1, 'into')) return null;
   let at = 3;
@@ -32,35 +36,47 @@ export function rewriteInsertWithValues(sql: Uint8Array, columns: readonly Gener
       { start: from.start, end: to.end, text: `(${names}) OVERRIDING SYSTEM VALUE VALUES (${values})` },
     ]);
   }
-  const list = parseParenthesizedList(tokens, at);
-  if (list === null || list.items.some(({ length }) => length !== 1)) return null;
-  const names = list.items.map(([firstToken]) => (firstToken as SqlTokenWithSpan).text);
-  at = list.end + 1;
+  const columnList = parseParenthesizedList(tokens, at);
+  if (columnList === null || columnList.items.some(({ length }) => length !== 1)) return null;
+  const names = columnList.items.map(([firstToken]) => (firstToken as SqlTokenWithSpan).text);
+  at = columnList.end + 1;
   const edits: TextEdit[] = [];
   if (isToken(at, 'overriding')) {
     if (!isToken(at + 1, 'system')) return null;
     at += 3;
-  } else edits.push(insertAfter(tokens[list.end], ' OVERRIDING SYSTEM VALUE'));
+  } else edits.push(insertAfter(tokens[columnList.end], ' OVERRIDING SYSTEM VALUE'));
   if (!isToken(at, 'values')) return null;
-  const added = columns.filter(({ name }) => !names.includes(name));
-  if (added.length > 0)
-    edits.push(insertBefore(tokens[list.end], added.map(({ name }) => `, ${quoteIdentifier(name)}`).join('')));
-  let row = 0;
+  const addedColumns = columns.filter(({ name }) => !names.includes(name));
+  if (addedColumns.length > 0)
+    edits.push(
+      insertBefore(tokens[columnList.end], addedColumns.map(({ name }) => `, ${quoteIdentifier(name)}`).join('')),
+    );
+  let rowIndex = 0;
   do {
-    const group = parseParenthesizedList(tokens, at + 1);
-    if (group === null || group.items.length !== names.length) return null;
+    const valuesRow = parseParenthesizedList(tokens, at + 1);
+    if (valuesRow === null || valuesRow.items.length !== names.length) return null;
     for (const { name, values } of columns) {
-      const [firstToken, ...others] = group.items[names.indexOf(name)] ?? [];
-      if (firstToken === undefined || others.length > 0 || firstToken.kind !== 'word' || firstToken.text !== 'default')
+      const [firstToken, ...otherTokens] = valuesRow.items[names.indexOf(name)] ?? [];
+      if (
+        firstToken === undefined ||
+        otherTokens.length > 0 ||
+        firstToken.kind !== 'word' ||
+        firstToken.text !== 'default'
+      )
         continue;
-      edits.push({ start: firstToken.start, end: firstToken.end, text: formatValue(values[row]) });
+      edits.push({ start: firstToken.start, end: firstToken.end, text: formatValue(values[rowIndex]) });
     }
-    if (added.length > 0)
-      edits.push(insertBefore(tokens[group.end], added.map(({ values }) => `, ${formatValue(values[row])}`).join('')));
-    row += 1;
-    at = group.end + 1;
+    if (addedColumns.length > 0)
+      edits.push(
+        insertBefore(
+          tokens[valuesRow.end],
+          addedColumns.map(({ values }) => `, ${formatValue(values[rowIndex])}`).join(''),
+        ),
+      );
+    rowIndex += 1;
+    at = valuesRow.end + 1;
   } while (isToken(at, ','));
-  return columns.every(({ values }) => values.length === row) ? applyEdits(sql, edits) : null;
+  return columns.every(({ values }) => values.length === rowIndex) ? applyEdits(sql, edits) : null;
 }
 
 interface TextEdit {
@@ -93,7 +109,7 @@ function parseParenthesizedList(
   let depth = 0;
   for (let end = at + 1; end < tokens.length; end++) {
     const token = tokens[end] as SqlTokenWithSpan;
-    const punctuation = token.kind === 'mark' ? token.text : '';
+    const punctuation = token.kind === 'punctuation' ? token.text : '';
     if (punctuation === ')' && depth === 0) return { items, end };
     if (punctuation === '(' || punctuation === '[') depth += 1;
     if (punctuation === ')' || punctuation === ']') depth -= 1;
@@ -107,19 +123,19 @@ const quoteIdentifier = (name: string): string => `"${name.replaceAll('"', '""')
 const formatValue = (digits: string | undefined): string => (digits === undefined ? 'DEFAULT' : `'${digits}'`);
 
 function applyEdits(sql: Uint8Array, edits: readonly TextEdit[]): Uint8Array {
-  const parts: Uint8Array[] = [];
+  const chunks: Uint8Array[] = [];
   let copiedUpTo = 0;
   for (const { start, end, text } of edits.toSorted((a, b) => a.start - b.start)) {
     const bytes = new Uint8Array(maxUtf8Length(text));
-    parts.push(sql.subarray(copiedUpTo, start), bytes.subarray(0, encodeUtf8(text, bytes)));
+    chunks.push(sql.subarray(copiedUpTo, start), bytes.subarray(0, encodeUtf8(text, bytes)));
     copiedUpTo = end;
   }
-  parts.push(sql.subarray(copiedUpTo));
-  const result = new Uint8Array(parts.reduce((sum, { length }) => sum + length, 0));
+  chunks.push(sql.subarray(copiedUpTo));
+  const result = new Uint8Array(chunks.reduce((sum, { length }) => sum + length, 0));
   let at = 0;
-  for (const part of parts) {
-    result.set(part, at);
-    at += part.length;
+  for (const chunk of chunks) {
+    result.set(chunk, at);
+    at += chunk.length;
   }
   return result;
 }

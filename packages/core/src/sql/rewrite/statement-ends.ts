@@ -14,7 +14,7 @@ export function findStatementEnds(sql: Uint8Array): readonly number[] {
   let depth = 0;
   let previous = '';
   for (const token of tokenizeSqlWithSpans(sql)) {
-    const text = token.kind === 'word' || token.kind === 'mark' ? token.text : '';
+    const text = token.kind === 'word' || token.kind === 'punctuation' ? token.text : '';
     if (text === '(' || (text === 'atomic' && previous === 'begin')) depth += 1;
     if (text === ')' || (text === 'end' && depth > 0 && (previous === ';' || previous === 'atomic'))) depth -= 1;
     previous = text;

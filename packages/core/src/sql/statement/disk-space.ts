@@ -1,9 +1,9 @@
 // Identifies the queries that the router rejects while the primary's disk is full.
 
 import type { ParsedQuery } from './parsed-query.ts';
-import type { ReasonCode } from './reasons.ts';
+import type { ClassificationReasonCode } from './reasons.ts';
 
-const ROW_ADDING_REASONS: ReadonlySet<ReasonCode> = new Set([
+const ROW_ADDING_REASONS: ReadonlySet<ClassificationReasonCode> = new Set([
   'insert',
   'update',
   'merge',

@@ -3,17 +3,19 @@
 import type { RoutingHints } from './hints.ts';
 import type { ClassificationReason } from './reasons.ts';
 import type { RouterCommand } from './router-commands.ts';
-import type { SessionSideEffect } from './side-effects.ts';
+import type { SideEffectLevel } from './side-effects.ts';
 
 /**
- * Where a statement can run outside a transaction. Inside a transaction, every statement runs on the transaction's server.
+ * Where a statement can run outside a transaction. Inside a transaction, every statement runs on the transaction's
+ * server.
  *
  * - `replica`: a read, on any server that is fresh enough.
  * - `primary`: it writes or may write, or its result depends on the server or on the session's backend.
- * - `session`: it only reads or changes session state (SET, transaction control, FETCH), on whichever server the session is using.
+ * - `session`: it only reads or changes session state (SET, transaction control, FETCH), on whichever server the
+ *   session is using.
  * - `router`: the router answers it itself (`SHOW understudy.token`).
  */
-export type RouteDemand = 'replica' | 'primary' | 'session' | 'router';
+export type QueryDestination = 'replica' | 'primary' | 'session' | 'router';
 
 export type IsolationLevel = 'read uncommitted' | 'read committed' | 'repeatable read' | 'serializable';
 
@@ -40,13 +42,19 @@ export type TransactionControl =
 /** How long a changed setting lasts. `unknown` means that a non-constant argument decides at run time. */
 export type SettingScope = 'session' | 'transaction' | 'unknown';
 
-/** A statement's effect on the session. The router must remember such an effect, restore it on another connection, or pin the session (reserve its current backend for it). */
+/**
+ * A statement's effect on the session. The router must remember such an effect, restore it on another connection, or
+ * pin the session (reserve its current backend for it).
+ */
 export type SessionEffect =
   /** SET. `value` is the comma-separated list of quoted values, or null for SET … TO DEFAULT. */
   | { readonly kind: 'set'; readonly name: string; readonly value: string | null; readonly scope: SettingScope }
   | { readonly kind: 'reset'; readonly name: string }
   | { readonly kind: 'reset-all' }
-  /** set_config(). `name` is null unless it is a constant. The value is unavailable, because literals are stripped before parsing. `resets` is set if the call may restore the default. */
+  /**
+   * set_config(). `name` is null unless it is a constant. The value is unavailable, because literals are stripped
+   * before parsing. `resets` is set if the call may restore the default.
+   */
   | { readonly kind: 'set-config'; readonly name: string | null; readonly scope: SettingScope; readonly resets?: true }
   /** SET TRANSACTION, SET transaction_read_only and similar, which affect only the current transaction. */
   | { readonly kind: 'set-transaction'; readonly modes: TransactionModes }
@@ -68,7 +76,7 @@ export type SessionEffect =
   | {
       readonly kind: 'declare-cursor';
       readonly name: string;
-      readonly hold: boolean;
+      readonly withHold: boolean;
       readonly source: 'replica' | 'primary';
     }
   | { readonly kind: 'fetch-cursor'; readonly name: string }
@@ -79,8 +87,11 @@ export type SessionEffect =
   /** currval() and lastval() work only on the backend that ran nextval(). */
   | { readonly kind: 'read-sequence-state' }
   | { readonly kind: 'random-seed' }
-  /** Pins the session to its backend, because the statement creates state that lasts until the backend exits: a replication origin, a backup or a temporary slot. */
-  | { readonly kind: 'bind' };
+  /**
+   * Pins the session to its backend, because the statement creates state that lasts until the backend exits: a
+   * replication origin, a backup or a temporary slot.
+   */
+  | { readonly kind: 'pin-backend' };
 
 /**
  * A function that a statement calls. `schema` is null if the name is unqualified. Names are case-folded as in
@@ -106,14 +117,18 @@ export type Statement =
       readonly kind: 'copy';
       readonly reason: ClassificationReason;
       readonly direction: 'in' | 'out';
-      readonly through: 'client' | 'server-file';
+      readonly via: 'client' | 'server-file';
     }
   | { readonly kind: 'router'; readonly reason: ClassificationReason; readonly command: RouterCommand }
   | { readonly kind: 'unknown'; readonly reason: ClassificationReason };
 
-/** The classification of the text of one Query or Parse message. Several statements in one text form one implicit transaction, so they run on one server: the primary, if any of them needs it. An empty text has no statements and the destination `session`, because any backend can return EmptyQueryResponse. */
+/**
+ * The classification of the text of one Query or Parse message. Several statements in one text form one implicit
+ * transaction, so they run on one server: the primary, if any of them needs it. An empty text has no statements and the
+ * destination `session`, because any backend can return EmptyQueryResponse.
+ */
 export interface ParsedQuery {
-  readonly demand: RouteDemand;
+  readonly destination: QueryDestination;
   /** The reason for `destination`. */
   readonly reason: ClassificationReason;
   readonly statements: readonly Statement[];
@@ -134,7 +149,7 @@ export interface ParsedQuery {
    * The session side effects that the query may have through the database's functions and triggers. Those visible in
    * the text are in `effects`.
    */
-  readonly sideEffects: SessionSideEffect;
+  readonly sideEffects: SideEffectLevel;
   /** True if the result depends on the current time, directly or through a view or function. */
   readonly dependsOnTime: boolean;
   /** The hints from leading comments. Where permitted, they are already applied to `destination`. */
@@ -143,5 +158,5 @@ export interface ParsedQuery {
    * True for a single SELECT or VALUES without locks, session effects, or volatile or unknown functions. Its result
    * depends only on the data and the settings, so it can be multiplexed with other clients' reads.
    */
-  readonly plainRead: boolean;
+  readonly isMultiplexable: boolean;
 }

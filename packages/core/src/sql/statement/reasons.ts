@@ -1,7 +1,11 @@
 // The reasons for a statement's classification, and their user-facing descriptions.
 
-/** Why a statement was classified the way it was. {@link describeClassificationReason} has a description for each code. A code that ends in `-leads` means that the object depends, directly or indirectly, on something that needs the primary. `read-otherwise` means that the server may delimit the text's string literals differently from the router. */
-export type ReasonCode =
+/**
+ * Why a statement was classified the way it was. {@link describeClassificationReason} has a description for each code.
+ * A code that ends in `-leads` means that the object depends, directly or indirectly, on something that needs the
+ * primary. `read-otherwise` means that the server may delimit the text's string literals differently from the router.
+ */
+export type ClassificationReasonCode =
   | 'read'
   | 'read-catalog'
   | 'empty'
@@ -59,11 +63,11 @@ export type ReasonCode =
 
 /** A reason code with its detail: the function, relation or setting concerned, or an empty string. */
 export interface ClassificationReason {
-  readonly code: ReasonCode;
+  readonly code: ClassificationReasonCode;
   readonly detail: string;
 }
 
-const DESCRIPTIONS: Readonly<Record<ReasonCode, string>> = {
+const DESCRIPTIONS: Readonly<Record<ClassificationReasonCode, string>> = {
   read: 'reads only; any replica that is fresh enough may answer',
   'read-catalog': 'reads the system catalogs, which are the same on every server',
   empty: 'no statement in the text',
@@ -123,7 +127,7 @@ const DESCRIPTIONS: Readonly<Record<ReasonCode, string>> = {
 };
 
 /** Returns the user-facing description of a reason, such as `calls a function that writes: nextval`. */
-export function describeReason(reason: ClassificationReason): string {
+export function describeClassificationReason(reason: ClassificationReason): string {
   const description = DESCRIPTIONS[reason.code];
   return reason.detail === '' ? description : `${description}: ${reason.detail}`;
 }

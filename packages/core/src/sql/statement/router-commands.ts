@@ -14,7 +14,7 @@ export type ConsistencyLevelName = 'eventual' | 'bounded' | 'session' | 'strong'
  * - `commits`: the router only finds out whether a COMMIT that was in flight succeeded.
  * - `off`: the router does neither.
  */
-export type ContinuityMode = 'on' | 'commits' | 'off';
+export type TransactionRecoveryMode = 'on' | 'commits' | 'off';
 
 /**
  * A router setting with its new value, from `SET understudy.… = …`. A null value resets it to the session's default.
@@ -22,14 +22,14 @@ export type ContinuityMode = 'on' | 'commits' | 'off';
 export type RouterSetting =
   | { readonly name: 'route'; readonly value: RoutePreference | null }
   | { readonly name: 'consistency'; readonly value: ConsistencyLevelName | null }
-  | { readonly name: 'continuity'; readonly value: ContinuityMode | null }
+  | { readonly name: 'continuity'; readonly value: TransactionRecoveryMode | null }
   | { readonly name: 'max_lag_ms'; readonly value: number | null }
   | { readonly name: 'token'; readonly value: string | null };
 
 /** The single values that `SHOW understudy.…` returns. */
-export type RouterVariable = 'route' | 'consistency' | 'continuity' | 'max_lag_ms' | 'token' | 'last_route';
+export type RouterShowVariable = 'route' | 'consistency' | 'continuity' | 'max_lag_ms' | 'token' | 'last_route';
 /** The tables that `SHOW understudy.…` returns. */
-export type RouterTable = 'pools' | 'clients' | 'servers' | 'stats';
+export type RouterShowTable = 'pools' | 'clients' | 'servers' | 'stats';
 
 /**
  * A statement that the router answers itself. `invalid` produces SQLSTATE 22023 (invalid value) or 42704 (unknown
@@ -37,13 +37,18 @@ export type RouterTable = 'pools' | 'clients' | 'servers' | 'stats';
  */
 export type RouterCommand =
   | { readonly kind: 'set'; readonly setting: RouterSetting; readonly scope: 'session' | 'transaction' }
-  | { readonly kind: 'show'; readonly variable: RouterVariable }
-  | { readonly kind: 'show-table'; readonly table: RouterTable }
+  | { readonly kind: 'show'; readonly variable: RouterShowVariable }
+  | { readonly kind: 'show-table'; readonly table: RouterShowTable }
   | { readonly kind: 'invalid'; readonly sqlState: '22023' | '42704'; readonly message: string };
 
-const ROUTES: readonly string[] = ['auto', 'primary', 'replica'] satisfies RoutePreference[];
-const CONSISTENCIES: readonly string[] = ['eventual', 'bounded', 'session', 'strong'] satisfies ConsistencyLevelName[];
-const CONTINUITIES: readonly string[] = ['on', 'commits', 'off'] satisfies ContinuityMode[];
+const ROUTE_PREFERENCES: readonly string[] = ['auto', 'primary', 'replica'] satisfies RoutePreference[];
+const CONSISTENCY_LEVEL_NAMES: readonly string[] = [
+  'eventual',
+  'bounded',
+  'session',
+  'strong',
+] satisfies ConsistencyLevelName[];
+const RECOVERY_MODES: readonly string[] = ['on', 'commits', 'off'] satisfies TransactionRecoveryMode[];
 const VARIABLES: readonly string[] = [
   'route',
   'consistency',
@@ -51,8 +56,8 @@ const VARIABLES: readonly string[] = [
   'max_lag_ms',
   'token',
   'last_route',
-] satisfies RouterVariable[];
-const TABLES: readonly string[] = ['pools', 'clients', 'servers', 'stats'] satisfies RouterTable[];
+] satisfies RouterShowVariable[];
+const TABLES: readonly string[] = ['pools', 'clients', 'servers', 'stats'] satisfies RouterShowTable[];
 
 /** The largest allowed `max_lag_ms`: one day. */
 const MAX_LAG_LIMIT_MS = 86_400_000;
@@ -61,41 +66,45 @@ const MAX_TOKEN_LENGTH = 256;
 /** Parses a value of `understudy.route`, ignoring case. Returns null if it is invalid. */
 export function parseRoutePreference(text: string): RoutePreference | null {
   const lowercase = text.toLowerCase();
-  return ROUTES.includes(lowercase) ? (lowercase as RoutePreference) : null;
+  return ROUTE_PREFERENCES.includes(lowercase) ? (lowercase as RoutePreference) : null;
 }
 
 /** Parses a value of `understudy.consistency`, ignoring case. Returns null if it is invalid. */
 export function parseConsistencyLevelName(text: string): ConsistencyLevelName | null {
   const lowercase = text.toLowerCase();
-  return CONSISTENCIES.includes(lowercase) ? (lowercase as ConsistencyLevelName) : null;
+  return CONSISTENCY_LEVEL_NAMES.includes(lowercase) ? (lowercase as ConsistencyLevelName) : null;
 }
 
 /** Parses a value of `understudy.continuity`, ignoring case. Returns null if it is invalid. */
-export function parseContinuityMode(text: string): ContinuityMode | null {
+export function parseTransactionRecoveryMode(text: string): TransactionRecoveryMode | null {
   const lowercase = text.toLowerCase();
-  return CONTINUITIES.includes(lowercase) ? (lowercase as ContinuityMode) : null;
+  return RECOVERY_MODES.includes(lowercase) ? (lowercase as TransactionRecoveryMode) : null;
 }
 
 /** Returns the command for `SET understudy.<name> = <values>`. */
 export function parseRouterSet(
   name: string,
-  words: readonly string[],
+  values: readonly string[],
   scope: 'session' | 'transaction',
 ): RouterCommand {
-  const value = words.length === 1 ? (words[0] as string).trim() : '';
+  const value = values.length === 1 ? (values[0] as string).trim() : '';
   if (name === 'last_route') return invalidCommand('22023', 'understudy.last_route can only be shown');
   const setting = parseRouterSetting(name, value);
   if (setting === null) return unknownNameCommand(name);
   if (setting.value === null)
     return invalidCommand(
       '22023',
-      `invalid value for understudy.${name}: "${words.join(', ')}" (${describeValidValues(name)})`,
+      `invalid value for understudy.${name}: "${values.join(', ')}" (${describeValidValues(name)})`,
     );
   return { kind: 'set', setting, scope };
 }
 
-/** Adds quotes to the value in `SET understudy.route = primary`. PRIMARY is a reserved word, so the grammar requires the quotes, but users rarely write them. `sql` must be a fingerprint (normalized text), because the pattern relies on its spacing and lower case. */
-export function quoteReservedRoute(sql: string): string {
+/**
+ * Adds quotes to the value in `SET understudy.route = primary`. PRIMARY is a reserved word, so the grammar requires the
+ * quotes, but users rarely write them. `sql` must be a fingerprint (normalized text), because the pattern relies on its
+ * spacing and lower case.
+ */
+export function quotePrimaryInSetRoute(sql: string): string {
   return sql.replace(/^(set (?:local |session )?understudy\.route (?:=|to) )primary$/, "$1'primary'");
 }
 
@@ -107,8 +116,8 @@ export function parseRouterReset(name: string, scope: 'session' | 'transaction')
 
 /** Returns the command for `SHOW understudy.<name>`. */
 export function parseRouterShow(name: string): RouterCommand {
-  if (VARIABLES.includes(name)) return { kind: 'show', variable: name as RouterVariable };
-  if (TABLES.includes(name)) return { kind: 'show-table', table: name as RouterTable };
+  if (VARIABLES.includes(name)) return { kind: 'show', variable: name as RouterShowVariable };
+  if (TABLES.includes(name)) return { kind: 'show-table', table: name as RouterShowTable };
   return unknownNameCommand(name);
 }
 
@@ -120,7 +129,7 @@ function parseRouterSetting(name: string, value: string): RouterSetting | null {
     case 'consistency':
       return { name, value: parseConsistencyLevelName(value) };
     case 'continuity':
-      return { name, value: parseContinuityMode(value) };
+      return { name, value: parseTransactionRecoveryMode(value) };
     case 'max_lag_ms':
       return { name, value: /^\d{1,9}$/.test(value) && Number(value) <= MAX_LAG_LIMIT_MS ? Number(value) : null };
     case 'token':
@@ -133,11 +142,11 @@ function parseRouterSetting(name: string, value: string): RouterSetting | null {
 function describeValidValues(name: string): string {
   switch (name) {
     case 'route':
-      return `one of ${ROUTES.join(', ')}`;
+      return `one of ${ROUTE_PREFERENCES.join(', ')}`;
     case 'consistency':
-      return `one of ${CONSISTENCIES.join(', ')}`;
+      return `one of ${CONSISTENCY_LEVEL_NAMES.join(', ')}`;
     case 'continuity':
-      return `one of ${CONTINUITIES.join(', ')}`;
+      return `one of ${RECOVERY_MODES.join(', ')}`;
     case 'max_lag_ms':
       return `a whole number from 0 to ${MAX_LAG_LIMIT_MS}`;
     default:

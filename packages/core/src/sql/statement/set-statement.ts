@@ -13,7 +13,7 @@ import type { ParseNode } from '../syntax/parser.ts';
 import type { IsolationLevel, SessionEffect, SettingScope, Statement, TransactionModes } from './parsed-query.ts';
 import { parseRouterReset, parseRouterSet } from './router-commands.ts';
 
-export const NO_TRANSACTION_MODES: TransactionModes = { isolation: null, readOnly: null, deferrable: null };
+export const UNSPECIFIED_TRANSACTION_MODES: TransactionModes = { isolation: null, readOnly: null, deferrable: null };
 
 const ISOLATION_LEVELS: readonly string[] = [
   'read uncommitted',
@@ -30,7 +30,7 @@ export const ROUTER_SETTING_PREFIX = 'understudy.';
  * in PostgreSQL.
  */
 export function parseTransactionModes(options: readonly unknown[]): TransactionModes {
-  let modes = NO_TRANSACTION_MODES;
+  let modes = UNSPECIFIED_TRANSACTION_MODES;
   for (const option of options) {
     const element = isRecord(option) ? getRecordField(option, 'DefElem') : null;
     if (element) modes = withMode(modes, getTextField(element, 'defname'), getConstantText(element['arg']) ?? '');
@@ -77,15 +77,15 @@ export function parseBooleanSetting(value: string): boolean | null {
 }
 
 /** Mirrors map_old_guc_names in guc.c. */
-const OLD_NAMES: ReadonlyMap<string, string> = new Map([
+const RENAMED_SETTINGS: ReadonlyMap<string, string> = new Map([
   ['sort_mem', 'work_mem'],
   ['vacuum_mem', 'maintenance_work_mem'],
 ]);
 
 /** Returns the canonical name of a setting. Like guc_name_compare, it lowercases only ASCII letters. */
-export function normalizeSettingName(written: string): string {
-  const name = written.replaceAll(/[A-Z]+/g, letters => letters.toLowerCase());
-  return OLD_NAMES.get(name) ?? name;
+export function normalizeSettingName(rawName: string): string {
+  const name = rawName.replaceAll(/[A-Z]+/g, letters => letters.toLowerCase());
+  return RENAMED_SETTINGS.get(name) ?? name;
 }
 
 /** Classifies any form of SET or RESET. */
@@ -96,8 +96,8 @@ export function classifySetStatement(statement: ParseNode): Statement {
   if (name.startsWith(ROUTER_SETTING_PREFIX)) {
     const variable = name.slice(ROUTER_SETTING_PREFIX.length);
     const reason = { code: 'router-command', detail: name } as const;
-    const resets = kind !== 'VAR_SET_VALUE';
-    const command = resets
+    const isReset = kind !== 'VAR_SET_VALUE';
+    const command = isReset
       ? parseRouterReset(variable, scope)
       : parseRouterSet(variable, getSetValues(statement), scope);
     return { kind: 'router', reason, command };
@@ -120,10 +120,11 @@ function getSetEffect(kind: string, name: string, scope: SettingScope, statement
     case 'VAR_SET_DEFAULT':
       return { kind: 'set', name, value: null, scope };
     default: {
-      // The random seed is not an ordinary setting: the router cannot restore it on another connection, and it outlasts the transaction.
+      // The random seed is not an ordinary setting: the router cannot restore it on another connection, and it outlasts
+      // the transaction.
       if (name === 'seed') return { kind: 'random-seed' };
-      const modes = withMode(NO_TRANSACTION_MODES, name, getSetValues(statement).join(' '));
-      if (modes !== NO_TRANSACTION_MODES) return { kind: 'set-transaction', modes };
+      const modes = withMode(UNSPECIFIED_TRANSACTION_MODES, name, getSetValues(statement).join(' '));
+      if (modes !== UNSPECIFIED_TRANSACTION_MODES) return { kind: 'set-transaction', modes };
       return { kind: 'set', name, value: getSetValues(statement).map(quoteLiteral).join(', '), scope };
     }
   }

@@ -8,10 +8,10 @@
  * - `state`: lasting state that the router can detect by querying the backend afterwards.
  * - `unknown`: also state that cannot be queried, such as custom settings whose names are not known.
  */
-export type SessionSideEffect = 'nothing' | 'transaction' | 'state' | 'unknown';
+export type SideEffectLevel = 'nothing' | 'transaction' | 'state' | 'unknown';
 
-const SEVERITY: Readonly<Record<SessionSideEffect, number>> = { nothing: 0, transaction: 1, state: 2, unknown: 3 };
+const SEVERITY: Readonly<Record<SideEffectLevel, number>> = { nothing: 0, transaction: 1, state: 2, unknown: 3 };
 
 /** Returns the more severe of two side effects. */
-export const worseSideEffect = (a: SessionSideEffect, b: SessionSideEffect): SessionSideEffect =>
+export const maxSideEffectLevel = (a: SideEffectLevel, b: SideEffectLevel): SideEffectLevel =>
   SEVERITY[a] >= SEVERITY[b] ? a : b;

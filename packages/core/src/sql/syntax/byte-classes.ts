@@ -14,19 +14,19 @@ export const BYTE_SEMICOLON = 11;
 
 function buildClasses(): Uint8Array {
   const classes = new Uint8Array(256).fill(BYTE_PUNCTUATION);
-  const put = (chars: string, kind: number): void => {
-    for (const char of chars) classes[char.charCodeAt(0)] = kind;
+  const setClass = (chars: string, byteClass: number): void => {
+    for (const char of chars) classes[char.charCodeAt(0)] = byteClass;
   };
-  put(' \t\n\r\f\v', BYTE_SPACE);
-  put('abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ_', BYTE_WORD);
-  put('0123456789', BYTE_DIGIT);
-  put('~!@#^&|`?+-*/%<>=', BYTE_OPERATOR);
-  put("'", BYTE_SINGLE_QUOTE);
-  put('"', BYTE_DOUBLE_QUOTE);
-  put('$', BYTE_DOLLAR);
-  put(':', BYTE_COLON);
-  put('.', BYTE_DOT);
-  put(';', BYTE_SEMICOLON);
+  setClass(' \t\n\r\f\v', BYTE_SPACE);
+  setClass('abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ_', BYTE_WORD);
+  setClass('0123456789', BYTE_DIGIT);
+  setClass('~!@#^&|`?+-*/%<>=', BYTE_OPERATOR);
+  setClass("'", BYTE_SINGLE_QUOTE);
+  setClass('"', BYTE_DOUBLE_QUOTE);
+  setClass('$', BYTE_DOLLAR);
+  setClass(':', BYTE_COLON);
+  setClass('.', BYTE_DOT);
+  setClass(';', BYTE_SEMICOLON);
   // Every byte above 127 counts as part of an identifier, whatever character it encodes.
   return classes.fill(BYTE_WORD, 128);
 }
@@ -39,8 +39,8 @@ export function getByteClass(byte: number | undefined): number {
 }
 
 /** 1 for each byte that may continue an unquoted identifier: letters, digits, `_`, `$` and all bytes above 127. */
-export const IS_IDENTIFIER_BYTE: Uint8Array = BYTE_CLASS.map(kind =>
-  kind === BYTE_WORD || kind === BYTE_DIGIT || kind === BYTE_DOLLAR ? 1 : 0,
+export const IS_IDENTIFIER_BYTE: Uint8Array = BYTE_CLASS.map(byteClass =>
+  byteClass === BYTE_WORD || byteClass === BYTE_DIGIT || byteClass === BYTE_DOLLAR ? 1 : 0,
 );
 
 /** Converts an ASCII letter to lower case and returns other bytes unchanged. */

@@ -8,11 +8,11 @@ const DOLLAR_SIGN = 36;
 const HYPHEN = 45;
 const NEWLINE = 10;
 const QUOTE = 39;
-const RETURN = 13;
+const CARRIAGE_RETURN = 13;
 
 /** Skips a `--` comment and returns the offset of the newline that ends it. */
 export function skipLineComment(source: Uint8Array, at: number, end: number): number {
-  while (at < end && source[at] !== NEWLINE && source[at] !== RETURN) at++;
+  while (at < end && source[at] !== NEWLINE && source[at] !== CARRIAGE_RETURN) at++;
   return at;
 }
 
@@ -49,12 +49,17 @@ export function findQuotedIdentifierEnd(source: Uint8Array, at: number, end: num
 /**
  * Returns the end of a string literal. `at` points to the opening quote or to the `$` of a dollar quote. Strings
  * separated by whitespace that includes a newline form one literal ("quotecontinue" in scan.l).
- * @param escapes True for E'' strings, in which a backslash escapes the next byte.
+ * @param hasBackslashEscapes True for E'' strings, in which a backslash escapes the next byte.
  */
-export function findStringLiteralEnd(source: Uint8Array, at: number, end: number, escapes: boolean): number {
+export function findStringLiteralEnd(
+  source: Uint8Array,
+  at: number,
+  end: number,
+  hasBackslashEscapes: boolean,
+): number {
   if (source[at] === DOLLAR_SIGN) return findDollarQuoteEnd(source, at, end);
   for (;;) {
-    at = findStringSegmentEnd(source, at, end, escapes);
+    at = findStringSegmentEnd(source, at, end, hasBackslashEscapes);
     if (at > end) return at;
     const next = findStringContinuation(source, at, end);
     if (next < 0) return at;
@@ -62,10 +67,10 @@ export function findStringLiteralEnd(source: Uint8Array, at: number, end: number
   }
 }
 
-function findStringSegmentEnd(source: Uint8Array, at: number, end: number, escapes: boolean): number {
+function findStringSegmentEnd(source: Uint8Array, at: number, end: number, hasBackslashEscapes: boolean): number {
   for (at++; at < end; at++) {
     const byte = source[at];
-    if (byte === BACKSLASH && escapes) at++;
+    if (byte === BACKSLASH && hasBackslashEscapes) at++;
     else if (byte === QUOTE) {
       if (at + 1 < end && source[at + 1] === QUOTE) at++;
       else return at + 1;
@@ -76,16 +81,16 @@ function findStringSegmentEnd(source: Uint8Array, at: number, end: number, escap
 
 /** Returns the offset of the quote at which a string continues after whitespace with a newline, or -1. */
 function findStringContinuation(source: Uint8Array, at: number, end: number): number {
-  let newline = false;
+  let sawNewline = false;
   while (at < end) {
     const byte = source[at];
-    if (byte === QUOTE) return newline ? at : -1;
-    if (byte === NEWLINE || byte === RETURN) {
-      newline = true;
+    if (byte === QUOTE) return sawNewline ? at : -1;
+    if (byte === NEWLINE || byte === CARRIAGE_RETURN) {
+      sawNewline = true;
       at++;
     } else if (getByteClass(byte) === BYTE_SPACE) at++;
     // A comment counts as whitespace between the segments only after the newline.
-    else if (newline && byte === HYPHEN && at + 1 < end && source[at + 1] === HYPHEN)
+    else if (sawNewline && byte === HYPHEN && at + 1 < end && source[at + 1] === HYPHEN)
       at = skipLineComment(source, at, end);
     else return -1;
   }
@@ -105,9 +110,9 @@ export function findDollarTagEnd(source: Uint8Array, at: number, end: number): n
 }
 
 function findDollarQuoteEnd(source: Uint8Array, at: number, end: number): number {
-  const body = findDollarTagEnd(source, at, end);
-  const tagLength = body - at;
-  for (let i = body; i + tagLength <= end; i++) {
+  const bodyStart = findDollarTagEnd(source, at, end);
+  const tagLength = bodyStart - at;
+  for (let i = bodyStart; i + tagLength <= end; i++) {
     if (source[i] !== DOLLAR_SIGN) continue;
     let matched = 1;
     while (matched < tagLength && source[i + matched] === source[at + matched]) matched++;
@@ -149,18 +154,20 @@ function skipDigits(source: Uint8Array, at: number, end: number): number {
 
 function skipExponent(source: Uint8Array, at: number, end: number): number {
   if (at >= end || toLowerAscii(source[at] as number) !== 101) return at;
-  const sign = source[at + 1] === 43 || source[at + 1] === HYPHEN ? 1 : 0;
-  const digits = at + 1 + sign;
-  return digits < end && getByteClass(source[digits]) === BYTE_DIGIT ? skipDigits(source, digits, end) : at;
+  const signLength = source[at + 1] === 43 || source[at + 1] === HYPHEN ? 1 : 0;
+  const digitsStart = at + 1 + signLength;
+  return digitsStart < end && getByteClass(source[digitsStart]) === BYTE_DIGIT
+    ? skipDigits(source, digitsStart, end)
+    : at;
 }
 
 function getRadix(letter: number): number {
-  const folded = toLowerAscii(letter);
-  return folded === 120 ? 16 : folded === 111 ? 8 : folded === 98 ? 2 : 0;
+  const lowercase = toLowerAscii(letter);
+  return lowercase === 120 ? 16 : lowercase === 111 ? 8 : lowercase === 98 ? 2 : 0;
 }
 
 function isDigitInRadix(radix: number, byte: number): boolean {
-  const folded = toLowerAscii(byte);
-  if (folded >= 97) return radix === 16 && folded <= 102;
+  const lowercase = toLowerAscii(byte);
+  if (lowercase >= 97) return radix === 16 && lowercase <= 102;
   return byte >= 48 && byte < 48 + Math.min(radix, 10);
 }

@@ -22,9 +22,12 @@ import {
 } from './lexer.ts';
 import { decodeUtf8, encodeUtf8, maxUtf8Length } from './utf8.ts';
 
-/** A token of SQL or PL/pgSQL. A `word` is a keyword or unquoted identifier in lower case. For a `quoted-identifier` or a `string`, the token's text is the content without the quotes. */
+/**
+ * A token of SQL or PL/pgSQL. A `word` is a keyword or unquoted identifier in lower case. For a `quoted-identifier` or
+ * a `string`, the token's text is the content without the quotes.
+ */
 export interface SqlToken {
-  readonly kind: 'word' | 'name' | 'text' | 'number' | 'operator' | 'mark';
+  readonly kind: 'word' | 'quoted-identifier' | 'string' | 'number' | 'operator' | 'punctuation';
   readonly text: string;
 }
 
@@ -110,21 +113,21 @@ function createToken(kind: number, text: string): SqlToken {
   switch (kind) {
     case BYTE_WORD:
       return text.endsWith("'")
-        ? { kind: 'text', text: unquote(text.slice(1), "'") }
+        ? { kind: 'string', text: unquote(text.slice(1), "'") }
         : { kind: 'word', text: truncateIdentifier(foldIdentifier(text)) };
     case BYTE_DIGIT:
       return { kind: 'number', text };
     case BYTE_SINGLE_QUOTE:
-      return { kind: 'text', text: unquote(text, "'") };
+      return { kind: 'string', text: unquote(text, "'") };
     case BYTE_DOUBLE_QUOTE:
-      return { kind: 'name', text: truncateIdentifier(unquote(text, '"')) };
+      return { kind: 'quoted-identifier', text: truncateIdentifier(unquote(text, '"')) };
     case BYTE_DOLLAR:
-      return { kind: 'text', text: text.replace(/^\$[^$]*\$|\$[^$]*\$$/g, '') };
+      return { kind: 'string', text: text.replace(/^\$[^$]*\$|\$[^$]*\$$/g, '') };
     case BYTE_OPERATOR:
       return { kind: 'operator', text };
     case BYTE_DOT:
     default:
-      return { kind: 'mark', text };
+      return { kind: 'punctuation', text };
   }
 }
 

@@ -21,64 +21,64 @@ export function encodeUtf8(text: string, target: Uint8Array): number {
       target[at++] = 0xc0 | (codeUnit >> 6);
       target[at++] = 0x80 | (codeUnit & 0x3f);
     } else {
-      const point = codeUnit >= 0xd800 && codeUnit <= 0xdfff ? surrogatePair(text, i) : codeUnit;
-      if (point > 0xffff) {
+      const codePoint = codeUnit >= 0xd800 && codeUnit <= 0xdfff ? surrogatePair(text, i) : codeUnit;
+      if (codePoint > 0xffff) {
         i++;
-        target[at++] = 0xf0 | (point >> 18);
-        target[at++] = 0x80 | ((point >> 12) & 0x3f);
+        target[at++] = 0xf0 | (codePoint >> 18);
+        target[at++] = 0x80 | ((codePoint >> 12) & 0x3f);
       } else {
-        target[at++] = 0xe0 | (point >> 12);
+        target[at++] = 0xe0 | (codePoint >> 12);
       }
-      target[at++] = 0x80 | ((point >> 6) & 0x3f);
-      target[at++] = 0x80 | (point & 0x3f);
+      target[at++] = 0x80 | ((codePoint >> 6) & 0x3f);
+      target[at++] = 0x80 | (codePoint & 0x3f);
     }
   }
   return at;
 }
 
 function surrogatePair(text: string, at: number): number {
-  const point = text.codePointAt(at) as number;
-  return point > 0xffff ? point : REPLACEMENT_CHARACTER;
+  const codePoint = text.codePointAt(at) as number;
+  return codePoint > 0xffff ? codePoint : REPLACEMENT_CHARACTER;
 }
 
 /** Decodes UTF-8. It never throws: a byte that is not part of a valid sequence becomes U+FFFD. */
 export function decodeUtf8(bytes: Uint8Array, start: number, end: number): string {
-  const parts: string[] = [];
-  let points: number[] = [];
+  const chunks: string[] = [];
+  let codePoints: number[] = [];
   for (let at = start; at < end; ) {
-    const lead = bytes[at] as number;
+    const leadByte = bytes[at] as number;
     const length =
-      lead < 0x80
+      leadByte < 0x80
         ? 1
-        : lead >= 0xc2 && lead < 0xe0
+        : leadByte >= 0xc2 && leadByte < 0xe0
           ? 2
-          : lead >= 0xe0 && lead < 0xf0
+          : leadByte >= 0xe0 && leadByte < 0xf0
             ? 3
-            : lead >= 0xf0 && lead < 0xf5
+            : leadByte >= 0xf0 && leadByte < 0xf5
               ? 4
               : 0;
-    const point = length === 0 ? -1 : decodePoint(bytes, at, length, end);
-    points.push(point < 0 ? REPLACEMENT_CHARACTER : point);
-    at += point < 0 ? 1 : length;
-    if (points.length === 4096) {
-      parts.push(String.fromCodePoint(...points));
-      points = [];
+    const codePoint = length === 0 ? -1 : decodeCodePoint(bytes, at, length, end);
+    codePoints.push(codePoint < 0 ? REPLACEMENT_CHARACTER : codePoint);
+    at += codePoint < 0 ? 1 : length;
+    if (codePoints.length === 4096) {
+      chunks.push(String.fromCodePoint(...codePoints));
+      codePoints = [];
     }
   }
-  parts.push(String.fromCodePoint(...points));
-  return parts.join('');
+  chunks.push(String.fromCodePoint(...codePoints));
+  return chunks.join('');
 }
 
 /** Returns the code point of a sequence of `length` bytes, or -1 if it is truncated or malformed. */
-function decodePoint(bytes: Uint8Array, at: number, length: number, end: number): number {
-  const lead = bytes[at] as number;
-  if (length === 1) return lead;
+function decodeCodePoint(bytes: Uint8Array, at: number, length: number, end: number): number {
+  const leadByte = bytes[at] as number;
+  if (length === 1) return leadByte;
   if (at + length > end) return -1;
-  let point = lead & (0x7f >> length);
+  let codePoint = leadByte & (0x7f >> length);
   for (let i = 1; i < length; i++) {
     const byte = bytes[at + i] as number;
     if ((byte & 0xc0) !== 0x80) return -1;
-    point = (point << 6) | (byte & 0x3f);
+    codePoint = (codePoint << 6) | (byte & 0x3f);
   }
-  return point > 0x10ffff ? -1 : point;
+  return codePoint > 0x10ffff ? -1 : codePoint;
 }

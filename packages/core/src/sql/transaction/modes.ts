@@ -10,51 +10,60 @@ import type {
   TransactionControl,
   TransactionModes,
 } from '../statement/parsed-query.ts';
-import { NO_TRANSACTION_MODES } from '../statement/set-statement.ts';
+import { UNSPECIFIED_TRANSACTION_MODES } from '../statement/set-statement.ts';
 
 /** Returns the transaction control command if it is the query's only statement, otherwise null. */
 export function getSoleTransactionControl({ statements }: Pick<ParsedQuery, 'statements'>): TransactionControl | null {
-  const only = statements.length === 1 ? statements[0] : undefined;
-  return only?.kind === 'transaction' ? only.control : null;
+  const soleStatement = statements.length === 1 ? statements[0] : undefined;
+  return soleStatement?.kind === 'transaction' ? soleStatement.control : null;
 }
 
 /** Returns the modes of a SET TRANSACTION that is the query's only statement, otherwise null. */
 export function getSoleSetTransactionModes({ statements }: Pick<ParsedQuery, 'statements'>): TransactionModes | null {
-  const only = statements.length === 1 ? statements[0] : undefined;
-  return only?.kind === 'session' && only.effect.kind === 'set-transaction' ? only.effect.modes : null;
+  const soleStatement = statements.length === 1 ? statements[0] : undefined;
+  return soleStatement?.kind === 'session' && soleStatement.effect.kind === 'set-transaction'
+    ? soleStatement.effect.modes
+    : null;
 }
 
 /** Combines two sets of modes. Those specified in `later` take precedence. */
-export function mergeTransactionModes(before: TransactionModes, later: TransactionModes): TransactionModes {
+export function mergeTransactionModes(earlier: TransactionModes, later: TransactionModes): TransactionModes {
   return {
-    isolation: later.isolation ?? before.isolation,
-    readOnly: later.readOnly ?? before.readOnly,
-    deferrable: later.deferrable ?? before.deferrable,
+    isolation: later.isolation ?? earlier.isolation,
+    readOnly: later.readOnly ?? earlier.readOnly,
+    deferrable: later.deferrable ?? earlier.deferrable,
   };
 }
 
 /**
  * Returns the statements that begin a transaction with these modes.
  *
- * @param inherited The modes inherited from the previous transaction through AND CHAIN. When a transaction fails, PostgreSQL reverts the modes that BEGIN and SET TRANSACTION set, but keeps inherited ones. A plain BEGIN would therefore behave differently, so inherited modes are reproduced with an empty transaction that ends in ROLLBACK AND CHAIN.
+ * @param inherited The modes inherited from the previous transaction through AND CHAIN. When a transaction fails,
+ *   PostgreSQL reverts the modes that BEGIN and SET TRANSACTION set, but keeps inherited ones. A plain BEGIN would
+ *   therefore behave differently, so inherited modes are reproduced with an empty transaction that ends in ROLLBACK AND
+ *   CHAIN.
  */
 export function buildBeginStatements(modes: TransactionModes, inherited: TransactionModes): readonly string[] {
-  const chained = formatModes(inherited);
-  if (chained === '') return [`BEGIN${formatModes(modes)}`];
-  const statements = [`BEGIN${chained}`, 'ROLLBACK AND CHAIN'];
-  return formatModes(modes) === chained ? statements : [...statements, `SET TRANSACTION${formatModes(modes)}`];
+  const inheritedClause = formatModes(inherited);
+  if (inheritedClause === '') return [`BEGIN${formatModes(modes)}`];
+  const statements = [`BEGIN${inheritedClause}`, 'ROLLBACK AND CHAIN'];
+  return formatModes(modes) === inheritedClause ? statements : [...statements, `SET TRANSACTION${formatModes(modes)}`];
 }
 
 /**
- * Returns a SET TRANSACTION that applies the modes of the first statement ahead of time. PostgreSQL rejects a change of the isolation level or to READ WRITE once the transaction has a snapshot, so the caller sends this before anything that takes one. The client's statement then only repeats the current modes, which PostgreSQL allows.
+ * Returns a SET TRANSACTION that applies the modes of the first statement ahead of time. PostgreSQL rejects a change of
+ * the isolation level or to READ WRITE once the transaction has a snapshot, so the caller sends this before anything
+ * that takes one. The client's statement then only repeats the current modes, which PostgreSQL allows.
  *
- * Returns an empty string if no statement has to precede the snapshot. Returns null if applying the modes early cannot work, which happens in three cases:
+ * Returns an empty string if no statement has to precede the snapshot. Returns null if applying the modes early cannot
+ * work, which happens in three cases:
  *
- * - The statement sets [NOT] DEFERRABLE, which is rejected after a snapshot even as a repetition (check_transaction_deferrable in variable.c).
+ * - The statement sets [NOT] DEFERRABLE, which is rejected after a snapshot even as a repetition
+ *   (check_transaction_deferrable in variable.c).
  * - The statement imports a snapshot.
  * - A statement other than the first has to precede the snapshot.
  */
-export function buildEarlySetTransaction([first, ...rest]: readonly Statement[]): string | null {
+export function buildPreSnapshotSetTransaction([first, ...rest]: readonly Statement[]): string | null {
   if (rest.some(mustPrecedeSnapshot)) return null;
   if (first === undefined || !mustPrecedeSnapshot(first)) return '';
   const modes = getStatementModes(first);
@@ -88,7 +97,7 @@ function formatModes({ isolation, readOnly, deferrable }: TransactionModes): str
  */
 export function canRunTransactionOnReplica(
   modes: TransactionModes,
-  defaults: TransactionModes = NO_TRANSACTION_MODES,
+  defaults: TransactionModes = UNSPECIFIED_TRANSACTION_MODES,
 ): boolean {
   return (modes.readOnly ?? defaults.readOnly) === true && (modes.isolation ?? defaults.isolation) !== 'serializable';
 }
@@ -107,14 +116,14 @@ export function getDefaultTransactionModes(settings: ReadonlyMap<string, string>
  * Returns true if the query, inside a read-only transaction, has the same result and session effects on a replica as on
  * the primary.
  */
-export function isReplicaSafeInTransaction({ demand, statements, effects }: ParsedQuery): boolean {
-  return effects.every(isEffectAllowedOnReplica) && (demand === 'replica' || statements.every(isAllowedOnReplica));
+export function isReplicaSafeInTransaction({ destination, statements, effects }: ParsedQuery): boolean {
+  return effects.every(isEffectAllowedOnReplica) && (destination === 'replica' || statements.every(isAllowedOnReplica));
 }
 
 function isAllowedOnReplica(statement: Statement): boolean {
   switch (statement.kind) {
     case 'transaction':
-      if (statement.control.kind === 'begin') return isPossibleInRecovery(statement.control.modes);
+      if (statement.control.kind === 'begin') return isAllowedInHotStandby(statement.control.modes);
       return statement.reason.code !== 'two-phase-commit';
     case 'session':
       return true;
@@ -139,7 +148,7 @@ function isAllowedOnReplica(statement: Statement): boolean {
   }
 }
 
-const isPossibleInRecovery = ({ readOnly, isolation }: TransactionModes): boolean =>
+const isAllowedInHotStandby = ({ readOnly, isolation }: TransactionModes): boolean =>
   readOnly !== false && isolation !== 'serializable';
 
 /**
@@ -165,7 +174,7 @@ export function isEndOfTransaction(statement: Statement): boolean {
  * Returns true if the first statement leaves the failed-transaction state (COMMIT, ROLLBACK or ROLLBACK TO) and more
  * statements follow, which the server will then run.
  */
-export function continuesAfterAbort(statements: readonly Statement[]): boolean {
+export function exitsFailedTransactionAndContinues(statements: readonly Statement[]): boolean {
   const [first, second] = statements;
   return (
     first?.kind === 'transaction' &&
@@ -174,11 +183,17 @@ export function continuesAfterAbort(statements: readonly Statement[]): boolean {
   );
 }
 
-/** Returns true if SHOW gives the same value on a replica as on the primary. transaction_read_only normally differs, but inside a read-only transaction it is on for every server. */
+/**
+ * Returns true if SHOW gives the same value on a replica as on the primary. transaction_read_only normally differs, but
+ * inside a read-only transaction it is on for every server.
+ */
 const isSameOnAllServers = (setting: string): boolean =>
   setting === 'transaction_read_only' || !isServerSpecificSetting(setting);
 
-/** Returns true for effects that end with the transaction, and for changes of ordinary settings. The router reads those settings back from the replica when the transaction ends, so it can restore them on other connections. */
+/**
+ * Returns true for effects that end with the transaction, and for changes of ordinary settings. The router reads those
+ * settings back from the replica when the transaction ends, so it can restore them on other connections.
+ */
 function isEffectAllowedOnReplica(effect: SessionEffect): boolean {
   switch (effect.kind) {
     case 'set':
@@ -188,11 +203,11 @@ function isEffectAllowedOnReplica(effect: SessionEffect): boolean {
     case 'close-cursor':
       return true;
     case 'set-transaction':
-      return isPossibleInRecovery(effect.modes);
+      return isAllowedInHotStandby(effect.modes);
     case 'set-config':
       return effect.name !== null;
     case 'declare-cursor':
-      return !effect.hold && effect.source === 'replica';
+      return !effect.withHold && effect.source === 'replica';
     default:
       return false;
   }

@@ -29,20 +29,25 @@ export function isQueryReplayable({ statements, functions, sideEffects }: Parsed
 /** These return the transaction's start time, which differs when the transaction is replayed. */
 const TRANSACTION_TIME_FUNCTIONS: ReadonlySet<string> = new Set(['now', 'transaction_timestamp']);
 
-/** Returns true if the query only reads rows that other transactions committed. At READ COMMITTED each statement takes a new snapshot anyway. A transaction that has run only such queries can therefore continue on a new primary, even if they would return different rows there. A query whose code may set transaction-local state does not qualify. */
+/**
+ * Returns true if the query only reads rows that other transactions committed. At READ COMMITTED each statement takes a
+ * new snapshot anyway. A transaction that has run only such queries can therefore continue on a new primary, even if
+ * they would return different rows there. A query whose code may set transaction-local state does not qualify.
+ */
 export function onlyReadsCommittedRows({
-  demand,
+  destination,
   reason,
   sideEffects,
   statements,
   functions,
   dependsOnTime,
 }: ParsedQuery): boolean {
-  // If a view or function reads the time, the text does not show which clock function it calls. It may read the transaction's start time, so the query does not qualify.
+  // If a view or function reads the time, the text does not show which clock function it calls. It may read the
+  // transaction's start time, so the query does not qualify.
   const readsTimeIndirectly = dependsOnTime && !functions.some(({ name }) => isTimeDependentFunction(name));
   return (
     !readsTimeIndirectly &&
-    demand === 'replica' &&
+    destination === 'replica' &&
     reason.code !== 'hint-replica' &&
     sideEffects === 'nothing' &&
     statements.every(({ kind }) => kind === 'read') &&
@@ -59,7 +64,7 @@ function isTransactional(statement: Statement): boolean {
     case 'session':
       return reason.code !== 'call' && reason.code !== 'whole-database' && reason.code !== 'two-phase-commit';
     case 'copy':
-      return statement.through === 'client' && (statement.direction === 'in' || reason.code === 'copy-out');
+      return statement.via === 'client' && (statement.direction === 'in' || reason.code === 'copy-out');
     case 'utility':
       return reason.code !== 'maintenance';
     case 'router':
@@ -74,8 +79,8 @@ function isReplayableFunction(name: string): boolean {
   const category = getBuiltinCategory(name);
   return (
     category === null ||
-    category === 'plain' ||
-    category === 'harmless' ||
+    category === 'multiplexable' ||
+    category === 'replicaSafe' ||
     category === 'session' ||
     category === 'primary' ||
     REPLAYABLE_WRITE_FUNCTIONS.has(name)

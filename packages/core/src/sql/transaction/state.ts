@@ -1,20 +1,23 @@
 // Predicts what a group of statements does to the transaction: whether it writes, whether it may commit, and which
 // state follows. The router uses this to decide what to do when a connection is lost.
 
-import type { RouteDemand, Statement } from '../statement/parsed-query.ts';
+import type { QueryDestination, Statement } from '../statement/parsed-query.ts';
 
 /** The transaction status of a ReadyForQuery message: idle, in a transaction, or in a failed transaction. */
-export type TransactionState = 'I' | 'T' | 'E';
+export type ReadyForQueryStatus = 'I' | 'T' | 'E';
 
 /** Statements that run together, with their combined destination. */
 export interface StatementGroup {
   readonly statements: readonly Statement[];
-  readonly demand: RouteDemand;
+  readonly destination: QueryDestination;
 }
 
-/** Returns true if any statement may change data. Only session commands, transaction control and reads that are known not to write are considered safe. */
-export function groupMayWrite({ statements, demand }: StatementGroup): boolean {
-  return demand !== 'replica' && statements.some(statementMayWrite);
+/**
+ * Returns true if any statement may change data. Only session commands, transaction control and reads that are known
+ * not to write are considered safe.
+ */
+export function statementsMayWrite({ statements, destination }: StatementGroup): boolean {
+  return destination !== 'replica' && statements.some(statementMayWrite);
 }
 
 function statementMayWrite(statement: Statement): boolean {
@@ -37,7 +40,7 @@ function statementMayWrite(statement: Statement): boolean {
     case 'session':
       // The query of a WITH HOLD cursor runs to completion at commit. If that query needs the primary, it may write.
       if (statement.effect.kind === 'declare-cursor')
-        return statement.effect.hold && statement.effect.source === 'primary';
+        return statement.effect.withHold && statement.effect.source === 'primary';
       return statement.effect.kind === 'execute';
     case 'transaction':
       return statement.control.kind === 'commit-prepared';
@@ -52,29 +55,36 @@ function statementMayWrite(statement: Statement): boolean {
  * Returns true if the group may commit a write once a server has received it. Losing the connection then leaves the
  * outcome unknown.
  */
-export function groupMayCommit(group: StatementGroup, before: TransactionState, wroteBefore: boolean): boolean {
-  let open = before !== 'I';
-  let wrote = wroteBefore;
+export function statementsMayCommitWrite(
+  group: StatementGroup,
+  initialStatus: ReadyForQueryStatus,
+  hasAlreadyWritten: boolean,
+): boolean {
+  let inTransaction = initialStatus !== 'I';
+  let hasWritten = hasAlreadyWritten;
   for (const statement of group.statements) {
     if (statement.kind === 'transaction') {
       if (statement.control.kind === 'commit' || statement.control.kind === 'prepare-transaction') {
-        if (wrote) return true;
-        open = statement.control.kind === 'commit' && statement.control.chain;
+        if (hasWritten) return true;
+        inTransaction = statement.control.kind === 'commit' && statement.control.chain;
       } else if (statement.control.kind === 'commit-prepared' || statement.control.kind === 'rollback-prepared')
         return true;
-      else if (statement.control.kind === 'begin') open = true;
+      else if (statement.control.kind === 'begin') inTransaction = true;
       else if (statement.control.kind === 'rollback') {
-        open = statement.control.chain;
-        wrote = false;
+        inTransaction = statement.control.chain;
+        hasWritten = false;
       }
-    } else if (group.demand !== 'replica' && statementMayWrite(statement)) wrote = true;
+    } else if (group.destination !== 'replica' && statementMayWrite(statement)) hasWritten = true;
   }
-  return !open && wrote;
+  return !inTransaction && hasWritten;
 }
 
 /** Returns the transaction status after the statements, assuming that none fails. */
-export function transactionStateAfter(statements: readonly Statement[], before: TransactionState): TransactionState {
-  let status = before;
+export function transactionStateAfter(
+  statements: readonly Statement[],
+  initialStatus: ReadyForQueryStatus,
+): ReadyForQueryStatus {
+  let status = initialStatus;
   for (const statement of statements) {
     if (statement.kind !== 'transaction') continue;
     if (statement.control.kind === 'begin') status = status === 'I' ? 'T' : status;
@@ -85,9 +95,14 @@ export function transactionStateAfter(statements: readonly Statement[], before: 
   return status;
 }
 
-/** Returns `commit` or `rollback` if the statements are exactly one such command, otherwise null. The router uses this after a transaction's server was lost, when either command ends the failed transaction. */
+/**
+ * Returns `commit` or `rollback` if the statements are exactly one such command, otherwise null. The router uses this
+ * after a transaction's server was lost, when either command ends the failed transaction.
+ */
 export function getTransactionEndCommand(statements: readonly Statement[]): 'commit' | 'rollback' | null {
-  const only = statements.length === 1 ? statements[0] : undefined;
-  if (only?.kind !== 'transaction') return null;
-  return only.control.kind === 'commit' || only.control.kind === 'rollback' ? only.control.kind : null;
+  const soleStatement = statements.length === 1 ? statements[0] : undefined;
+  if (soleStatement?.kind !== 'transaction') return null;
+  return soleStatement.control.kind === 'commit' || soleStatement.control.kind === 'rollback'
+    ? soleStatement.control.kind
+    : null;
 }

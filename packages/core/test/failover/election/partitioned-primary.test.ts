@@ -1,12 +1,12 @@
 import { describe, expect, it } from 'vitest';
 import type { MemberReport, PeerReachability, ServerReport } from '../../../src/cluster/index.ts';
 import {
-  decide,
+  decideNextActions,
   type PeerProbeHistory,
-  recordMemberReport,
   recordPeerProbe,
   selectPeersToProbe,
   summarizeReachability,
+  updateObservedMember,
 } from '../../../src/failover/index.ts';
 import {
   buildState,
@@ -38,10 +38,10 @@ const cluster = (
 ) => [n1, n2, n3];
 
 const triggers = (parts: Partial<ViewParts>): readonly string[] =>
-  decide(buildView({ self: 'n2', reports: cluster(cutOff('n2'), cutOff('n3')), ...parts }), NOW_MS).flatMap(
+  decideNextActions(buildView({ self: 'n2', reports: cluster(cutOff('n2'), cutOff('n3')), ...parts }), NOW_MS).flatMap(
     ({ action }) =>
-      action.kind === 'change-store' && action.next.proposal !== null && action.next.proposal.term > 7
-        ? [action.next.proposal.trigger]
+      action.kind === 'change-store' && action.nextState.proposal !== null && action.nextState.proposal.term > 7
+        ? [action.nextState.proposal.trigger]
         : [],
   );
 
@@ -119,8 +119,8 @@ describe('a primary that is partitioned from its replicas', () => {
     const history = (trigger: 'primary-unheard' | 'primary-lost') => ({ history: [{ ...record, trigger }] });
     expect(triggers({ state: history('primary-unheard') })).toEqual([]);
     expect(triggers({ state: history('primary-lost') })).toEqual(['primary-unheard']);
-    const seen = { proposalAtMs: 0, ruleAtMs: NOW_MS - 61_000, intentAtMs: 0, leadingAtMs: NOW_MS };
-    expect(triggers({ state: history('primary-unheard'), local: { seen } })).toEqual(['primary-unheard']);
+    const observed = { proposalAtMs: 0, ruleAtMs: NOW_MS - 61_000, intentAtMs: 0, primaryActiveAtMs: NOW_MS };
+    expect(triggers({ state: history('primary-unheard'), local: { observed } })).toEqual(['primary-unheard']);
   });
 
   it('stays if acks is 0 or the term is not established', () => {
@@ -160,13 +160,18 @@ describe('a primary that is partitioned from the store', () => {
   it('is lost if its reports arrive but it receives no responses from the store', () => {
     const unanswered = report('n1', primary(), { unansweredMs: 1500 });
     const contact = { leaseMs: 1000, storeReconnectedAtMs: 0 };
-    const first = recordMemberReport(undefined, report('n1', primary(), { unansweredMs: 200 }), NOW_MS - 1900, contact);
-    const last = recordMemberReport(first, unanswered, NOW_MS - 100, contact);
-    expect(last).toEqual({ report: unanswered, lastSeenAtMs: NOW_MS - 100, lastParticipatedAtMs: NOW_MS - 1900 });
+    const first = updateObservedMember(
+      undefined,
+      report('n1', primary(), { unansweredMs: 200 }),
+      NOW_MS - 1900,
+      contact,
+    );
+    const last = updateObservedMember(first, unanswered, NOW_MS - 100, contact);
+    expect(last).toEqual({ report: unanswered, lastSeenAtMs: NOW_MS - 100, lastTwoWayContactAtMs: NOW_MS - 1900 });
     // Just after a store outage, every member's first report looks like this.
     expect(
-      recordMemberReport(first, unanswered, NOW_MS - 100, { ...contact, storeReconnectedAtMs: NOW_MS - 200 })
-        .lastParticipatedAtMs,
+      updateObservedMember(first, unanswered, NOW_MS - 100, { ...contact, storeReconnectedAtMs: NOW_MS - 200 })
+        .lastTwoWayContactAtMs,
     ).toBe(NOW_MS - 100);
     const view = buildView({ self: 'n2', reports: cluster(cutOff('n2'), cutOff('n3')) });
     const seen = (acks: number) => ({
@@ -175,8 +180,8 @@ describe('a primary that is partitioned from the store', () => {
       members: { ...view.members, n1: last },
     });
     const kinds = (acks: number) =>
-      decide(seen(acks), NOW_MS).flatMap(({ action }) =>
-        action.kind === 'change-store' ? [action.next.proposal?.trigger] : [],
+      decideNextActions(seen(acks), NOW_MS).flatMap(({ action }) =>
+        action.kind === 'change-store' ? [action.nextState.proposal?.trigger] : [],
       );
     expect(kinds(1)).toEqual(['primary-lost']);
     // With acks 0, any of these reports may have renewed its lease.

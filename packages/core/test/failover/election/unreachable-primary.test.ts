@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest';
 import type { MemberReport, PeerReachability } from '../../../src/cluster/index.ts';
-import { decide, selectPeersToProbe } from '../../../src/failover/index.ts';
+import { decideNextActions, selectPeersToProbe } from '../../../src/failover/index.ts';
 import {
   buildView,
   DEFAULT_RULE,
@@ -23,9 +23,10 @@ const disconnectedWith = (id: string, sight: PeerReachability): MemberReport =>
 const BOTH = [streamingWith('n2', LOST), streamingWith('n3', LOST)];
 
 const isReplaced = (replicas: readonly MemberReport[], parts: Partial<ViewParts> = {}, n1 = HEALTHY_PRIMARY): boolean =>
-  decide(buildView({ self: 'n2', reports: [n1, ...replicas], silentMs: { n1: 700 }, ...parts }), NOW_MS).some(
-    ({ action }) => action.kind === 'change-store' && action.next.proposal?.term === 8,
-  );
+  decideNextActions(
+    buildView({ self: 'n2', reports: [n1, ...replicas], silentMs: { n1: 700 }, ...parts }),
+    NOW_MS,
+  ).some(({ action }) => action.kind === 'change-store' && action.nextState.proposal?.term === 8);
 
 describe('a primary that has missed a report while its lease is still valid', () => {
   it('is probed by its replicas', () => {

@@ -1,29 +1,29 @@
 import { describe, expect, it } from 'vitest';
 import type { ClusterState, MemberReport } from '../../../src/cluster/index.ts';
-import { nextMoveStep, reassignFollowers } from '../../../src/failover/index.ts';
+import { nextMemberMoveStep, reassignCascadingReplicas } from '../../../src/failover/index.ts';
 import { buildState, DEFAULT_RULE, healthyReports, memberSpec, primary, report, streaming } from '../view-builder.ts';
 
 const MOVE = { from: 'n1', to: 'n3' };
 const liveReports = (...reports: readonly MemberReport[]) =>
   new Map([...healthyReports(), ...reports].map(each => [each.id, each]));
 const step = (move: typeof MOVE, state: Partial<ClusterState> = {}, reports = liveReports()) =>
-  nextMoveStep(buildState(state), reports, move);
+  nextMemberMoveStep(buildState(state), reports, move);
 
 describe('nextMoveStep', () => {
   it('waits for the new member to join, clone, and enter the cohort', () => {
     expect(step({ from: 'n2', to: 'n4' })).toMatchObject({
       kind: 'wait',
-      why: expect.stringMatching(/^n4 has not joined yet/),
+      reason: expect.stringMatching(/^n4 has not joined yet/),
     });
     const members = { ...buildState().members, n4: memberSpec('n4') };
-    expect(step({ from: 'n2', to: 'n4' }, { members })).toEqual({ kind: 'wait', why: 'n4 is not responding' });
+    expect(step({ from: 'n2', to: 'n4' }, { members })).toEqual({ kind: 'wait', reason: 'n4 is not responding' });
     expect(step({ from: 'n2', to: 'n4' }, { members }, liveReports(report('n4', { kind: 'absent' })))).toEqual({
       kind: 'wait',
-      why: 'n4 is absent',
+      reason: 'n4 is absent',
     });
     expect(step({ from: 'n2', to: 'n4' }, { members }, liveReports(report('n4', streaming('n4'))))).toMatchObject({
       kind: 'wait',
-      why: 'n4 is not in the cohort yet',
+      reason: 'n4 is not in the cohort yet',
     });
   });
 
@@ -33,7 +33,7 @@ describe('nextMoveStep', () => {
     const afterSwitchover = liveReports(report('n3', primary(), { openTerm: 7 }), report('n1', streaming('n1')));
     expect(step(MOVE, { rule }, afterSwitchover)).toEqual({ kind: 'remove', member: 'n1' });
     const leaving = { ...buildState().members, n1: memberSpec('n1', { lifecycle: 'leaving' }) };
-    expect(step(MOVE, { rule, members: leaving }, afterSwitchover)).toEqual({ kind: 'wait', why: 'n1 is leaving' });
+    expect(step(MOVE, { rule, members: leaving }, afterSwitchover)).toEqual({ kind: 'wait', reason: 'n1 is leaving' });
     const { n1: _, ...left } = buildState().members;
     expect(step(MOVE, { rule, members: left }, afterSwitchover)).toEqual({ kind: 'done' });
   });
@@ -50,7 +50,7 @@ describe('nextMoveStep', () => {
       report('n1', streaming('n1')),
       report('n2', streaming('n2')),
     );
-    expect(step(MOVE, { rule }, afterSwitchover)).toEqual({ kind: 'wait', why: 'n2 is not in the cohort yet' });
+    expect(step(MOVE, { rule }, afterSwitchover)).toEqual({ kind: 'wait', reason: 'n2 is not in the cohort yet' });
   });
 
   it('refuses if the new member would have to be the primary but is not electable', () => {
@@ -67,7 +67,7 @@ describe('reassignFollowers', () => {
       n4: memberSpec('n4', { follows: 'n2' }),
       n5: memberSpec('n5', { follows: 'n3' }),
     };
-    const follows = Object.values(reassignFollowers(members, { from: 'n2', to: 'n4' })).map(each => [
+    const follows = Object.values(reassignCascadingReplicas(members, { from: 'n2', to: 'n4' })).map(each => [
       each.id,
       each.follows,
     ]);

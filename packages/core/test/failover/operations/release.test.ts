@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest';
 import { deriveStateChangeEvents, type MemberId, type MemberReport } from '../../../src/cluster/index.ts';
-import { decide, findReleaseBlocker, type LocalAgentState } from '../../../src/failover/index.ts';
+import { decideNextActions, findClusterReleaseBlocker, type LocalAgentState } from '../../../src/failover/index.ts';
 import {
   buildState,
   buildView,
@@ -16,8 +16,11 @@ const decideAs = (
   self: MemberId,
   done: readonly MemberId[],
   local: Partial<LocalAgentState> = {},
-): ReturnType<typeof decide> =>
-  decide(buildView({ self, reports: healthyReports(), state: { released: { atMs: 0, done } }, local }), NOW_MS);
+): ReturnType<typeof decideNextActions> =>
+  decideNextActions(
+    buildView({ self, reports: healthyReports(), state: { released: { atMs: 0, done } }, local }),
+    NOW_MS,
+  );
 
 describe('releasing a cluster', () => {
   it('starts with the primary, and the replicas wait for it', () => {
@@ -29,9 +32,14 @@ describe('releasing a cluster', () => {
   it('records progress in the store before it stops managing the server', () => {
     const [first] = decideAs('n2', ['n1'], { isReleased: true });
     if (first?.action.kind !== 'change-store') throw new Error('it says nothing');
-    expect(first.action.next.released?.done).toEqual(['n1', 'n2']);
+    expect(first.action.nextState.released?.done).toEqual(['n1', 'n2']);
     const before = buildState({ released: { atMs: 0, done: ['n1'] } });
-    const events = deriveStateChangeEvents(before, first.action.next, { by: 'n2', atMs: 0, reason: '', inputs: {} });
+    const events = deriveStateChangeEvents(before, first.action.nextState, {
+      by: 'n2',
+      atMs: 0,
+      reason: '',
+      inputs: {},
+    });
     expect(events.map(({ kind, member }) => [kind, member])).toEqual([['server-released', 'n2']]);
     expect(decideAs('n2', ['n1', 'n2']).map(({ action }) => action.kind)).toEqual(['end-release']);
   });
@@ -45,7 +53,7 @@ describe('releasing a cluster', () => {
       reports: healthyReports(crashed),
       state: { released: { atMs: 0, done: ['n1'] }, paused: null },
     });
-    expect(decide({ ...view, local: { ...view.local, isReleased: true, busy: true } }, NOW_MS)).toEqual([]);
+    expect(decideNextActions({ ...view, local: { ...view.local, isReleased: true, busy: true } }, NOW_MS)).toEqual([]);
     expect(decideAs('n1', ['n1', 'n2']).map(({ action }) => action.kind)).toEqual(['end-release']);
   });
 });
@@ -55,7 +63,7 @@ describe('findReleaseBlocker', () => {
     new Map(reports.map(each => [each.id, each]));
 
   it('finds none when every member is healthy', () => {
-    expect(findReleaseBlocker(buildState(), byMember(healthyReports()))).toBeNull();
+    expect(findClusterReleaseBlocker(buildState(), byMember(healthyReports()))).toBeNull();
   });
 
   it.each([
@@ -96,6 +104,6 @@ describe('findReleaseBlocker', () => {
       'n1 is not open yet; bring it back, or remove it',
     ],
   ])('blocks the release when %s', (_what, state, reports, expected) => {
-    expect(findReleaseBlocker(state, byMember(reports))).toBe(expected);
+    expect(findClusterReleaseBlocker(state, byMember(reports))).toBe(expected);
   });
 });

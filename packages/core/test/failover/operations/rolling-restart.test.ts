@@ -2,14 +2,14 @@ import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import type { MemberReport } from '../../../src/cluster/index.ts';
 import {
-  applyRestartStep,
-  buildRestartView,
+  buildRollingRestartView,
   findMajorVersionMismatch,
   nextRestartStep,
   planRestartSteps,
-  type RestartCandidate,
   type RestartScope,
-  type RestartView,
+  type RollingRestartMember,
+  type RollingRestartView,
+  simulateRestartStep,
 } from '../../../src/failover/index.ts';
 import { buildState, healthyReports, memberSpec, report, streaming } from '../view-builder.ts';
 
@@ -18,14 +18,14 @@ const limits = (running: number, configured = running) => ({
   configured: { max_connections: configured },
 });
 
-function candidate(id: string, change: Partial<RestartCandidate> = {}): RestartCandidate {
-  const inCohort = id !== 'n1';
+function candidate(id: string, change: Partial<RollingRestartMember> = {}): RollingRestartMember {
+  const isSyncStandby = id !== 'n1';
   return {
     id,
-    isDue: true,
+    needsRestart: true,
     isHealthy: true,
-    detail: null,
-    inCohort,
+    healthProblem: null,
+    isSyncStandby,
     isElectable: true,
     limits: limits(200),
     hasReplayedPrimaryLimits: true,
@@ -33,11 +33,14 @@ function candidate(id: string, change: Partial<RestartCandidate> = {}): RestartC
   };
 }
 
-function view(change: Partial<RestartView> = {}, members = ['n1', 'n2', 'n3'].map(id => candidate(id))): RestartView {
+function view(
+  change: Partial<RollingRestartView> = {},
+  members = ['n1', 'n2', 'n3'].map(id => candidate(id)),
+): RollingRestartView {
   return { primary: 'n1', acks: 1, usesQuorum: true, members, ...change };
 }
 
-const describePlan = (of: RestartView): readonly string[] =>
+const describePlan = (of: RollingRestartView): readonly string[] =>
   planRestartSteps(of).map(step => {
     if (step.kind === 'restart') return `restart ${step.member}`;
     return step.kind === 'switchover' ? `switchover ${step.from} to ${step.to}` : step.kind;
@@ -49,16 +52,16 @@ describe('nextRestartStep', () => {
   });
 
   it('skips members that need no restart', () => {
-    const some = [candidate('n1', { isDue: false }), candidate('n2', { isDue: false }), candidate('n3')];
+    const some = [candidate('n1', { needsRestart: false }), candidate('n2', { needsRestart: false }), candidate('n3')];
     expect(describePlan(view({}, some))).toEqual(['restart n3', 'done']);
-    expect(describePlan(view({}, [candidate('n1', { isDue: false })]))).toEqual(['done']);
+    expect(describePlan(view({}, [candidate('n1', { needsRestart: false })]))).toEqual(['done']);
   });
 
   it('waits for every member to be healthy, and for a writable primary', () => {
-    const back = candidate('n2', { isDue: false, isHealthy: false, detail: 'not streaming yet' });
+    const back = candidate('n2', { needsRestart: false, isHealthy: false, healthProblem: 'not streaming yet' });
     expect(nextRestartStep(view({}, [candidate('n1'), back, candidate('n3')]))).toEqual({
       kind: 'wait',
-      why: 'n2 is not streaming yet',
+      reason: 'n2 is not streaming yet',
     });
     expect(nextRestartStep(view({ primary: null }))).toMatchObject({ kind: 'wait' });
   });
@@ -69,14 +72,14 @@ describe('nextRestartStep', () => {
     expect(describePlan(view({ acks: 0 }))).toEqual(['refused']);
     // With async durability there is no commit quorum to keep.
     expect(
-      describePlan(view({ acks: 0, usesQuorum: false }, [candidate('n1'), candidate('n2', { inCohort: false })])),
+      describePlan(view({ acks: 0, usesQuorum: false }, [candidate('n1'), candidate('n2', { isSyncStandby: false })])),
     ).toEqual(['restart n2', 'switchover n1 to n2', 'done']);
   });
 
   it('restarts the primary in place if no replica can take over', () => {
-    const unelectable = ['n2', 'n3'].map(id => candidate(id, { isDue: false, isElectable: false }));
+    const unelectable = ['n2', 'n3'].map(id => candidate(id, { needsRestart: false, isElectable: false }));
     expect(describePlan(view({}, [candidate('n1'), ...unelectable]))).toEqual(['restart n1', 'done']);
-    const only = candidate('n2', { isDue: false });
+    const only = candidate('n2', { needsRestart: false });
     expect(describePlan(view({}, [candidate('n1'), only]))).toEqual(['restart n1', 'done']);
   });
 
@@ -92,22 +95,22 @@ describe('nextRestartStep', () => {
 
   it("lowers limits on a replica only after it has replayed its primary's start", () => {
     const members = [
-      candidate('n1', { isDue: false, limits: limits(100) }),
+      candidate('n1', { needsRestart: false, limits: limits(100) }),
       candidate('n2', { limits: limits(200, 100), hasReplayedPrimaryLimits: false }),
       candidate('n3'),
     ];
     expect(nextRestartStep(view({}, members))).toEqual({ kind: 'restart', member: 'n3' });
-    const last = members.map(member => ({ ...member, isDue: member.id === 'n2' }));
+    const last = members.map(member => ({ ...member, needsRestart: member.id === 'n2' }));
     expect(nextRestartStep(view({}, last))).toMatchObject({
       kind: 'wait',
-      why: expect.stringContaining('n2 has not replayed'),
+      reason: expect.stringContaining('n2 has not replayed'),
     });
   });
 
   it('does not wait for a delayed replica to replay if limits stay or rise', () => {
     for (const kept of [limits(200), limits(200, 300)]) {
       const delayed = candidate('n4', {
-        inCohort: false,
+        isSyncStandby: false,
         isElectable: false,
         hasReplayedPrimaryLimits: false,
         limits: kept,
@@ -115,7 +118,7 @@ describe('nextRestartStep', () => {
       expect(nextRestartStep(view({}, [candidate('n1'), delayed]))).toEqual({ kind: 'restart', member: 'n4' });
     }
     const unknown = candidate('n4', {
-      inCohort: false,
+      isSyncStandby: false,
       isElectable: false,
       hasReplayedPrimaryLimits: false,
       limits: null,
@@ -145,7 +148,7 @@ describe('nextRestartStep', () => {
 
   it('resumes after any step, restarts each due server once, and never violates the quorum or the limits', () => {
     const member = fc.record({
-      isDue: fc.boolean(),
+      needsRestart: fc.boolean(),
       running: fc.constantFrom(200, 300),
       configured: fc.constantFrom(100, 200, 300),
     });
@@ -155,7 +158,7 @@ describe('nextRestartStep', () => {
         const members = drawn.map((each, i) =>
           // The replicas run with limits at least as high as the primary's.
           candidate(`n${i + 1}`, {
-            isDue: each.isDue,
+            needsRestart: each.needsRestart,
             limits: limits(i === 0 ? each.running : highest, each.configured),
           }),
         );
@@ -166,16 +169,17 @@ describe('nextRestartStep', () => {
           const step = nextRestartStep(structuredClone(now));
           if (step.kind !== 'restart' && step.kind !== 'switchover') {
             expect(step.kind).not.toBe('wait');
-            if (step.kind === 'done') expect(restarted.toSorted()).toEqual(members.filter(m => m.isDue).map(m => m.id));
+            if (step.kind === 'done')
+              expect(restarted.toSorted()).toEqual(members.filter(m => m.needsRestart).map(m => m.id));
             return;
           }
           const [id, leader] = step.kind === 'restart' ? [step.member, now.primary] : [step.from, step.to];
           expect(restarted).not.toContain(id);
           restarted.push(id);
           const away = step.kind === 'restart' ? id : step.to;
-          const isReplica = (m: RestartCandidate): boolean => m.inCohort && m.id !== away;
+          const isReplica = (m: RollingRestartMember): boolean => m.isSyncStandby && m.id !== away;
           if (away !== now.primary) expect(now.members.filter(isReplica).length).toBeGreaterThanOrEqual(acks);
-          now = applyRestartStep(now, step);
+          now = simulateRestartStep(now, step);
           const runningOf = (of: string | null) =>
             now.members.find(m => m.id === of)!.limits!.running['max_connections']!;
           for (const { id: replica } of now.members)
@@ -196,7 +200,9 @@ describe('buildRestartView', () => {
       ]),
     );
   const due = (scope: RestartScope, reports = liveReports(), state = buildState()): readonly string[] =>
-    buildRestartView(state, reports, scope).members.flatMap(({ id, isDue }) => (isDue ? [id] : []));
+    buildRollingRestartView(state, reports, scope).members.flatMap(({ id, needsRestart }) =>
+      needsRestart ? [id] : [],
+    );
 
   it('selects members by pending settings, by minor version, or by postmaster start time', () => {
     expect(due({ kind: 'pending' })).toEqual([]);
@@ -212,7 +218,7 @@ describe('buildRestartView', () => {
       n3: memberSpec('n3', { priority: 200 }),
     };
     expect(
-      buildRestartView(buildState({ members }), liveReports(), { kind: 'pending' }).members.map(({ id }) => id),
+      buildRollingRestartView(buildState({ members }), liveReports(), { kind: 'pending' }).members.map(({ id }) => id),
     ).toEqual(['n3', 'n1']);
   });
 
@@ -232,7 +238,7 @@ describe('buildRestartView', () => {
     ['has not told what waits', liveReports().set('n2', report('n2', streaming('n2'))), {}],
     ['copies', liveReports().set('n2', { ...liveReports().get('n2')!, operation: { kind: 'rewinding' } }), {}],
   ] as const)('marks a member as unhealthy if it %s', (_what, reports, change) => {
-    const { members } = buildRestartView(buildState(change), reports, { kind: 'pending' });
+    const { members } = buildRollingRestartView(buildState(change), reports, { kind: 'pending' });
     expect(members.filter(({ isHealthy }) => !isHealthy).map(({ id }) => id)).toEqual(['n2']);
   });
 
@@ -260,8 +266,8 @@ describe('buildRestartView', () => {
       .set('n4', report('n4', cascading, { pendingRestart: [] }))
       .set('n5', report('n5', delayed, { pendingRestart: [] }));
     expect(
-      buildRestartView(across, reports, { kind: 'pending' }).members.flatMap(({ id, detail }) =>
-        detail ? [`${id} ${detail}`] : [],
+      buildRollingRestartView(across, reports, { kind: 'pending' }).members.flatMap(({ id, healthProblem }) =>
+        healthProblem ? [`${id} ${healthProblem}`] : [],
       ),
     ).toEqual([]);
   });
@@ -272,7 +278,9 @@ describe('buildRestartView', () => {
       server: streaming('n2', { followsAs: 'n2_t7_from_n3' }),
     });
     expect(
-      buildRestartView(buildState(), cascading, { kind: 'pending' }).members.filter(({ isHealthy }) => !isHealthy),
+      buildRollingRestartView(buildState(), cascading, { kind: 'pending' }).members.filter(
+        ({ isHealthy }) => !isHealthy,
+      ),
     ).toEqual([]);
   });
 

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest';
-import type { ReplicaServer } from '../../../src/cluster/index.ts';
-import { type AgentAction, decide, resolveUpstream } from '../../../src/failover/index.ts';
+import type { ReplicaServerReport } from '../../../src/cluster/index.ts';
+import { type AgentAction, decideNextActions, resolveCascadeUpstream } from '../../../src/failover/index.ts';
 import {
   buildView,
   DEFAULT_RULE,
@@ -15,7 +15,7 @@ import {
 } from '../view-builder.ts';
 
 const actions = (parts: ViewParts): readonly AgentAction[] =>
-  decide(buildView(parts), NOW_MS).map(({ action }) => action);
+  decideNextActions(buildView(parts), NOW_MS).map(({ action }) => action);
 
 const members = {
   n1: memberSpec('n1'),
@@ -25,7 +25,7 @@ const members = {
 };
 const VIA = 'n4_t7_from_n2';
 
-const from = (applicationName: string, change: Partial<ReplicaServer> = {}): ReplicaServer =>
+const from = (applicationName: string, change: Partial<ReplicaServerReport> = {}): ReplicaServerReport =>
   replica({
     followsAs: applicationName,
     receiver: { applicationName, streaming: true, lastMessageAgeMs: 100 },
@@ -34,15 +34,15 @@ const from = (applicationName: string, change: Partial<ReplicaServer> = {}): Rep
 
 /** Returns the actions of n4, which is configured to follow n2. `parts.n2` overrides the upstream's server. */
 function cascadeActions(
-  n4: ReplicaServer,
-  parts: Partial<ViewParts> & { readonly n2?: ReplicaServer } = {},
+  n4: ReplicaServerReport,
+  parts: Partial<ViewParts> & { readonly n2?: ReplicaServerReport } = {},
 ): readonly AgentAction[] {
   const { n2 = streaming('n2'), ...rest } = parts;
   const reports = [...healthyReports({ n2 }), report('n4', n4)];
   return actions({ self: 'n4', reports, ...rest, state: { members, ...rest.state } });
 }
 
-const LONG_AGO = { cascade: { upstreamAtMs: NOW_MS - 6000, sinceMs: NOW_MS - 60_000 } };
+const LONG_AGO = { cascade: { upstreamStreamedAtMs: NOW_MS - 6000, followingSinceMs: NOW_MS - 60_000 } };
 
 describe('a cascading replica', () => {
   it('follows its upstream under a name that never counts as an acknowledgement', () => {
@@ -61,10 +61,12 @@ describe('a cascading replica', () => {
   });
 
   it('falls back to the primary when its upstream is down or sends no WAL', () => {
-    const notServed = { local: { streamedAtMs: { n4: NOW_MS - 6000 } } };
+    const notServed = { local: { lastStreamedAtMs: { n4: NOW_MS - 6000 } } };
     expect(cascadeActions(from(VIA), { n2: replica(), local: LONG_AGO })).toMatchObject([{ kind: 'isolate' }]);
     expect(cascadeActions(replica({ followsAs: VIA }), notServed)).toMatchObject([{ kind: 'isolate' }]);
-    expect(cascadeActions(replica({ followsAs: VIA }), { local: { streamedAtMs: { n4: NOW_MS - 1000 } } })).toEqual([]);
+    expect(cascadeActions(replica({ followsAs: VIA }), { local: { lastStreamedAtMs: { n4: NOW_MS - 1000 } } })).toEqual(
+      [],
+    );
   });
 
   it('keeps its upstream while there is no live primary to fall back to', () => {
@@ -93,12 +95,14 @@ describe('a cascading replica', () => {
     expect(
       cloneActions({ state: { members: { ...members, n2: memberSpec('n2', { applyDelayMs: 1000 }) } } }),
     ).toMatchObject(fromPrimary);
-    const failed = { attempts: 2, lastAtMs: NOW_MS - 60_000, fault: 'unknown' } as const;
+    const failed = { attempts: 2, lastAttemptAtMs: NOW_MS - 60_000, failureCause: 'unknown' } as const;
     expect(cloneActions({ local: { repair: failed } })).toMatchObject(fromPrimary);
   });
 
   it('returns to its upstream only after a delay', () => {
-    const since = (sinceMs: number) => ({ local: { cascade: { upstreamAtMs: NOW_MS, sinceMs } } });
+    const since = (followingSinceMs: number) => ({
+      local: { cascade: { upstreamStreamedAtMs: NOW_MS, followingSinceMs } },
+    });
     expect(cascadeActions(streaming('n4'), since(NOW_MS - 10_000))).toEqual([]);
     expect(cascadeActions(streaming('n4'), since(NOW_MS - 30_000))).toMatchObject([{ kind: 'isolate' }]);
   });
@@ -131,7 +135,7 @@ describe('a cascading replica', () => {
       report('n4', from(VIA)),
     ];
     expect(actions({ self: 'n2', state: { members }, reports, silentMs: { n1: 2000 } })).toMatchObject([
-      { kind: 'change-store', next: { proposal: { term: 8, trigger: 'primary-lost' } } },
+      { kind: 'change-store', nextState: { proposal: { term: 8, trigger: 'primary-lost' } } },
     ]);
   });
 
@@ -149,7 +153,7 @@ describe('resolveUpstream', () => {
     const all = Object.fromEntries(
       Object.entries({ n1: null, ...follows }).map(([id, upstream]) => [id, memberSpec(id, { follows: upstream })]),
     );
-    return Object.keys(follows).map(id => resolveUpstream({ members: all }, { primary: primaryId }, id));
+    return Object.keys(follows).map(id => resolveCascadeUpstream({ members: all }, { primary: primaryId }, id));
   };
 
   it('returns the configured upstream at any cascade depth', () => {

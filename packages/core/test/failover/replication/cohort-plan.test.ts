@@ -1,11 +1,11 @@
 import { describe, expect, it } from 'vitest';
 import {
-  type AckSet,
-  coversAckSet,
-  formatSynchronousNames,
-  nextCohortStep,
-  parseSynchronousNames,
-  widensElectionQuorum,
+  formatSynchronousStandbyNames,
+  isStoredQuorumSafeFor,
+  nextSyncQuorumChangeStep,
+  parseSyncQuorum,
+  requiresAtLeastSameVoters,
+  type SyncQuorum,
 } from '../../../src/failover/index.ts';
 
 const MEMBERS = ['a', 'b', 'c', 'd'];
@@ -21,12 +21,12 @@ const ofSize = (items: readonly string[], size: number): readonly (readonly stri
   subsets(items).filter(set => set.length === size);
 
 /** By definition: the sets that can acknowledge a commit, and the sets that can elect without the primary. */
-const acknowledging = (set: AckSet): readonly (readonly string[])[] => ofSize(set.cohort, set.acks);
-const electing = (set: AckSet): readonly (readonly string[])[] =>
+const acknowledging = (set: SyncQuorum): readonly (readonly string[])[] => ofSize(set.cohort, set.acks);
+const electing = (set: SyncQuorum): readonly (readonly string[])[] =>
   set.acks === 0 ? [] : ofSize(set.cohort, set.cohort.length - set.acks + 1);
 const intersects = (a: readonly string[], b: readonly string[]): boolean => a.some(id => b.includes(id));
 
-const ALL: readonly AckSet[] = [
+const ALL: readonly SyncQuorum[] = [
   { cohort: [], acks: 0 },
   ...subsets(MEMBERS.slice(0, 3)).flatMap(cohort => cohort.map((_, i) => ({ cohort, acks: i + 1 }))),
 ];
@@ -36,12 +36,12 @@ const ALL: readonly AckSet[] = [
  * commit.
  */
 interface State {
-  readonly store: AckSet;
-  readonly postgres: AckSet;
+  readonly store: SyncQuorum;
+  readonly postgres: SyncQuorum;
   readonly holders: ReadonlySet<string>;
 }
 
-const text = (set: AckSet): string => `${set.acks}/${set.cohort.join('')}`;
+const text = (set: SyncQuorum): string => `${set.acks}/${set.cohort.join('')}`;
 const keyOf = ({ store, postgres, holders }: State): string =>
   `${text(store)}|${text(postgres)}|${[...holders].sort().join()}`;
 
@@ -56,20 +56,22 @@ function violated({ store, holders }: State): string | null {
  * During a reload each walsender has the old or the new names, so any member of either cohort may count, and the lower
  * `acks` is enough.
  */
-function whileChanging(before: AckSet, after: AckSet): readonly (readonly string[])[] {
+function whileChanging(before: SyncQuorum, after: SyncQuorum): readonly (readonly string[])[] {
   const cohort = [...new Set([...before.cohort, ...after.cohort])];
   return ofSize(cohort, Math.min(before.acks, after.acks));
 }
 
-function apply(state: State, target: AckSet): State {
-  const step = nextCohortStep(state.store, state.postgres, target);
+function apply(state: State, target: SyncQuorum): State {
+  const step = nextSyncQuorumChangeStep(state.store, state.postgres, target);
   if (step.kind === 'done') return state;
   if (step.kind === 'postgres') {
-    const mixed = [...whileChanging(state.postgres, step.set), ...acknowledging(step.set)].map(set => set.join(''));
-    return { ...state, postgres: step.set, holders: new Set([...state.holders, ...mixed]) };
+    const mixed = [...whileChanging(state.postgres, step.quorum), ...acknowledging(step.quorum)].map(set =>
+      set.join(''),
+    );
+    return { ...state, postgres: step.quorum, holders: new Set([...state.holders, ...mixed]) };
   }
-  const holders = step.barrier ? new Set(acknowledging(state.postgres).map(set => set.join(''))) : state.holders;
-  return { ...state, store: step.set, holders };
+  const holders = step.waitsForFlush ? new Set(acknowledging(state.postgres).map(set => set.join(''))) : state.holders;
+  return { ...state, store: step.quorum, holders };
 }
 
 describe('nextCohortStep', () => {
@@ -101,7 +103,7 @@ describe('nextCohortStep', () => {
   it('coversAckSet agrees with the definition', () => {
     for (const store of ALL)
       for (const postgres of ALL)
-        if (coversAckSet(store, postgres))
+        if (isStoredQuorumSafeFor(store, postgres))
           expect(acknowledging(postgres).every(held => electing(store).every(elect => intersects(held, elect)))).toBe(
             true,
           );
@@ -111,7 +113,7 @@ describe('nextCohortStep', () => {
     for (const from of ALL)
       for (const to of ALL) {
         const contained = electing(to).every(elect => electing(from).some(old => old.every(id => elect.includes(id))));
-        expect(widensElectionQuorum(from, to), `${text(from)} to ${text(to)}`).toBe(contained);
+        expect(requiresAtLeastSameVoters(from, to), `${text(from)} to ${text(to)}`).toBe(contained);
       }
   });
 
@@ -120,17 +122,17 @@ describe('nextCohortStep', () => {
       { cohort: ['a', 'b'], acks: 1 },
       { cohort: ['a', 'b', 'c'], acks: 1 },
     ];
-    expect(nextCohortStep(ab, ab, abc)).toEqual({ kind: 'store', set: abc, barrier: false });
-    expect(nextCohortStep(abc, abc, ab)).toEqual({ kind: 'postgres', set: ab });
-    expect(nextCohortStep(abc, ab, ab)).toEqual({ kind: 'store', set: ab, barrier: true });
+    expect(nextSyncQuorumChangeStep(ab, ab, abc)).toEqual({ kind: 'store', quorum: abc, waitsForFlush: false });
+    expect(nextSyncQuorumChangeStep(abc, abc, ab)).toEqual({ kind: 'postgres', quorum: ab });
+    expect(nextSyncQuorumChangeStep(abc, ab, ab)).toEqual({ kind: 'store', quorum: ab, waitsForFlush: true });
   });
 });
 
 describe('synchronous_standby_names', () => {
   it('parses its own output and nothing else', () => {
-    for (const set of ALL) expect(parseSynchronousNames(formatSynchronousNames(set, 7), 7)).toEqual(set);
-    expect(formatSynchronousNames({ cohort: ['n2', 'n3'], acks: 1 }, 7)).toBe('ANY 1 (n2_t7, n3_t7)');
+    for (const set of ALL) expect(parseSyncQuorum(formatSynchronousStandbyNames(set, 7), 7)).toEqual(set);
+    expect(formatSynchronousStandbyNames({ cohort: ['n2', 'n3'], acks: 1 }, 7)).toBe('ANY 1 (n2_t7, n3_t7)');
     for (const other of ['ANY 1 (n2_t6)', 'ANY 2 (n2_t7)', 'FIRST 1 (n2_t7)', '*', 'ANY 0 (n2_t7)', 'ANY 1 (n2)'])
-      expect(parseSynchronousNames(other, 7)).toBeNull();
+      expect(parseSyncQuorum(other, 7)).toBeNull();
   });
 });

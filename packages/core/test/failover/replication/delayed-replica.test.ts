@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest';
 import type { MemberReport } from '../../../src/cluster/index.ts';
-import { type AgentAction, decide, isDelayingReplay } from '../../../src/failover/index.ts';
+import { type AgentAction, decideNextActions, isDelayingReplay } from '../../../src/failover/index.ts';
 import {
   buildView,
   DEFAULT_HISTORY,
@@ -16,7 +16,7 @@ import {
 } from '../view-builder.ts';
 
 const actions = (parts: ViewParts): readonly AgentAction[] =>
-  decide(buildView(parts), NOW_MS).map(({ action }) => action);
+  decideNextActions(buildView(parts), NOW_MS).map(({ action }) => action);
 
 const delayed = memberSpec('n4', { applyDelayMs: 3_600_000 });
 const members = { n1: memberSpec('n1'), n2: memberSpec('n2'), n3: memberSpec('n3'), n4: delayed };
@@ -57,7 +57,7 @@ describe('a delayed replica', () => {
         self: 'n4',
         state: { members },
         reports: withFourth(n4(change)),
-        local: { streamedAtMs: { n4: 0 } },
+        local: { lastStreamedAtMs: { n4: 0 } },
       }).map(({ kind }) => kind);
     expect(starved(behind)).toEqual([]);
     expect(starved({ replayLsn: 500n })).toEqual([]);
@@ -72,9 +72,9 @@ describe('a delayed replica', () => {
     const vote = (id: string) => report(id, replica(), { promisedTerm: 8 });
     const waiting = report('n4', replica(behind), { promisedTerm: 8 });
     const reports = [report('n1', primary()), vote('n2'), vote('n3'), waiting];
-    const local = { seen: { proposalAtMs: NOW_MS - 10, ruleAtMs: 0, intentAtMs: 0, leadingAtMs: 0 } };
+    const local = { observed: { proposalAtMs: NOW_MS - 10, ruleAtMs: 0, intentAtMs: 0, primaryActiveAtMs: 0 } };
     expect(actions({ self: 'n2', state, reports, local, silentMs: { n1: 5000 } })).toMatchObject([
-      { kind: 'change-store', next: { rule: { term: 8, primary: 'n2', cohort: ['n3'] } } },
+      { kind: 'change-store', nextState: { rule: { term: 8, primary: 'n2', cohort: ['n3'] } } },
     ]);
   });
 
@@ -82,7 +82,7 @@ describe('a delayed replica', () => {
     const intent = { kind: 'switchover', id: 'w', to: 'n4', fromTerm: 7, atMs: 0 } as const;
     expect(
       actions({ self: 'n1', state: { members, intent }, reports: withFourth(report('n4', streaming('n4'))) }),
-    ).toMatchObject([{ kind: 'change-store', next: { intent: null, rule: DEFAULT_RULE } }]);
+    ).toMatchObject([{ kind: 'change-store', nextState: { intent: null, rule: DEFAULT_RULE } }]);
   });
 });
 

@@ -1,6 +1,10 @@
 import { describe, expect, it } from 'vitest';
-import type { ClusterState, Durability, PrimaryServer } from '../../../src/cluster/index.ts';
-import { decide, filterByAckZone, formatSynchronousNames } from '../../../src/failover/index.ts';
+import type { ClusterState, DurabilitySettings, PrimaryServerReport } from '../../../src/cluster/index.ts';
+import {
+  decideNextActions,
+  filterSyncStandbysByZone,
+  formatSynchronousStandbyNames,
+} from '../../../src/failover/index.ts';
 import {
   buildView,
   DEFAULT_RULE,
@@ -14,7 +18,7 @@ import {
   type ViewParts,
 } from '../view-builder.ts';
 
-const durability: Durability = {
+const durability: DurabilitySettings = {
   mode: 'quorum',
   acks: 1,
   whenAlone: 'continue',
@@ -29,16 +33,21 @@ const members = {
 const CROSS_ZONE_RULE = { ...DEFAULT_RULE, cohort: ['n3'] };
 
 const actions = (parts: ViewParts) =>
-  decide(buildView({ ...parts, state: { members, durability, ...parts.state } }), NOW_MS).map(({ action }) => action);
-const namesOf = (cohort: readonly string[]): Partial<PrimaryServer> => ({
-  synchronousNames: formatSynchronousNames({ cohort, acks: 1 }, 7),
+  decideNextActions(buildView({ ...parts, state: { members, durability, ...parts.state } }), NOW_MS).map(
+    ({ action }) => action,
+  );
+const namesOf = (cohort: readonly string[]): Partial<PrimaryServerReport> => ({
+  synchronousNames: formatSynchronousStandbyNames({ cohort, acks: 1 }, 7),
 });
-const asPrimary = (state: Partial<ClusterState>, server: Partial<PrimaryServer>, local: ViewParts['local'] = {}) =>
-  actions({ self: 'n1', state, reports: healthyReports({ n1: primary(server) }), local });
+const asPrimary = (
+  state: Partial<ClusterState>,
+  server: Partial<PrimaryServerReport>,
+  local: ViewParts['local'] = {},
+) => actions({ self: 'n1', state, reports: healthyReports({ n1: primary(server) }), local });
 
 describe('acksFrom: other-zones', () => {
-  const counted = (change: Partial<Durability>, ids: readonly string[], home = 'n1') =>
-    filterByAckZone(
+  const counted = (change: Partial<DurabilitySettings>, ids: readonly string[], home = 'n1') =>
+    filterSyncStandbysByZone(
       { members: { ...members, n4: memberSpec('n4') }, durability: { ...durability, ...change } },
       home,
       ids,
@@ -54,18 +63,18 @@ describe('acksFrom: other-zones', () => {
   it('shrinks the cohort in the safe order, PostgreSQL first', () => {
     expect(asPrimary({}, {})).toEqual([{ kind: 'set-synchronous-names', synchronousNames: 'ANY 1 (n3_t7)' }]);
     const names = namesOf(['n3']);
-    const local = { namesInForceSince: { names: names.synchronousNames!, lsn: 1000n } };
+    const local = { appliedSynchronousNames: { names: names.synchronousNames!, lsn: 1000n } };
     expect(asPrimary({}, names, local)).toMatchObject([
-      { kind: 'change-store', next: { rule: { cohort: ['n3'], acks: 1 } } },
+      { kind: 'change-store', nextState: { rule: { cohort: ['n3'], acks: 1 } } },
     ]);
     expect(asPrimary({ rule: CROSS_ZONE_RULE }, names)).toEqual([]);
   });
 
   it("falls back to the primary's zone when no other is left, unless whenAlone is block", () => {
     const senders = primary().senders.filter(({ applicationName }) => applicationName === 'n2_t7');
-    const away = { streamedAtMs: { n2: NOW_MS, n3: NOW_MS - 6000 } };
+    const away = { lastStreamedAtMs: { n2: NOW_MS, n3: NOW_MS - 6000 } };
     expect(asPrimary({ rule: CROSS_ZONE_RULE }, { ...namesOf(['n3']), senders }, away)).toMatchObject([
-      { kind: 'change-store', next: { rule: { cohort: ['n2', 'n3'], acks: 1 } } },
+      { kind: 'change-store', nextState: { rule: { cohort: ['n2', 'n3'], acks: 1 } } },
     ]);
     const block = { rule: CROSS_ZONE_RULE, durability: { ...durability, whenAlone: 'block' } } as const;
     expect(asPrimary(block, { ...namesOf(['n3']), senders }, away)).toEqual([
@@ -80,7 +89,7 @@ describe('acksFrom: other-zones', () => {
     const reports = [report('n1', primary()), ...votes];
     const state = { rule: { ...CROSS_ZONE_RULE, cohort: ['n3', 'n4'] }, members: all, proposal };
     expect(actions({ self: 'n2', state, reports, silentMs: { n1: 5000 } })).toMatchObject([
-      { kind: 'change-store', next: { rule: { term: 8, primary: 'n2', cohort: ['n3', 'n4'], acks: 1 } } },
+      { kind: 'change-store', nextState: { rule: { term: 8, primary: 'n2', cohort: ['n3', 'n4'], acks: 1 } } },
     ]);
   });
 
@@ -90,7 +99,9 @@ describe('acksFrom: other-zones', () => {
     const server = namesOf(['n3']);
     expect(asPrimary({ rule: CROSS_ZONE_RULE, intent }, server, local)).toMatchObject([{ kind: 'shutdown' }]);
     const state = { rule: { ...DEFAULT_RULE, cohort: ['n2'] }, intent: { ...intent, to: 'n3' } };
-    expect(asPrimary(state, namesOf(['n2']), local)).toMatchObject([{ kind: 'change-store', next: { intent: null } }]);
+    expect(asPrimary(state, namesOf(['n2']), local)).toMatchObject([
+      { kind: 'change-store', nextState: { intent: null } },
+    ]);
   });
 
   it("lets a replica in the primary's zone keep streaming", () => {

@@ -30,9 +30,9 @@ describe('topology discovery', () => {
   it('lists the primary and the replicas that have reported, and omits unreachable servers', () => {
     const discovery = new TopologyDiscovery(SERVERS);
     expect(describePrimary(discovery.topology.primary)).toBe('none: no server has answered yet');
-    discovery.report(A, primary(1));
-    discovery.report(B, replica(1));
-    discovery.report(C, null);
+    discovery.recordReport(A, primary(1));
+    discovery.recordReport(B, replica(1));
+    discovery.recordReport(C, null);
     expect(describePrimary(discovery.topology.primary)).toBe(A);
     expect(discovery.topology.replicas.map(({ id }) => id)).toEqual([B]);
     expect(discovery.topology.term).toBe(1);
@@ -40,49 +40,49 @@ describe('topology discovery', () => {
 
   it('returns false for a report that changes nothing', () => {
     const discovery = new TopologyDiscovery(SERVERS);
-    expect(discovery.report(A, primary(1))).toBe(true);
-    expect(discovery.report(A, primary(1))).toBe(false);
+    expect(discovery.recordReport(A, primary(1))).toBe(true);
+    expect(discovery.recordReport(A, primary(1))).toBe(false);
     expect(discovery.setAddresses(SERVERS)).toBe(false);
   });
 
   it('starts a new term on promotion, and rejects the old primary when it returns', () => {
     const discovery = new TopologyDiscovery(SERVERS);
-    discovery.report(A, primary(1));
-    discovery.report(B, replica(1));
+    discovery.recordReport(A, primary(1));
+    discovery.recordReport(B, replica(1));
     // The old primary has not been reported unreachable yet.
-    discovery.report(B, primary(2));
+    discovery.recordReport(B, primary(2));
     expect(describePrimary(discovery.topology.primary)).toBe(B);
     expect(discovery.topology.term).toBe(2);
-    discovery.report(A, null);
-    discovery.report(B, null);
-    discovery.report(A, primary(1));
+    discovery.recordReport(A, null);
+    discovery.recordReport(B, null);
+    discovery.recordReport(A, primary(1));
     expect(describePrimary(discovery.topology.primary)).toMatch(
       /^none: a:5432 says that it is one, on timeline 1, but timeline 2/,
     );
-    discovery.report(B, primary(2));
+    discovery.recordReport(B, primary(2));
     expect(describePrimary(discovery.topology.primary)).toBe(B);
     expect(discovery.topology.term).toBe(2);
   });
 
   it('keeps the current primary when another server claims the same timeline', () => {
     const discovery = new TopologyDiscovery(SERVERS);
-    discovery.report(B, primary(3));
-    discovery.report(A, primary(3));
+    discovery.recordReport(B, primary(3));
+    discovery.recordReport(A, primary(3));
     expect(describePrimary(discovery.topology.primary)).toBe(B);
   });
 
   it('leaves out replicas of another cluster', () => {
     const discovery = new TopologyDiscovery(SERVERS);
-    discovery.report(A, primary(1));
-    discovery.report(B, replica(1, '8'));
-    discovery.report(C, replica(1, null));
+    discovery.recordReport(A, primary(1));
+    discovery.recordReport(B, replica(1, '8'));
+    discovery.recordReport(C, replica(1, null));
     expect(discovery.topology.replicas.map(({ id }) => id)).toEqual([C]);
   });
 
   it('forgets a server that is removed from the address list', () => {
     const discovery = new TopologyDiscovery(SERVERS);
-    discovery.report(A, primary(1));
-    discovery.report(B, replica(1));
+    discovery.recordReport(A, primary(1));
+    discovery.recordReport(B, replica(1));
     discovery.setAddresses([SERVERS[0] as never]);
     expect(discovery.topology.replicas).toEqual([]);
     discovery.setAddresses(SERVERS);

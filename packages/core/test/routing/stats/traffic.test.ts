@@ -1,13 +1,13 @@
 import { describe, expect, it } from 'vitest';
 import {
   addHistograms,
-  addTraffic,
   HISTOGRAM_BUCKETS_MS,
   histogramCount,
   mergePoolUsage,
   newHistogram,
   type RouterTraffic,
   recordDuration,
+  sumTrafficMetrics,
 } from '../../../src/routing/index.ts';
 
 const last = HISTOGRAM_BUCKETS_MS.at(-1)!;
@@ -63,12 +63,12 @@ describe('the traffic of several routers', () => {
         : typeof value === 'object' && value !== null
           ? Object.values(value).flatMap(numbers)
           : [];
-    expect(numbers(addTraffic(traffic, traffic))).toEqual(numbers(traffic).map(number => number * 2));
+    expect(numbers(sumTrafficMetrics(traffic, traffic))).toEqual(numbers(traffic).map(number => number * 2));
   });
 
   it('keeps keys that only one router has', () => {
     const other: RouterTraffic = { ...traffic, retries: { '25006': 1 }, answers: { n2: once }, pools: [] };
-    expect(addTraffic(traffic, other)).toMatchObject({
+    expect(sumTrafficMetrics(traffic, other)).toMatchObject({
       retries: { lost: 3, '25006': 1 },
       answers: { n1: once, n2: once },
       pools: traffic.pools,

@@ -1,7 +1,12 @@
 // Executes the actions that `decide` returns against the simulated server and store.
 
 import type { ClusterState, MemberId, MemberOperation } from '../../../src/cluster/index.ts';
-import { type AgentAction, coversAckSet, type Decision, parseSynchronousNames } from '../../../src/failover/index.ts';
+import {
+  type AgentAction,
+  type AgentDecision,
+  isStoredQuorumSafeFor,
+  parseSyncQuorum,
+} from '../../../src/failover/index.ts';
 import type { SimAgent } from './agent.ts';
 import { parseStandbyNames } from './postgres.ts';
 import { walEndLsn } from './wal.ts';
@@ -57,7 +62,7 @@ export class SimActionExecutor {
     const { postgres } = agent;
     if (this.#starting && postgres.process === 'up') {
       this.#starting = false;
-      agent.repair = { attempts: 0, lastAtMs: agent.monotonicMs, fault: 'unknown' };
+      agent.repair = { attempts: 0, lastAttemptAtMs: agent.monotonicMs, failureCause: 'unknown' };
     } else if (this.#starting && postgres.process === 'down') {
       this.#starting = false;
       this.#recordRepairFailure();
@@ -74,9 +79,9 @@ export class SimActionExecutor {
   }
 
   /** Returns true if the action was completed or started, and false if it is already in progress. */
-  perform({ action, reason }: Decision): boolean {
+  perform({ action, reason }: AgentDecision): boolean {
     const agent = this.#agent;
-    if (action.kind === 'change-store') return this.#compareAndSwap(action.next, reason);
+    if (action.kind === 'change-store') return this.#compareAndSwap(action.nextState, reason);
     if (action.kind === 'promise') return this.#promise(action.term);
     if (action.kind === 'fence') {
       agent.world.trace(agent.id, `fence: ${reason}`);
@@ -142,7 +147,7 @@ export class SimActionExecutor {
           term: action.term,
           barrierLsn: walEndLsn(postgres.wal),
           confirmed: false,
-          atWallMs: agent.wallMs,
+          recordedAtWallMs: agent.wallMs,
         };
         agent.openIndex = postgres.wal.length;
         agent.xidTracker.onOpen();
@@ -163,7 +168,7 @@ export class SimActionExecutor {
       case 'rejoin':
         return this.#rejoin(action.primary);
       case 'clone':
-        if (action.lineage !== undefined) agent.world.checks.savesDivergedWal(agent);
+        if (action.primaryTimeline !== undefined) agent.world.checks.savesDivergedWal(agent);
         return this.#clone(action.from);
       case 'slots':
         agent.slots = action.ensure;
@@ -191,8 +196,9 @@ export class SimActionExecutor {
    */
   #chooseNames(term: number, synchronous: string): void {
     const { postgres, state } = this.#agent;
-    const configured = parseSynchronousNames(postgres.namesText, term);
-    if (configured === null || !state?.rule || !coversAckSet(state.rule, configured)) postgres.namesText = synchronous;
+    const configured = parseSyncQuorum(postgres.namesText, term);
+    if (configured === null || !state?.rule || !isStoredQuorumSafeFor(state.rule, configured))
+      postgres.namesText = synchronous;
   }
 
   /** Runs a long operation, and calls `then` at its end unless it was interrupted. */
@@ -331,7 +337,7 @@ export class SimActionExecutor {
 
   #recordRepairFailure(): void {
     const agent = this.#agent;
-    agent.repair = { attempts: agent.repair.attempts + 1, lastAtMs: agent.monotonicMs, fault: 'unknown' };
+    agent.repair = { attempts: agent.repair.attempts + 1, lastAttemptAtMs: agent.monotonicMs, failureCause: 'unknown' };
   }
 
   #source(primary: MemberId): SimAgent['postgres'] | null {
@@ -357,7 +363,7 @@ export class SimActionExecutor {
     this.#runOperation({ kind: 'rewinding' }, world.random.between(200, 1200), () => {
       const walMissing = world.random.chance(world.rewindFailureRate);
       if (walMissing || !this.#copy(this.#source(primary))) this.#recordRepairFailure();
-      else agent.repair = { attempts: 0, lastAtMs: agent.monotonicMs, fault: 'unknown' };
+      else agent.repair = { attempts: 0, lastAttemptAtMs: agent.monotonicMs, failureCause: 'unknown' };
     });
   }
 
@@ -370,7 +376,7 @@ export class SimActionExecutor {
     this.#runOperation({ kind: 'cloning', bytesDone: 0, bytesTotal: null }, world.random.between(300, 2500), () => {
       if (postgres.data === 'whole') postgres.kill(false);
       if (!this.#copy(this.#copySource(from))) this.#recordRepairFailure();
-      else agent.repair = { attempts: 0, lastAtMs: agent.monotonicMs, fault: 'unknown' };
+      else agent.repair = { attempts: 0, lastAttemptAtMs: agent.monotonicMs, failureCause: 'unknown' };
     });
     if (postgres.data === 'partial' && !world.mutation.hidesHalfClones)
       world.mutation.halfClone(postgres, world.servers.get(from)!);

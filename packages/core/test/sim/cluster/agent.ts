@@ -2,9 +2,9 @@
 // to its executor.
 
 import type { ClusterState, MemberId, MemberOperation, MemberReport } from '../../../src/cluster/index.ts';
-import { parseStreamName } from '../../../src/cluster/index.ts';
-import type { AgentView, Decision, LocalAgentState, ObservedMember } from '../../../src/failover/index.ts';
-import { getActivePrimary, isStreamingInTerm, recordMemberReport } from '../../../src/failover/index.ts';
+import { parseReplicaApplicationName } from '../../../src/cluster/index.ts';
+import type { AgentDecision, AgentView, LocalAgentState, ObservedMember } from '../../../src/failover/index.ts';
+import { getActivePrimary, isStreamingInTerm, updateObservedMember } from '../../../src/failover/index.ts';
 import type { SimWorld } from '../world.ts';
 import { SimActionExecutor } from './action-executor.ts';
 import { SimPeerProbe } from './peer-probe.ts';
@@ -40,24 +40,24 @@ export class SimAgent {
   state: ClusterState | null = null;
   members: Record<MemberId, ObservedMember> = {};
   #puts = new Map<MemberId, number>();
-  open: LocalAgentState['open'] = null;
+  open: LocalAgentState['startupBarrier'] = null;
   openIndex = 0;
   openGeneration = -1;
-  namesInForceSince: LocalAgentState['namesInForceSince'] = null;
+  namesInForceSince: LocalAgentState['appliedSynchronousNames'] = null;
   operation: MemberOperation | null = null;
-  repair: LocalAgentState['repair'] = { attempts: 0, lastAtMs: 0, fault: 'unknown' };
+  repair: LocalAgentState['repair'] = { attempts: 0, lastAttemptAtMs: 0, failureCause: 'unknown' };
   startedAtMs = 0;
   leaseSentAtMs = 0;
   storeSyncedAtMs = 0;
   storeReconnectedAtMs = 0;
-  seen: { proposalAtMs: number; ruleAtMs: number; intentAtMs: number; leadingAtMs: number } = {
+  seen: { proposalAtMs: number; ruleAtMs: number; intentAtMs: number; primaryActiveAtMs: number } = {
     proposalAtMs: 0,
     ruleAtMs: 0,
     intentAtMs: 0,
-    leadingAtMs: 0,
+    primaryActiveAtMs: 0,
   };
   streamedAtMs: Record<MemberId, number> = {};
-  cascade = { upstreamAtMs: 0, sinceMs: 0 };
+  cascade = { upstreamStreamedAtMs: 0, followingSinceMs: 0 };
   #followsAs: string | null = null;
   primaryFlush: LocalAgentState['primaryFlush'] = null;
   slots: readonly string[] = [];
@@ -112,13 +112,13 @@ export class SimAgent {
     this.openGeneration = -1;
     this.namesInForceSince = null;
     this.operation = null;
-    this.repair = { attempts: 0, lastAtMs: 0, fault: 'unknown' };
+    this.repair = { attempts: 0, lastAttemptAtMs: 0, failureCause: 'unknown' };
     this.startedAtMs = this.monotonicMs;
     this.leaseSentAtMs = this.monotonicMs - 1e9;
     this.storeSyncedAtMs = this.startedAtMs;
     this.storeReconnectedAtMs = this.startedAtMs;
     this.streamedAtMs = {};
-    this.cascade = { upstreamAtMs: this.monotonicMs, sinceMs: this.monotonicMs };
+    this.cascade = { upstreamStreamedAtMs: this.monotonicMs, followingSinceMs: this.monotonicMs };
     this.#followsAs = null;
     this.primaryFlush = null;
     this.alarms = [];
@@ -167,7 +167,7 @@ export class SimAgent {
     this.revision = revision;
     this.state = state;
     const at = this.monotonicMs;
-    if (before === null) this.seen = { proposalAtMs: at, ruleAtMs: at, intentAtMs: at, leadingAtMs: at };
+    if (before === null) this.seen = { proposalAtMs: at, ruleAtMs: at, intentAtMs: at, primaryActiveAtMs: at };
     else {
       if (before.proposal?.term !== state.proposal?.term) this.seen.proposalAtMs = at;
       if (before.rule?.term !== state.rule?.term) this.seen.ruleAtMs = at;
@@ -183,17 +183,17 @@ export class SimAgent {
     this.#puts.set(report.id, stored.put);
     const before = this.members[report.id]?.report;
     const { leaseMs } = this.world.config;
-    this.members[report.id] = recordMemberReport(this.members[report.id], report, this.monotonicMs, {
+    this.members[report.id] = updateObservedMember(this.members[report.id], report, this.monotonicMs, {
       leaseMs,
       storeReconnectedAtMs: this.storeReconnectedAtMs,
     });
     const rule = this.state?.rule;
     if (rule) {
       if (report.id === this.state?.members[this.id]?.follows && isStreamingInTerm(report, rule.term))
-        this.cascade.upstreamAtMs = this.monotonicMs;
+        this.cascade.upstreamStreamedAtMs = this.monotonicMs;
       const server = getActivePrimary(report, rule);
       if (server !== null) {
-        this.seen.leadingAtMs = this.monotonicMs;
+        this.seen.primaryActiveAtMs = this.monotonicMs;
         if (
           this.primaryFlush === null ||
           this.primaryFlush.term !== rule.term ||
@@ -240,7 +240,7 @@ export class SimAgent {
   }
 
   /** Executes the first decision that is not already in progress. */
-  #perform(decisions: readonly Decision[]): boolean {
+  #perform(decisions: readonly AgentDecision[]): boolean {
     return decisions.some(decision => decision.action.kind !== 'alarm' && this.executor.perform(decision));
   }
 
@@ -252,19 +252,19 @@ export class SimAgent {
     this.openGeneration = postgres.generation;
     this.xidTracker.observe();
     this.executor.afterObservation();
-    if (postgres.followsAs !== this.#followsAs) this.cascade.sinceMs = this.monotonicMs;
+    if (postgres.followsAs !== this.#followsAs) this.cascade.followingSinceMs = this.monotonicMs;
     this.#followsAs = postgres.followsAs;
     if (!rule) return;
     if (postgres.isPrimary) {
       for (const [id, connection] of postgres.connections)
         if (
           this.world.now - connection.repliedAtMs < 800 &&
-          parseStreamName(connection.applicationName)?.term === rule.term
+          parseReplicaApplicationName(connection.applicationName)?.term === rule.term
         )
           this.streamedAtMs[id] = this.monotonicMs;
     } else if (postgres.receiver !== null) {
       this.streamedAtMs[this.id] = this.monotonicMs;
-      if (parseStreamName(postgres.receiver.applicationName)?.term === rule.term)
+      if (parseReplicaApplicationName(postgres.receiver.applicationName)?.term === rule.term)
         this.peerProbe.lastMessageAtMs = this.monotonicMs - (this.world.now - postgres.lastMessageAtMs);
     }
   }
@@ -300,16 +300,16 @@ export class SimAgent {
       busy: this.operation !== null,
       repair: this.repair,
       startedAtMs: this.startedAtMs,
-      leaseSentAtMs: this.leaseSentAtMs,
-      open: this.open,
-      namesInForceSince: this.namesInForceSince,
-      seen: this.seen,
-      streamedAtMs: this.streamedAtMs,
+      leaseRenewalSentAtMs: this.leaseSentAtMs,
+      startupBarrier: this.open,
+      appliedSynchronousNames: this.namesInForceSince,
+      observed: this.seen,
+      lastStreamedAtMs: this.streamedAtMs,
       cascade: this.cascade,
       primaryFlush: this.primaryFlush,
       routersDrained: this.world.routersDrained,
-      slots: this.slots,
-      leftoverSlots: [],
+      managedSlots: this.slots,
+      leftoverFailoverSlots: [],
       isReleased: false,
     };
     return {

@@ -6,8 +6,8 @@ import {
   type InDoubtCommit,
   planCommitStatusCheck,
   planCommitStatusCheckOnSamePrimary,
-  type ServerIncarnation,
-  XidBoundaries,
+  type ServerRunId,
+  XidBoundaryHistory,
 } from '../../../src/routing/index.ts';
 import type { SimWorld } from '../world.ts';
 import type { SimPostgres } from './postgres.ts';
@@ -30,7 +30,7 @@ interface SentCommit extends InDoubtCommit {
 }
 
 /** In the simulator, a crash always ends the postmaster. */
-const lifeOf = ({ startedAtMs }: SimPostgres): ServerIncarnation => ({ startedAtMs, statsResetAtMs: 0 });
+const lifeOf = ({ startedAtMs }: SimPostgres): ServerRunId => ({ startedAtMs, statsResetAtMs: 0 });
 
 /**
  * Resolves commits that had no response by asking the next primary for their status, and retries those that were rolled
@@ -38,7 +38,7 @@ const lifeOf = ({ startedAtMs }: SimPostgres): ServerIncarnation => ({ startedAt
  */
 export class SimCommitResolver {
   readonly #world: SimWorld;
-  readonly #boundaries = new XidBoundaries();
+  readonly #boundaries = new XidBoundaryHistory();
   #sent: SentCommit[] = [];
 
   constructor(world: SimWorld) {
@@ -48,10 +48,10 @@ export class SimCommitResolver {
   sent(record: SimWalRecord, server: SimPostgres, term: number, isSyncCommit: boolean): void {
     if (this.#sent.length >= MAX_TRACKED_COMMITS) this.#sent.shift();
     this.#sent.push({
-      id: String(record.xid),
+      xid: String(record.xid),
       term,
       timeline: server.timeline,
-      incarnation: lifeOf(server),
+      serverRun: lifeOf(server),
       record,
       server,
       serverGeneration: server.generation,
@@ -80,12 +80,12 @@ export class SimCommitResolver {
       if (!isLost || sent.isQueryInFlight || topology.primary.kind !== 'open') continue;
       const server = this.#world.servers.get(topology.primary.server.id) as SimPostgres;
       let look = this.#world.mutation.commitLookup(planCommitStatusCheck(sent, topology, this.#boundaries));
-      if (look.kind === 'ask' || look.kind === 'ask-again') {
+      if (look.kind === 'query-status' || look.kind === 'check-same-primary') {
         if (!server.alive || !server.isPrimary || server.timeline !== topology.primary.server.timeline) continue;
-        if (look.kind === 'ask-again')
+        if (look.kind === 'check-same-primary')
           look = planCommitStatusCheckOnSamePrimary(sent, lifeOf(server), topology.restart);
       }
-      if (look.kind === 'ask') this.#queryStatus(sent, server);
+      if (look.kind === 'query-status') this.#queryStatus(sent, server);
       else if (look.kind === 'rolled-back') this.#rolledBack(sent, server);
       else if (look.kind === 'unknown') this.#settle(sent);
     }

@@ -1,8 +1,8 @@
 // The simulated PostgreSQL server: WAL, timelines, synchronous commit, startup, shutdown and promotion.
 
 import type { MemberId, ServerReport, TimelineHistory } from '../../../src/cluster/index.ts';
-import { findLastCommonLsn, parseStreamName } from '../../../src/cluster/index.ts';
-import type { AckSet } from '../../../src/failover/index.ts';
+import { findLastCommonLsn, parseReplicaApplicationName } from '../../../src/cluster/index.ts';
+import type { SyncQuorum } from '../../../src/failover/index.ts';
 import type { SimWorld } from '../world.ts';
 import type { ReplicationStream } from './streaming.ts';
 import { appendRecord, FIRST_LSN, nextXid, type SimWalRecord, toWalPosition, walEndLsn } from './wal.ts';
@@ -408,8 +408,8 @@ function sameNames(a: StandbyNameSet, b: StandbyNameSet): boolean {
 }
 
 /** Converts standby names to member IDs. A name that is not a stream name is kept as it is, and matches no member. */
-export function toAckSet(set: StandbyNameSet): AckSet {
-  return { cohort: set.names.map(name => parseStreamName(name)?.id ?? name).sort(), acks: set.acks };
+export function toAckSet(set: StandbyNameSet): SyncQuorum {
+  return { cohort: set.names.map(name => parseReplicaApplicationName(name)?.id ?? name).sort(), acks: set.acks };
 }
 
 /** Returns true for the names that no standby matches, under which no commit is acknowledged. */

@@ -1,6 +1,6 @@
 // Simulated streaming replication between two servers.
 
-import type { MemberId, ReplicationSender } from '../../../src/cluster/index.ts';
+import type { MemberId, WalSender } from '../../../src/cluster/index.ts';
 import type { SimWorld } from '../world.ts';
 import { parseStandbyNames, type SimPostgres, type StandbyNameSet } from './postgres.ts';
 import { isPrefix } from './wal.ts';
@@ -143,7 +143,7 @@ export class ReplicationStream {
     if (this.primary.flushed > received) this.wake();
   }
 
-  observe(): ReplicationSender {
+  observe(): WalSender {
     const lsn = this.primary.lsnAt(Math.min(this.replicaFlushed, this.primary.wal.length));
     return {
       applicationName: this.applicationName,

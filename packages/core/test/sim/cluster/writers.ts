@@ -1,7 +1,7 @@
 // The simulated write workload.
 
 import type { ClusterState, MemberId, MemberReport } from '../../../src/cluster/index.ts';
-import { findDrainingIntent } from '../../../src/routing/index.ts';
+import { findOperationRequiringDrain } from '../../../src/routing/index.ts';
 import type { SimWorld } from '../world.ts';
 import { SimCommitResolver } from './commits-in-doubt.ts';
 import type { SimPostgres } from './postgres.ts';
@@ -68,7 +68,7 @@ export class SimWriters {
    */
   #throughRouter(): void {
     const rule = this.#state?.rule;
-    if (!rule?.established || (this.#state && findDrainingIntent(this.#state))) return;
+    if (!rule?.established || (this.#state && findOperationRequiringDrain(this.#state))) return;
     if (this.#reports.get(rule.primary)?.report.openTerm !== rule.term) return;
     const server = this.#world.servers.get(rule.primary)!;
     const isSyncCommit = rule.acks > 0;

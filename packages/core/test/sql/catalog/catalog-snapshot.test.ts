@@ -3,10 +3,10 @@ import { analyzeFunctionSource } from '../../../src/sql/catalog/function-source.
 import type { CatalogRows } from '../../../src/sql/catalog/queries.ts';
 import {
   CatalogSnapshot,
-  describeReason,
+  describeClassificationReason,
+  rewriteToAcceptOffset,
   SqlClassifier,
   type SqlParser,
-  toOffsettableQuery,
 } from '../../../src/sql/index.ts';
 import { loadParser } from '../parser.ts';
 
@@ -21,10 +21,10 @@ const EMPTY_CATALOG: CatalogRows = {
   functions: [],
   operators: [],
   types: [],
-  edges: [],
-  builtins: [],
-  labels: [],
-  sources: new Map(),
+  dependencies: [],
+  builtinCalls: [],
+  relationNames: [],
+  sourceFacts: new Map(),
 };
 
 const plpgsql = (source: string) => analyzeFunctionSource(source, 'plpgsql');
@@ -57,7 +57,7 @@ const SHOP: CatalogRows = {
   ],
   operators: [['shop', '@@@', 1]],
   types: [[70, 'shop', 'code']],
-  labels: [
+  relationNames: [
     [10, 'shop', 'ticket'],
     [11, 'shop', 'tenant_item'],
     [12, 'shop', 'item'],
@@ -70,7 +70,7 @@ const SHOP: CatalogRows = {
     [19, 'pg_catalog', 'pg_locks'],
     [20, 'shop', 'shelf'],
   ],
-  edges: [
+  dependencies: [
     ['r10', 'f1'],
     ['r11', 'f3'],
     ['w12', 'f3'],
@@ -82,8 +82,8 @@ const SHOP: CatalogRows = {
     ['r20', 'f7'],
     ['t70', 'f9'],
   ],
-  builtins: [['w20', 'pg_advisory_lock']],
-  sources: new Map([
+  builtinCalls: [['w20', 'pg_advisory_lock']],
+  sourceFacts: new Map([
     [1, analyzeFunctionSource("insert into shop.log values ('x') returning 1", 'sql')],
     [2, plpgsql('begin return (select max(p) from shop.item i where i.id = $1.id); end')],
     [3, plpgsql("begin perform set_config('shop.tenant', (select 1), false); return 1; end")],
@@ -141,7 +141,7 @@ describe('the transitive effects of a statement', () => {
   ])('%s: %s %s', (sql, code, detail) => {
     const { parsed } = new SqlClassifier({ parser, facts: new CatalogSnapshot(SHOP) }).classifyText(sql);
     expect(parsed.reason).toEqual({ code, detail });
-    expect(parsed.demand).toBe(['read', 'read-catalog', 'copy-out'].includes(code) ? 'replica' : 'primary');
+    expect(parsed.destination).toBe(['read', 'read-catalog', 'copy-out'].includes(code) ? 'replica' : 'primary');
   });
 
   it.each([
@@ -185,11 +185,11 @@ describe('the transitive effects of a statement', () => {
       ...SHOP,
       relations: [...SHOP.relations, ['shop', '', 'offer\u0001best_offer']],
       functions: [...SHOP.functions, [10, 'shop', 'is_due', 'source', '1', false, 'sql', false]],
-      labels: [...SHOP.labels, [21, 'shop', 'offer'], [22, 'shop', 'best_offer']],
-      edges: [...SHOP.edges, ['r22', 'r21']],
-      builtins: [['r21', 'the time']],
-      sources: new Map([
-        ...SHOP.sources,
+      relationNames: [...SHOP.relationNames, [21, 'shop', 'offer'], [22, 'shop', 'best_offer']],
+      dependencies: [...SHOP.dependencies, ['r22', 'r21']],
+      builtinCalls: [['r21', 'the time']],
+      sourceFacts: new Map([
+        ...SHOP.sourceFacts,
         [10, analyzeFunctionSource('select made < current_timestamp from shop.item where id = $1', 'sql')],
       ]),
     });
@@ -197,11 +197,14 @@ describe('the transitive effects of a statement', () => {
   });
 
   it('lists the custom settings that code sets', () => {
-    expect([...new CatalogSnapshot(SHOP).settings]).toEqual(['shop.tenant']);
+    expect([...new CatalogSnapshot(SHOP).customSettingNames]).toEqual(['shop.tenant']);
   });
 
   it('treats variables that outlive the call as an unknown side effect', () => {
-    const functions = [...SHOP.functions, [30, 'shop', 'remember', 'keeping', '1', false, 'plperl', false] as const];
+    const functions = [
+      ...SHOP.functions,
+      [30, 'shop', 'remember', 'session-variables', '1', false, 'plperl', false] as const,
+    ];
     const facts = new CatalogSnapshot({ ...SHOP, functions });
     expect(new SqlClassifier({ parser, facts }).classifyText("select remember('me')").parsed.sideEffects).toBe(
       'unknown',
@@ -217,14 +220,14 @@ describe('the transitive effects of a statement', () => {
     ["select $1 >= 'today'::date", false, true],
   ])('detects session-dependent plans: %s, immutable: %s', (source, isImmutable, keepsPast) => {
     const functions = [[30, 'shop', 'f', 'source', '1', false, 'sql', isImmutable] as const];
-    const catalog = { ...SHOP, functions, sources: new Map([[30, analyzeFunctionSource(source, 'sql')]]) };
+    const catalog = { ...SHOP, functions, sourceFacts: new Map([[30, analyzeFunctionSource(source, 'sql')]]) };
     expect(new CatalogSnapshot(catalog).hasSessionDependentPlans).toBe(keepsPast);
   });
 
   it('applies implicit casts to every statement', () => {
-    const facts = new CatalogSnapshot({ ...SHOP, edges: [['*', 'f1']] });
+    const facts = new CatalogSnapshot({ ...SHOP, dependencies: [['*', 'f1']] });
     const { reason } = new SqlClassifier({ parser, facts }).classifyText('select 1').parsed;
-    expect(describeReason(reason)).toBe(
+    expect(describeClassificationReason(reason)).toBe(
       'may use a cast that leads to something only the primary can do: shop.note() → INSERT',
     );
   });
@@ -289,18 +292,18 @@ describe('function source analysis', () => {
   });
 
   it('collects the names in all fragments of dynamic SQL', () => {
-    const { calls, words } = plpgsql(
+    const { calledNames, identifiers } = plpgsql(
       "begin execute 'select $1::code from ' || quote_ident(t) || ' where a = ''' || quote_ident(a) || ''' and mine(a)'; end",
     );
-    expect([calls.has('mine'), words.has('code')]).toEqual([true, true]);
+    expect([calledNames.has('mine'), identifiers.has('code')]).toEqual([true, true]);
   });
 
   it('truncates identifiers as PostgreSQL does', () => {
-    const { calls } = analyzeFunctionSource(
+    const { calledNames } = analyzeFunctionSource(
       `begin perform ${'n'.repeat(70)}(); perform "${'é'.repeat(32)}"(); end`,
       'plpgsql',
     );
-    expect([...calls]).toEqual(['n'.repeat(63), 'é'.repeat(31)]);
+    expect([...calledNames]).toEqual(['n'.repeat(63), 'é'.repeat(31)]);
   });
 
   it('detects a WITH HOLD cursor, which only a SQL function can declare', () => {
@@ -319,7 +322,7 @@ it.each([
   ['copy shop."to" (a, b) to stdout', 'SELECT FROM ONLY shop."to"'],
   ['copy binary item to stdout', 'SELECT FROM ONLY item'],
 ])('rewrites %s as %s', (sql, query) => {
-  expect(Buffer.concat(toOffsettableQuery(Buffer.from(sql))).toString()).toBe(query);
+  expect(Buffer.concat(rewriteToAcceptOffset(Buffer.from(sql))).toString()).toBe(query);
 });
 
 describe('dynamic SQL', () => {
@@ -333,10 +336,10 @@ describe('dynamic SQL', () => {
 describe('code that sets a role for its transaction', () => {
   it('does not make the plans of the whole database session-dependent', () => {
     const functions = [[30, 'shop', 'f', 'source', '1', false, 'plpgsql', false] as const];
-    const sources = new Map([[30, plpgsql("begin perform set_config('role', $1, true); end")]]);
-    expect(new CatalogSnapshot({ ...SHOP, functions, sources })).toMatchObject({
+    const sourceFacts = new Map([[30, plpgsql("begin perform set_config('role', $1, true); end")]]);
+    expect(new CatalogSnapshot({ ...SHOP, functions, sourceFacts })).toMatchObject({
       hasSessionDependentPlans: false,
-      leavesPrivatePlans: true,
+      mayCacheUnshareablePlans: true,
     });
   });
 });

@@ -1,14 +1,14 @@
 import { beforeAll, describe, expect, it } from 'vitest';
 import {
-  describeReason,
+  describeClassificationReason,
+  EMPTY_CATALOG_FACTS,
   type FunctionCall,
-  groupMayWrite,
-  NO_DATABASE_FACTS,
   NO_EFFECTS,
   onlyReadsCommittedRows,
   SqlClassifier,
   type SqlParser,
   StatementCache,
+  statementsMayWrite,
   type TransitiveEffects,
 } from '../../../src/sql/index.ts';
 import { loadParser } from '../parser.ts';
@@ -44,9 +44,12 @@ describe('SqlClassifier', () => {
         },
       },
     });
-    expect(broken.classifyText('select 1').parsed).toMatchObject({ demand: 'primary', reason: { code: 'unparsable' } });
+    expect(broken.classifyText('select 1').parsed).toMatchObject({
+      destination: 'primary',
+      reason: { code: 'unparsable' },
+    });
     expect(broken.classifyText(`select ${'a + '.repeat(30_000)} a`).parsed).toMatchObject({
-      demand: 'primary',
+      destination: 'primary',
       reason: { code: 'too-long' },
     });
     expect(broken.stats.size).toBe(1);
@@ -56,33 +59,36 @@ describe('SqlClassifier', () => {
     const classifier = new SqlClassifier({ parser });
     for (const depth of [100, 1000, 20_000]) {
       const { parsed } = classifier.classifyText(`select ${'a + '.repeat(depth)}nextval('s')`);
-      expect(parsed.demand).toBe('primary');
+      expect(parsed.destination).toBe('primary');
     }
-    expect(classifier.classifyText('select 1').parsed.demand).toBe('replica');
+    expect(classifier.classifyText('select 1').parsed.destination).toBe('replica');
   });
 
   it('reclassifies when the function facts change', () => {
     const known = new Map<string, TransitiveEffects>();
     const facts = {
-      ...NO_DATABASE_FACTS,
-      function: ({ name }: FunctionCall): TransitiveEffects | null => known.get(name) ?? null,
+      ...EMPTY_CATALOG_FACTS,
+      getFunctionEffects: ({ name }: FunctionCall): TransitiveEffects | null => known.get(name) ?? null,
     };
     const classifier = new SqlClassifier({ parser, facts });
     const statement = classifier.classifyText('select f(1), g(2), lower(a)');
-    expect(statement.parsed).toMatchObject({ demand: 'primary', reason: { code: 'function-unknown', detail: 'f' } });
+    expect(statement.parsed).toMatchObject({
+      destination: 'primary',
+      reason: { code: 'function-unknown', detail: 'f' },
+    });
     expect(statement.parsed.unknownFunctions.map(call => call.name)).toEqual(['f', 'g']);
     expect(statement.parsed.functions.map(call => call.name)).toEqual(['f', 'g', 'lower']);
     known.set('f', NO_EFFECTS).set('g', NO_EFFECTS);
     classifier.invalidate();
     expect(classifier.classifyText('select f(1), g(2), lower(a)').parsed).toMatchObject({
-      demand: 'replica',
+      destination: 'replica',
       unknownFunctions: [],
-      plainRead: true,
+      isMultiplexable: true,
     });
     known.set('g', { primaryReason: 'app.g() → INSERT', sideEffects: 'nothing' });
     classifier.invalidate();
     expect(classifier.classifyText('select f(1), g(2), lower(a)').parsed).toMatchObject({
-      demand: 'primary',
+      destination: 'primary',
       reason: { code: 'function-leads', detail: 'app.g() → INSERT' },
     });
   });
@@ -90,16 +96,16 @@ describe('SqlClassifier', () => {
   it('remembers that a replica refused a statement until the catalog changes', () => {
     const classifier = new SqlClassifier({ parser });
     const statement = classifier.classifyText('select * from view_that_writes');
-    classifier.recordReadOnlyRefusal(statement);
+    classifier.recordReadOnlyError(statement);
     const again = classifier.classifyText('select * from view_that_writes where true');
-    expect(again.parsed.demand).toBe('replica');
+    expect(again.parsed.destination).toBe('replica');
     expect(classifier.classifyText('select * from view_that_writes').parsed).toMatchObject({
-      demand: 'primary',
+      destination: 'primary',
       reason: { code: 'refused-read-only' },
-      plainRead: false,
+      isMultiplexable: false,
     });
     classifier.invalidate();
-    expect(classifier.classifyText('select * from view_that_writes').parsed.demand).toBe('replica');
+    expect(classifier.classifyText('select * from view_that_writes').parsed.destination).toBe('replica');
   });
 
   it.each([
@@ -115,19 +121,19 @@ describe('SqlClassifier', () => {
     ['/* understudy:primary */ select 1', false],
     ['/* understudy:replica */ select unknown_function()', false],
   ])('plainRead of %s is %s', (sql, expected) => {
-    expect(new SqlClassifier({ parser }).classifyText(sql).parsed.plainRead).toBe(expected);
+    expect(new SqlClassifier({ parser }).classifyText(sql).parsed.isMultiplexable).toBe(expected);
   });
 
   it('describes reasons in words', () => {
     const { reason } = new SqlClassifier({ parser }).classifyText("select nextval('s')").parsed;
-    expect(describeReason(reason)).toBe('calls a function that writes: nextval');
-    expect(describeReason({ code: 'insert', detail: '' })).toBe('INSERT writes');
+    expect(describeClassificationReason(reason)).toBe('calls a function that writes: nextval');
+    expect(describeClassificationReason({ code: 'insert', detail: '' })).toBe('INSERT writes');
   });
 });
 
 describe('StatementCache', () => {
   const PARSED_READ = {
-    demand: 'replica',
+    destination: 'replica',
     reason: { code: 'read', detail: '' },
     statements: [],
     effects: [],
@@ -141,9 +147,9 @@ describe('StatementCache', () => {
   const entry = (name: string, hash: number) => ({
     fingerprint: new TextEncoder().encode(name),
     hash,
-    parsed: { ...PARSED_READ, hints: { route: null, consistency: null }, plainRead: true },
+    parsed: { ...PARSED_READ, hints: { route: null, consistency: null }, isMultiplexable: true },
     factsGeneration: 0,
-    runStats: { refusedReadOnly: false, meanMs: 0, meanBytes: 0, runs: 0 },
+    runStats: { failedAsReadOnly: false, meanDurationMs: 0, meanResponseBytes: 0, runCount: 0 },
   });
   const find = (cache: StatementCache, name: string, hash: number) => {
     const bytes = new TextEncoder().encode(name);
@@ -210,12 +216,12 @@ describe('queries that count as writes', () => {
   it.each([
     '/* understudy:replica */ select f(); insert into t values (1)',
     'declare c cursor with hold for select f()',
-  ])('%s', sql => expect(groupMayWrite(classifier.classifyText(sql).parsed)).toBe(true));
+  ])('%s', sql => expect(statementsMayWrite(classifier.classifyText(sql).parsed)).toBe(true));
 
   it('a read that a replica has refused', () => {
     const statement = classifier.classifyText('select * from view_that_writes');
-    classifier.recordReadOnlyRefusal(statement);
-    expect(groupMayWrite(statement.parsed)).toBe(true);
+    classifier.recordReadOnlyError(statement);
+    expect(statementsMayWrite(statement.parsed)).toBe(true);
   });
 
   it('a replica hint does not exempt a statement from transaction replay', () => {

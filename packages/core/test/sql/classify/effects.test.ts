@@ -1,12 +1,12 @@
 import { beforeAll, describe, expect, it } from 'vitest';
 import {
   canRunTransactionOnReplica,
-  NO_TRANSACTION_MODES,
   type ParsedQuery,
   type RouterCommand,
   SqlClassifier,
   type SqlParser,
   type Statement,
+  UNSPECIFIED_TRANSACTION_MODES,
 } from '../../../src/sql/index.ts';
 import { loadParser } from '../parser.ts';
 
@@ -16,7 +16,7 @@ beforeAll(async () => {
 });
 
 const unit = (sql: string): ParsedQuery => new SqlClassifier({ parser }).classifyText(sql).parsed;
-const modes = (part: object): object => ({ ...NO_TRANSACTION_MODES, ...part });
+const modes = (part: object): object => ({ ...UNSPECIFIED_TRANSACTION_MODES, ...part });
 
 describe('effects on the session', () => {
   it.each([
@@ -72,10 +72,10 @@ describe('effects on the session', () => {
     ['explain analyze execute p', { kind: 'execute', name: 'p' }],
     ['deallocate p', { kind: 'deallocate', name: 'p' }],
     ['deallocate all', { kind: 'deallocate', name: null }],
-    ['declare c cursor for select 1', { kind: 'declare-cursor', name: 'c', hold: false, source: 'replica' }],
+    ['declare c cursor for select 1', { kind: 'declare-cursor', name: 'c', withHold: false, source: 'replica' }],
     [
       'declare c insensitive scroll cursor with hold for select 1',
-      { kind: 'declare-cursor', name: 'c', hold: true, source: 'replica' },
+      { kind: 'declare-cursor', name: 'c', withHold: true, source: 'replica' },
     ],
     ['fetch backward 5 from c', { kind: 'fetch-cursor', name: 'c' }],
     ['close c', { kind: 'close-cursor', name: 'c' }],
@@ -127,7 +127,7 @@ describe('transaction control', () => {
   };
 
   it.each([
-    ['begin', { kind: 'begin', modes: NO_TRANSACTION_MODES, tag: 'BEGIN' }],
+    ['begin', { kind: 'begin', modes: UNSPECIFIED_TRANSACTION_MODES, tag: 'BEGIN' }],
     ['start transaction read only', { kind: 'begin', modes: modes({ readOnly: true }), tag: 'START TRANSACTION' }],
     ['begin read only read write', { kind: 'begin', modes: modes({ readOnly: false }), tag: 'BEGIN' }],
     [
@@ -147,15 +147,15 @@ describe('transaction control', () => {
   });
 
   it('allows only read-only, non-serializable transactions on a replica', () => {
-    const begin = (sql: string, defaults = NO_TRANSACTION_MODES): boolean =>
-      canRunTransactionOnReplica((control(sql) as { modes: typeof NO_TRANSACTION_MODES }).modes, defaults);
+    const begin = (sql: string, defaults = UNSPECIFIED_TRANSACTION_MODES): boolean =>
+      canRunTransactionOnReplica((control(sql) as { modes: typeof UNSPECIFIED_TRANSACTION_MODES }).modes, defaults);
     expect(begin('begin')).toBe(false);
     expect(begin('begin read only')).toBe(true);
     expect(begin('begin isolation level repeatable read read only')).toBe(true);
     expect(begin('begin isolation level serializable read only deferrable')).toBe(false);
-    expect(begin('begin', { ...NO_TRANSACTION_MODES, readOnly: true })).toBe(true);
-    expect(begin('begin read write', { ...NO_TRANSACTION_MODES, readOnly: true })).toBe(false);
-    expect(begin('begin read only', { ...NO_TRANSACTION_MODES, isolation: 'serializable' })).toBe(false);
+    expect(begin('begin', { ...UNSPECIFIED_TRANSACTION_MODES, readOnly: true })).toBe(true);
+    expect(begin('begin read write', { ...UNSPECIFIED_TRANSACTION_MODES, readOnly: true })).toBe(false);
+    expect(begin('begin read only', { ...UNSPECIFIED_TRANSACTION_MODES, isolation: 'serializable' })).toBe(false);
   });
 });
 

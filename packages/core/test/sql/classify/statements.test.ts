@@ -42,7 +42,7 @@ describe('the table of statements', () => {
   it.each(ROWS)('$demand, $code: $sql', ({ sql, demand, code, detail, kinds }) => {
     const { parsed } = new SqlClassifier({ parser, facts: FACTS, overrides: OVERRIDES }).classifyText(sql);
     expect({
-      demand: parsed.demand,
+      demand: parsed.destination,
       code: parsed.reason.code,
       kinds: parsed.statements.map(one => one.kind).join('+'),
     }).toEqual({

@@ -1,9 +1,9 @@
 import { expect, test } from 'vitest';
-import { rewriteInsertWithValues } from '../../../src/sql/index.ts';
+import { rewriteInsertWithGeneratedValues } from '../../../src/sql/index.ts';
 
 const id = (...values: string[]) => ({ name: 'id', values });
 const rewritten = (sql: string, ...columns: ReturnType<typeof id>[]): string | null => {
-  const found = rewriteInsertWithValues(new TextEncoder().encode(sql), columns);
+  const found = rewriteInsertWithGeneratedValues(new TextEncoder().encode(sql), columns);
   return found === null ? null : new TextDecoder().decode(found);
 };
 

@@ -7,10 +7,10 @@ import {
   getSoleTransactionControl,
   isReplicaSafeInTransaction,
   mergeTransactionModes,
-  NO_TRANSACTION_MODES,
   type ParsedQuery,
   SqlClassifier,
   type TransactionModes,
+  UNSPECIFIED_TRANSACTION_MODES,
 } from '../../../src/sql/index.ts';
 import { loadParser } from '../parser.ts';
 
@@ -23,9 +23,11 @@ function modesAfter(...texts: readonly string[]): TransactionModes {
     const control = getSoleTransactionControl(unit(sql));
     return mergeTransactionModes(
       modes,
-      control?.kind === 'begin' ? control.modes : (getSoleSetTransactionModes(unit(sql)) ?? NO_TRANSACTION_MODES),
+      control?.kind === 'begin'
+        ? control.modes
+        : (getSoleSetTransactionModes(unit(sql)) ?? UNSPECIFIED_TRANSACTION_MODES),
     );
-  }, NO_TRANSACTION_MODES);
+  }, UNSPECIFIED_TRANSACTION_MODES);
 }
 
 describe('a transaction that a replica can run', () => {
@@ -70,7 +72,7 @@ test.each([
     'BEGIN ISOLATION LEVEL SERIALIZABLE, READ WRITE, NOT DEFERRABLE',
   ],
 ])('%s begins with %s', (text, statement) => {
-  expect(buildBeginStatements(modesAfter(text), NO_TRANSACTION_MODES)).toEqual([statement]);
+  expect(buildBeginStatements(modesAfter(text), UNSPECIFIED_TRANSACTION_MODES)).toEqual([statement]);
 });
 
 test('reproduces inherited modes with AND CHAIN', () => {

@@ -1,7 +1,7 @@
 // Protocol-level scenarios in which the schema changes while a client uses prepared or unnamed statements. Each must
 // get the same responses through the router as from PostgreSQL.
 
-import { frontend, HEADER_BYTES } from '@understudy/wire';
+import { FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
 import { formatWireMessage, type ReceivedMessage } from '../../../../../test/support/wire-client.ts';
 
 const { bind, describe: describeTarget, execute, parse, query, SYNC } = frontend;
@@ -264,10 +264,10 @@ export function formatWithColumns(message: ReceivedMessage): string {
   if (type !== 't' && type !== 'T') return formatWireMessage(message);
   const columns: string[] = [];
   if (type === 't') {
-    for (let at = HEADER_BYTES + 2; at < frame.length; at += 4) columns.push(typeName(frame.readInt32BE(at)));
+    for (let at = FRAME_HEADER_BYTES + 2; at < frame.length; at += 4) columns.push(typeName(frame.readInt32BE(at)));
     return `t ${columns.join(' ')}`;
   }
-  for (let at = HEADER_BYTES + 2; at < frame.length; ) {
+  for (let at = FRAME_HEADER_BYTES + 2; at < frame.length; ) {
     const end = frame.indexOf(0, at);
     columns.push(
       `${frame.toString('utf8', at, end)}:${typeName(frame.readInt32BE(end + 7))}:${frame.readInt32BE(end + 13)}`,

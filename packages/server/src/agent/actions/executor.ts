@@ -1,9 +1,12 @@
-// Executes the actions that `decide` returns for the local server: start, follow an upstream, promote, fence (kill the server), clone and so on. The agent's loop starts an action and does not wait for it.
+// Executes the actions that `decide` returns for the local server: start, follow an upstream, promote, fence (kill the
+// server), clone and so on. The agent's loop starts an action and does not wait for it.
 //
-// Two actions belong to the election protocol. A `promise` durably records that the member accepts no WAL from a primary of a lower term (election number). A `confirm` records that enough synchronous standbys have flushed a new primary's earlier WAL, after which the routers may use that primary.
+// Two actions belong to the election protocol. A `promise` durably records that the member accepts no WAL from a
+// primary of a lower term (election number). A `confirm` records that enough synchronous standbys have flushed a new
+// primary's earlier WAL, after which the routers may use that primary.
 
-import { type MemberOperation, parseStreamName } from '@understudy/core/cluster';
-import type { AgentAction, Decision } from '@understudy/core/failover';
+import { type MemberOperation, parseReplicaApplicationName } from '@understudy/core/cluster';
+import type { AgentAction, AgentDecision } from '@understudy/core/failover';
 import {
   ensureSlot,
   initializeDataDirectory,
@@ -14,9 +17,9 @@ import {
   type Upstream,
   withConnection,
 } from '../../postgres/index.ts';
-import type { ExecutorContext } from './context.ts';
+import type { ActionContext } from './context.ts';
 import { assertServerOutlivesAgent } from './release-check.ts';
-import { cloneFromSource, rejoinCluster, replaceByClone } from './repair.ts';
+import { replaceDataWithClone, resyncFromSourceCluster, rewindOrClone } from './repair.ts';
 import { parseSynchronousStandbyNames } from './synchronous-names.ts';
 
 const SETTINGS_TIMEOUT_MS = 3000;
@@ -33,15 +36,15 @@ type ServerAction = Exclude<LocalAction, { kind: 'promise' | 'begin-confirm' | '
 
 /** Executes actions on the local server. Only one slow operation runs at a time, and only a fence may interrupt it. */
 export class ActionExecutor {
-  readonly #context: ExecutorContext;
+  readonly #context: ActionContext;
   #operation: MemberOperation | null = null;
-  #abort: AbortController | null = null;
-  readonly #failures = new Map<AgentAction['kind'], { readonly count: number; readonly untilMs: number }>();
-  #running: Promise<void> | null = null;
-  #fencing: Promise<void> | null = null;
-  #endedAtMs = Number.NEGATIVE_INFINITY;
+  #abortController: AbortController | null = null;
+  readonly #failures = new Map<AgentAction['kind'], { readonly count: number; readonly retryAtMs: number }>();
+  #runningAction: Promise<void> | null = null;
+  #runningFence: Promise<void> | null = null;
+  #lastActionEndedAtMs = Number.NEGATIVE_INFINITY;
 
-  constructor(context: ExecutorContext) {
+  constructor(context: ActionContext) {
     this.#context = context;
   }
 
@@ -51,31 +54,31 @@ export class ActionExecutor {
   }
 
   /** When the last action ended (monotonic clock). Observations from before that time are out of date. */
-  get endedAtMs(): number {
-    return this.#endedAtMs;
+  get lastActionEndedAtMs(): number {
+    return this.#lastActionEndedAtMs;
   }
 
   get busy(): boolean {
-    return this.#running !== null || this.#fencing !== null;
+    return this.#runningAction !== null || this.#runningFence !== null;
   }
 
   /** True if an action of this kind failed recently and its backoff has not expired. */
   isBackingOff(kind: AgentAction['kind']): boolean {
-    return this.#context.now() < (this.#failures.get(kind)?.untilMs ?? 0);
+    return this.#context.now() < (this.#failures.get(kind)?.retryAtMs ?? 0);
   }
 
   /**
    * Executes an action and resolves when it has succeeded or failed. A failure is emitted as an event instead of being
    * thrown. Server actions other than a fence are skipped while another one is running.
    */
-  async execute(action: LocalAction, reason: string, inputs: Decision['inputs']): Promise<void> {
+  async execute(action: LocalAction, reason: string, inputs: AgentDecision['inputs']): Promise<void> {
     switch (action.kind) {
       case 'promise':
-        return this.#promise(action.term, reason, inputs);
+        return this.#promiseTerm(action.term, reason, inputs);
       case 'begin-confirm':
-        return this.#beginConfirm(action.term);
+        return this.#beginPrimaryConfirmation(action.term);
       case 'confirm':
-        return this.#confirm(action.term, reason, inputs);
+        return this.#confirmPrimary(action.term, reason, inputs);
       case 'fence':
         return await this.#fence(action, reason, inputs);
       default:
@@ -86,41 +89,43 @@ export class ActionExecutor {
   /**
    * Aborts the running operation and fences the server.
    *
-   * `decide` returns the fence action again after every observation, so a repeated call waits for the fence that is already in progress. If such a call resolved at once, the agent would wake up and decide again in a tight loop. Node.js would then never get to process the event that completes the fence.
+   * `decide` returns the fence action again after every observation, so a repeated call waits for the fence that is
+   * already in progress. If such a call resolved at once, the agent would wake up and decide again in a tight loop.
+   * Node.js would then never get to process the event that completes the fence.
    */
   async #fence(
     action: Extract<AgentAction, { kind: 'fence' }>,
     reason: string,
-    inputs: Decision['inputs'],
+    inputs: AgentDecision['inputs'],
   ): Promise<void> {
-    this.#fencing ??= this.abort()
+    this.#runningFence ??= this.abort()
       .then(() => this.#runExclusively(action, reason, inputs))
       .finally(() => {
-        this.#fencing = null;
+        this.#runningFence = null;
       });
-    await this.#fencing;
+    await this.#runningFence;
   }
 
-  async #runExclusively(action: ServerAction, reason: string, inputs: Decision['inputs']): Promise<void> {
-    this.#running = this.#run(action, reason, inputs).finally(() => {
-      this.#running = null;
+  async #runExclusively(action: ServerAction, reason: string, inputs: AgentDecision['inputs']): Promise<void> {
+    this.#runningAction = this.#run(action, reason, inputs).finally(() => {
+      this.#runningAction = null;
     });
-    await this.#running;
+    await this.#runningAction;
   }
 
   /** Aborts the running operation and waits until it has ended. */
   async abort(): Promise<void> {
-    this.#abort?.abort();
-    await this.#running;
+    this.#abortController?.abort();
+    await this.#runningAction;
   }
 
-  async #run(action: ServerAction, reason: string, inputs: Decision['inputs']): Promise<void> {
+  async #run(action: ServerAction, reason: string, inputs: AgentDecision['inputs']): Promise<void> {
     const { now, log } = this.#context;
     const startMs = now();
     this.#operation = toReportedOperation(action);
-    this.#abort = new AbortController();
+    this.#abortController = new AbortController();
     try {
-      const { signal } = this.#abort;
+      const { signal } = this.#abortController;
       await this.#apply(action, reason, inputs, signal).catch(async (error: unknown) => {
         this.#freeSpaceOrRethrow(error);
         await this.#apply(action, reason, inputs, signal);
@@ -130,25 +135,25 @@ export class ActionExecutor {
     } catch (error) {
       this.#recordFailure(action, error);
     }
-    this.#endedAtMs = now();
+    this.#lastActionEndedAtMs = now();
     try {
       // No other decision may be made until the result of the action has been observed.
-      await this.#context.monitor.observeAgain();
+      await this.#context.monitor.observeAfterChange();
     } catch (error) {
       this.#recordFailure(action, error);
     } finally {
       this.#operation = null;
-      this.#abort = null;
+      this.#abortController = null;
     }
   }
 
-  #promise(term: number, reason: string, inputs: Decision['inputs']): void {
+  #promiseTerm(term: number, reason: string, inputs: AgentDecision['inputs']): void {
     try {
       try {
-        this.#context.promises.promise(term);
+        this.#context.termPromiseFile.promiseTerm(term);
       } catch (error) {
         this.#freeSpaceOrRethrow(error);
-        this.#context.promises.promise(term);
+        this.#context.termPromiseFile.promiseTerm(term);
       }
       this.#failures.delete('promise');
       this.#context.emit('promised', reason, { ...inputs, term });
@@ -166,13 +171,13 @@ export class ActionExecutor {
   }
 
   #recordFailure(action: AgentAction, error: unknown): void {
-    const { facts, now, emit, member } = this.#context;
+    const { localState, now, emit, member } = this.#context;
     const count = (this.#failures.get(action.kind)?.count ?? 0) + 1;
     this.#failures.set(action.kind, {
       count,
-      untilMs: now() + Math.min(MAX_BACKOFF_MS, MIN_BACKOFF_MS * 2 ** Math.min(count - 1, 10)),
+      retryAtMs: now() + Math.min(MAX_BACKOFF_MS, MIN_BACKOFF_MS * 2 ** Math.min(count - 1, 10)),
     });
-    if (isRepair(action)) facts.recordRepair('failed', now());
+    if (isRepairAction(action)) localState.recordRepair('failed', now());
     const detail =
       error instanceof PostgresError && error.detail
         ? `: ${error.detail.trim().split('\n').slice(-3).join(' | ')}`
@@ -183,8 +188,13 @@ export class ActionExecutor {
     });
   }
 
-  async #apply(action: ServerAction, reason: string, inputs: Decision['inputs'], signal: AbortSignal): Promise<void> {
-    const { server, facts, emit, member } = this.#context;
+  async #apply(
+    action: ServerAction,
+    reason: string,
+    inputs: AgentDecision['inputs'],
+    signal: AbortSignal,
+  ): Promise<void> {
+    const { server, localState, emit, member } = this.#context;
     switch (action.kind) {
       case 'initdb':
         await initializeDataDirectory({ ...server.spec, signal });
@@ -196,7 +206,7 @@ export class ActionExecutor {
         await this.#startPrimary(action);
         return;
       case 'isolate':
-        await this.#isolate();
+        await this.#stopReceivingWal();
         return;
       case 'follow':
         await this.#follow(action);
@@ -218,20 +228,20 @@ export class ActionExecutor {
         await server.stop(action.timeoutMs);
         return;
       case 'clone':
-        await replaceByClone(this.#context, action, signal, operation => this.#reportProgress(operation));
-        facts.recordRepair('done', this.#context.now());
+        await replaceDataWithClone(this.#context, action, signal, operation => this.#reportProgress(operation));
+        localState.recordRepair('done', this.#context.now());
         return;
       case 'follow-source':
         await this.#followSource(action);
         emit('source-changed', reason, inputs);
         return;
       case 'copy-source':
-        await cloneFromSource(this.#context, action, signal, operation => this.#reportProgress(operation));
-        facts.recordRepair('done', this.#context.now());
+        await resyncFromSourceCluster(this.#context, action, signal, operation => this.#reportProgress(operation));
+        localState.recordRepair('done', this.#context.now());
         return;
       case 'rejoin':
-        await rejoinCluster(this.#context, action, signal, operation => this.#reportProgress(operation));
-        facts.recordRepair('done', this.#context.now());
+        await rewindOrClone(this.#context, action, signal, operation => this.#reportProgress(operation));
+        localState.recordRepair('done', this.#context.now());
         return;
       case 'slots':
         for (const name of action.ensure) await server.ensureSlot(name, SETTINGS_TIMEOUT_MS);
@@ -239,30 +249,30 @@ export class ActionExecutor {
         return;
       case 'release':
         await assertServerOutlivesAgent(server.pid);
-        await server.release(RELEASE_TIMEOUT_MS);
-        facts.recordReleased();
+        await server.convertToUnmanaged(RELEASE_TIMEOUT_MS);
+        localState.recordReleased();
         return;
       case 'end-release':
-        await server.detach();
+        await server.finishRelease();
         this.#context.onReleased();
         return;
       case 'leave':
         await server.stop(10_000);
         emit('decision', `${member} has left the cluster.`);
-        this.#context.onLeft();
+        this.#context.onLeftCluster();
         return;
       default:
         action satisfies never;
     }
   }
 
-  async #start(startAs: StartRole): Promise<void> {
-    const { server, monitor, facts } = this.#context;
+  async #start(startRole: StartRole): Promise<void> {
+    const { server, monitor, localState } = this.#context;
     await this.#useInstalledBinaries();
-    await server.start(startAs);
+    await server.start(startRole);
     monitor.reset();
-    facts.resetServerFacts();
-    facts.recordStart(startAs.role);
+    localState.resetPostmasterState();
+    localState.recordStart(startRole.role);
   }
 
   /**
@@ -272,7 +282,7 @@ export class ActionExecutor {
   async #useInstalledBinaries(): Promise<void> {
     const { server, binaries, log } = this.#context;
     await binaries.refresh().catch((error: Error) => log(`the installed programs cannot be used: ${error.message}`));
-    if (binaries.provider.version.major === server.spec.provider.version.major) server.useProvider(binaries.provider);
+    if (binaries.provider.version.major === server.spec.provider.version.major) server.setProvider(binaries.provider);
   }
 
   #reportProgress(operation: MemberOperation): void {
@@ -280,12 +290,16 @@ export class ActionExecutor {
     this.#context.onProgress();
   }
 
-  /** Stops the server from receiving WAL. A member may vote in an election only once it receives no more WAL, so the whole server is killed if the agent cannot confirm that the walreceiver has exited. */
-  async #isolate(): Promise<void> {
+  /**
+   * Stops the server from receiving WAL. A member may vote in an election only once it receives no more WAL, so the
+   * whole server is killed if the agent cannot confirm that the walreceiver has exited.
+   */
+  async #stopReceivingWal(): Promise<void> {
     const { server, emit, log } = this.#context;
     try {
-      await server.isolate(SETTINGS_TIMEOUT_MS);
-      // Resume replay in case it was paused. A replica learns where its WAL ends by replaying it, and cannot be elected until then.
+      await server.stopReceivingWal(SETTINGS_TIMEOUT_MS);
+      // Resume replay in case it was paused. A replica learns where its WAL ends by replaying it, and cannot be elected
+      // until then.
       await server.resumeReplay(SETTINGS_TIMEOUT_MS).catch((error: Error) => log(`replay is paused: ${error.message}`));
     } catch (error) {
       const killed = await server.fence();
@@ -297,37 +311,49 @@ export class ActionExecutor {
     }
   }
 
-  /** Records the LSN that the synchronous standbys must flush before routers may use this primary. That is the flush LSN at which the server was first observed as a primary, because clients could read all data up to there. Later commits need no such barrier: `synchronous_standby_names` is already in effect, so they wait for the standbys anyway. */
-  #beginConfirm(term: number): void {
-    const { monitor, facts } = this.#context;
+  /**
+   * Records the LSN that the synchronous standbys must flush before routers may use this primary. That is the flush LSN
+   * at which the server was first observed as a primary, because clients could read all data up to there. Later commits
+   * need no such barrier: `synchronous_standby_names` is already in effect, so they wait for the standbys anyway.
+   */
+  #beginPrimaryConfirmation(term: number): void {
+    const { monitor, localState } = this.#context;
     const observation = monitor.observation;
-    if (observation?.kind === 'primary') facts.recordOpenBarrier(term, observation.flushLsn, Date.now());
-    if (facts.previousStartedAtMs !== null) void this.#recordRestartBoundary(facts.previousStartedAtMs);
+    if (observation?.kind === 'primary') localState.recordConfirmationBarrier(term, observation.flushLsn, Date.now());
+    if (localState.previousStartedAtMs !== null) void this.#recordRestartBoundary(localState.previousStartedAtMs);
   }
 
-  /** Reads and records the transaction ID boundary of this restart. Routers use it to determine the status of commits that were in flight when the previous postmaster exited. If the boundary cannot be read, the status of those commits stays unknown. */
-  async #recordRestartBoundary(before: number): Promise<void> {
-    const { server, facts } = this.#context;
+  /**
+   * Reads and records the transaction ID boundary of this restart. Routers use it to determine the status of commits
+   * that were in flight when the previous postmaster exited. If the boundary cannot be read, the status of those
+   * commits stays unknown.
+   */
+  async #recordRestartBoundary(previousStartedAtMs: number): Promise<void> {
+    const { server, localState } = this.#context;
     const xidBoundary = await server.readStartXidBoundary(SETTINGS_TIMEOUT_MS).catch(() => null);
-    if (xidBoundary !== null && facts.previousStartedAtMs === before) facts.restart = { before, xidBoundary };
+    if (xidBoundary !== null && localState.previousStartedAtMs === previousStartedAtMs)
+      localState.restart = { before: previousStartedAtMs, xidBoundary };
   }
 
-  #confirm(term: number, reason: string, inputs: Decision['inputs']): void {
-    const { facts, emit } = this.#context;
-    facts.recordConfirmed(term);
+  #confirmPrimary(term: number, reason: string, inputs: AgentDecision['inputs']): void {
+    const { localState, emit } = this.#context;
+    localState.recordPrimaryConfirmed(term);
     emit('primary-confirmed', reason, { ...inputs, term });
-    this.#checkpoint();
+    this.#requestCheckpoint();
   }
 
   /**
    * Promotes the server.
    *
-   * The server has run with an unsatisfiable `synchronous_standby_names` since it started, so it cannot acknowledge a commit until the new term's standby names take effect. Each PostgreSQL process loads those names at its own pace during the promotion. A promotion that times out could still take effect at any later time, so the server is fenced in that case.
+   * The server has run with an unsatisfiable `synchronous_standby_names` since it started, so it cannot acknowledge a
+   * commit until the new term's standby names take effect. Each PostgreSQL process loads those names at its own pace
+   * during the promotion. A promotion that times out could still take effect at any later time, so the server is fenced
+   * in that case.
    */
   async #promote({ term, timeline, synchronousNames }: Extract<AgentAction, { kind: 'promote' }>): Promise<void> {
-    const { server, promotionMarker, facts } = this.#context;
-    const { synchronousNames: before } = await server.replicationSettings();
-    if (before.kind !== 'blocked') await server.setSynchronousNames({ kind: 'blocked' }, SETTINGS_TIMEOUT_MS);
+    const { server, promotionMarker, localState } = this.#context;
+    const { synchronousNames: currentNames } = await server.replicationSettings();
+    if (currentNames.kind !== 'blocked') await server.setSynchronousNames({ kind: 'blocked' }, SETTINGS_TIMEOUT_MS);
     promotionMarker.write(term);
     const promoted = server.promote(timeline, PROMOTE_TIMEOUT_MS);
     // Advancing the sequences runs in the background.
@@ -339,9 +365,9 @@ export class ActionExecutor {
     try {
       const [{ xidBoundary }] = await Promise.all([
         promoted,
-        server.requestSynchronousNames(parseSynchronousStandbyNames(synchronousNames)),
+        server.setSynchronousNamesNoWait(parseSynchronousStandbyNames(synchronousNames)),
       ]);
-      facts.xidBoundary = xidBoundary;
+      localState.xidBoundary = xidBoundary;
     } catch (error) {
       await server.fence();
       promotionMarker.remove();
@@ -350,22 +376,31 @@ export class ActionExecutor {
     promotionMarker.remove();
   }
 
-  /** Starts the server as the primary. If its configuration file already names synchronous standbys of this term, that setting is used instead of the one in the action. The action is based on the store, which may be out of date because a standby is removed from PostgreSQL's setting first. The last commits were acknowledged under the setting that was in effect when the server stopped. */
+  /**
+   * Starts the server as the primary. If its configuration file already names synchronous standbys of this term, that
+   * setting is used instead of the one in the action. The action is based on the store, which may be out of date
+   * because a standby is removed from PostgreSQL's setting first. The last commits were acknowledged under the setting
+   * that was in effect when the server stopped.
+   */
   async #startPrimary({ term, synchronousNames }: Extract<AgentAction, { kind: 'start-primary' }>): Promise<void> {
-    const { synchronousNames: last } = await this.#context.server.replicationSettings();
-    const isFromThisTerm = last.kind === 'quorum' && last.names.every(name => parseStreamName(name)?.term === term);
+    const { synchronousNames: configuredNames } = await this.#context.server.replicationSettings();
+    const isFromThisTerm =
+      configuredNames.kind === 'quorum' &&
+      configuredNames.names.every(name => parseReplicaApplicationName(name)?.term === term);
     await this.#start({
       role: 'primary',
-      synchronousNames: isFromThisTerm ? last : parseSynchronousStandbyNames(synchronousNames),
+      synchronousNames: isFromThisTerm ? configuredNames : parseSynchronousStandbyNames(synchronousNames),
     });
   }
 
   /**
    * Requests a checkpoint in the background.
    *
-   * After a fast promotion, pg_control stays on the old timeline until the next checkpoint, which PostgreSQL spreads over minutes. A rewind, a restart and the inspection of a stopped server all rely on pg_control. The checkpoint is requested only after the primary has been confirmed, because it would slow down the first commits.
+   * After a fast promotion, pg_control stays on the old timeline until the next checkpoint, which PostgreSQL spreads
+   * over minutes. A rewind, a restart and the inspection of a stopped server all rely on pg_control. The checkpoint is
+   * requested only after the primary has been confirmed, because it would slow down the first commits.
    */
-  #checkpoint(): void {
+  #requestCheckpoint(): void {
     const { server, emit } = this.#context;
     server
       .checkpoint(CHECKPOINT_TIMEOUT_MS)
@@ -382,7 +417,10 @@ export class ActionExecutor {
     await this.#streamFrom(upstream);
   }
 
-  /** Streams from the source, the external cluster that a standby cluster replicates. The slot is created first, so that the source retains all WAL from this point on. */
+  /**
+   * Streams from the source, the external cluster that a standby cluster replicates. The slot is created first, so that
+   * the source retains all WAL from this point on.
+   */
   async #followSource({
     host,
     port,
@@ -426,7 +464,7 @@ function toReportedOperation(action: LocalAction): MemberOperation {
   }
 }
 
-const REPAIRS: ReadonlySet<AgentAction['kind']> = new Set([
+const REPAIR_ACTIONS: ReadonlySet<AgentAction['kind']> = new Set([
   'clone',
   'copy-source',
   'rejoin',
@@ -434,6 +472,6 @@ const REPAIRS: ReadonlySet<AgentAction['kind']> = new Set([
   'start-isolated',
 ]);
 
-function isRepair(action: AgentAction): boolean {
-  return REPAIRS.has(action.kind);
+function isRepairAction(action: AgentAction): boolean {
+  return REPAIR_ACTIONS.has(action.kind);
 }

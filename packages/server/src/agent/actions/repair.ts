@@ -5,22 +5,22 @@
 // directory is kept as `<dataDirectory>.replaced` until the clone is complete.
 
 import { rename, rm, stat } from 'node:fs/promises';
-import { formatLsn, type Lsn, type MemberOperation, type SourceSpec } from '@understudy/core/cluster';
+import { formatLsn, type Lsn, type MemberOperation, type SourceConnectionSpec } from '@understudy/core/cluster';
 import { type AgentAction, memberSlotName } from '@understudy/core/failover';
 import {
   archiveDivergedWal,
   cloneFromRepository,
   cloneServer,
   exists,
+  findDivergedWalRange,
   listLinkedTablespaces,
   moveTablespacesAside,
   PostgresError,
-  readWalFork,
   removeReplacedTablespaces,
   rewindServer,
 } from '../../postgres/index.ts';
 import { formatErrorWithDetail } from '../../postgres/os/errors.ts';
-import type { ExecutorContext } from './context.ts';
+import type { ActionContext } from './context.ts';
 
 /** If more WAL than this has diverged, it is not discarded automatically and an operator must intervene. */
 const MAX_DIVERGED_WAL_BYTES = 4 * 1024 ** 3;
@@ -31,17 +31,17 @@ const SOURCE_UNAVAILABLE_ERRORS: ReadonlySet<PostgresError['code']> = new Set([
 ]);
 
 type ProgressCallback = (operation: MemberOperation) => void;
-type Clone = Extract<AgentAction, { kind: 'clone' }>;
-type Source = Pick<Clone, 'from' | 'host' | 'port'>;
-type Rejoin = Extract<AgentAction, { kind: 'rejoin' }>;
+type CloneAction = Extract<AgentAction, { kind: 'clone' }>;
+type CloneSource = Pick<CloneAction, 'from' | 'host' | 'port'>;
+type RejoinAction = Extract<AgentAction, { kind: 'rejoin' }>;
 
 /**
  * Replaces the member's data with a clone of the primary. Diverged WAL is saved first (G7), and the old data is kept
  * until the clone is complete.
  */
-export async function replaceByClone(
-  context: ExecutorContext,
-  action: Clone,
+export async function replaceDataWithClone(
+  context: ActionContext,
+  action: CloneAction,
   signal: AbortSignal,
   onProgress: ProgressCallback,
 ): Promise<void> {
@@ -49,24 +49,29 @@ export async function replaceByClone(
   if (server.pid !== null) await server.stop(STOP_TIMEOUT_MS);
   // A missing data directory or an unreadable timeline must not prevent the clone.
   const fork =
-    action.lineage === undefined
+    action.primaryTimeline === undefined
       ? null
-      : await readWalFork(server.spec.paths.dataDirectory, action.lineage).catch(() => null);
+      : await findDivergedWalRange(server.spec.paths.dataDirectory, action.primaryTimeline).catch(() => null);
   if (fork !== null) await saveDivergedWal(context, { fromLsn: fork.fromLsn, primary: action.from }, fork.endLsn);
   await moveDataDirectoryAside(context);
   await runClone(context, action, signal, onProgress);
 }
 
-/** Rewinds this member to the source (the external cluster that a standby cluster replicates), or clones the source. Diverged WAL is saved first, and the old data is kept until the clone is complete. The agent has just observed the source, and the source's data is authoritative. */
-export async function cloneFromSource(
-  context: ExecutorContext,
+/**
+ * Rewinds this member to the source (the external cluster that a standby cluster replicates), or clones the source.
+ * Diverged WAL is saved first, and the old data is kept until the clone is complete. The agent has just observed the
+ * source, and the source's data is authoritative.
+ */
+export async function resyncFromSourceCluster(
+  context: ActionContext,
   { host, port, source, slot, forkLsn }: Extract<AgentAction, { kind: 'copy-source' }>,
   signal: AbortSignal,
   onProgress: ProgressCallback,
 ): Promise<void> {
   const { server, monitor } = context;
-  const from: Source = { from: 'the source', host, port };
-  // Take the end of WAL from the monitor's report. A replica that accepts no connections cannot be queried, so it has a report but no observation.
+  const from: CloneSource = { from: 'the source', host, port };
+  // Take the end of WAL from the monitor's report. A replica that accepts no connections cannot be queried, so it has a
+  // report but no observation.
   const serverReport = monitor.report();
   if (forkLsn !== null) {
     const endLsn = serverReport?.kind === 'replica' ? (serverReport.walEnd?.lsn ?? null) : null;
@@ -83,44 +88,44 @@ export async function cloneFromSource(
 }
 
 /** Moves the data directory out of the way. The clone is renamed into its place once it is complete. */
-async function moveDataDirectoryAside(context: ExecutorContext): Promise<void> {
+async function moveDataDirectoryAside(context: ActionContext): Promise<void> {
   const { server } = context;
   const { paths } = server.spec;
   if (server.pid !== null) await server.stop(STOP_TIMEOUT_MS);
   if (!(await exists(paths.dataDirectory))) return;
-  await removeReplaced(context);
+  await removeReplacedData(context);
   await moveTablespacesAside(paths, context.isOnlyMemberOnHost());
   await rename(paths.dataDirectory, replacedDirectory(context));
 }
 
-async function removeReplaced(context: ExecutorContext): Promise<void> {
+async function removeReplacedData(context: ActionContext): Promise<void> {
   const replaced = replacedDirectory(context);
   await removeReplacedTablespaces(context.server.spec.paths, replaced, context.isOnlyMemberOnHost());
   await rm(replaced, { recursive: true, force: true });
 }
 
 async function runClone(
-  context: ExecutorContext,
-  source: Source,
+  context: ActionContext,
+  source: CloneSource,
   signal: AbortSignal,
   onProgress: ProgressCallback,
-  standby: { readonly source: SourceSpec; readonly slot: string } | null = null,
+  sourceCluster: { readonly source: SourceConnectionSpec; readonly slot: string } | null = null,
 ): Promise<void> {
   const { server, member, emit } = context;
-  if (standby === null && (await tryRepository(context, source, signal))) return;
+  if (sourceCluster === null && (await tryCloneFromRepository(context, source, signal))) return;
   emit('clone-started', `${member} copies ${source.from}.`);
   const { bytes, files } = await cloneServer(server.spec, {
     source: { host: source.host, port: source.port },
-    ...(standby ? { standbyOf: standby.source } : {}),
+    ...(sourceCluster ? { standbyOf: sourceCluster.source } : {}),
     systemId: context.systemId(),
-    slotName: standby?.slot ?? memberSlotName(member),
+    slotName: sourceCluster?.slot ?? memberSlotName(member),
     onProgress: progress => onProgress({ kind: 'cloning', ...progress }),
     signal,
   }).catch(async (error: unknown) => {
     if (error instanceof PostgresError && error.code === 'disk-full') await removeOldDataForSpace(context, source);
     throw error;
   });
-  await removeReplaced(context);
+  await removeReplacedData(context);
   emit('clone-finished', `${member} has a verified copy of ${source.from} (${files} files).`, { bytes, files });
 }
 
@@ -128,7 +133,11 @@ async function runClone(
  * Tries to clone from the backup repository. Returns false if none is configured or the restore failed, so the data
  * must come from the source.
  */
-async function tryRepository(context: ExecutorContext, source: Source, signal: AbortSignal): Promise<boolean> {
+async function tryCloneFromRepository(
+  context: ActionContext,
+  source: CloneSource,
+  signal: AbortSignal,
+): Promise<boolean> {
   const { server, member, emit } = context;
   const { fetchBackup, fetchWal } = context.repository;
   if (fetchBackup === null || fetchWal === null) return false;
@@ -148,7 +157,7 @@ async function tryRepository(context: ExecutorContext, source: Source, signal: A
     );
     return false;
   }
-  await removeReplaced(context);
+  await removeReplacedData(context);
   emit('clone-finished', `${member} was restored from the repository, and has caught up with ${source.from}.`);
   return true;
 }
@@ -157,16 +166,16 @@ async function tryRepository(context: ExecutorContext, source: Source, signal: A
  * Repairs a member whose WAL continues past the fork point. Saves that WAL and reports its range, then rewinds the
  * member if that is safe, and clones it otherwise. The old data directory is kept until the clone is complete.
  */
-export async function rejoinCluster(
-  context: ExecutorContext,
-  action: Rejoin,
+export async function rewindOrClone(
+  context: ActionContext,
+  action: RejoinAction,
   signal: AbortSignal,
   onProgress: ProgressCallback,
 ): Promise<void> {
   const { server } = context;
-  const source: Source = { from: action.primary, host: action.host, port: action.port };
+  const source: CloneSource = { from: action.primary, host: action.host, port: action.port };
   if (server.pid !== null) await server.stop(STOP_TIMEOUT_MS);
-  await saveDivergedWal(context, action, action.toLsn);
+  await saveDivergedWal(context, action, action.walEndLsn);
   if (await tryRewind(context, source, memberSlotName(context.member), signal)) return;
   // An interrupted rewind has already moved the data directory aside.
   await moveDataDirectoryAside(context);
@@ -174,34 +183,34 @@ export async function rejoinCluster(
 }
 
 async function saveDivergedWal(
-  { server, member, emit }: ExecutorContext,
-  action: Pick<Rejoin, 'fromLsn' | 'primary'>,
+  { server, member, emit }: ActionContext,
+  action: Pick<RejoinAction, 'fromLsn' | 'primary'>,
   endLsn: Lsn | null,
 ): Promise<void> {
-  const archive = await archiveDivergedWal(server.spec, {
+  const savedWal = await archiveDivergedWal(server.spec, {
     forkLsn: action.fromLsn,
     name: `fork-${formatLsn(action.fromLsn).replace('/', '-')}`,
     maxBytes: MAX_DIVERGED_WAL_BYTES,
   });
-  const from = formatLsn(archive.fromLsn);
-  const to = formatLsn(endLsn ?? archive.toLsn);
-  const lostBytes = endLsn !== null && endLsn > archive.fromLsn ? Number(endLsn - archive.fromLsn) : null;
+  const from = formatLsn(savedWal.fromLsn);
+  const to = formatLsn(endLsn ?? savedWal.toLsn);
+  const lostBytes = endLsn !== null && endLsn > savedWal.fromLsn ? Number(endLsn - savedWal.fromLsn) : null;
   emit(
     'wal-archived',
-    `${member} has WAL from ${from} to ${to} that ${action.primary} does not have. It was saved in ${archive.directory}.`,
+    `${member} has WAL from ${from} to ${to} that ${action.primary} does not have. It was saved in ${savedWal.directory}.`,
     {
       from,
       to,
       bytes: lostBytes,
-      timeline: archive.timeline,
+      timeline: savedWal.timeline,
     },
   );
 }
 
 /** Returns false if a new clone is needed. */
 async function tryRewind(
-  context: ExecutorContext,
-  source: Source,
+  context: ActionContext,
+  source: CloneSource,
   slot: string,
   signal: AbortSignal,
 ): Promise<boolean> {
@@ -218,29 +227,34 @@ async function tryRewind(
     );
     return true;
   } catch (error) {
-    // If the action was aborted or the source is unavailable, a clone would fail as well. Rethrow, so that the existing data is kept for the next attempt.
+    // If the action was aborted or the source is unavailable, a clone would fail as well. Rethrow, so that the existing
+    // data is kept for the next attempt.
     if (signal.aborted || (error instanceof PostgresError && SOURCE_UNAVAILABLE_ERRORS.has(error.code))) throw error;
     emit('decision', `${member} cannot be rewound, and is copied again: ${(error as Error).message}.`);
     return false;
   }
 }
 
-/** Removes the old data directory after a clone ran out of disk space, since every further attempt would fail in the same way. The old data was kept only as a precaution: the current primary has the authoritative data, and the diverged WAL has been saved. */
-async function removeOldDataForSpace(context: ExecutorContext, source: Source): Promise<void> {
+/**
+ * Removes the old data directory after a clone ran out of disk space, since every further attempt would fail in the
+ * same way. The old data was kept only as a precaution: the current primary has the authoritative data, and the
+ * diverged WAL has been saved.
+ */
+async function removeOldDataForSpace(context: ActionContext, source: CloneSource): Promise<void> {
   const replaced = replacedDirectory(context);
   const hasOldData = await stat(replaced).then(
     () => true,
     () => false,
   );
   if (!hasOldData) return;
-  await removeReplaced(context);
+  await removeReplacedData(context);
   context.emit(
     'decision',
     `The old data of ${context.member} was removed, because there was not enough space to keep it next to a copy of ${source.from}.`,
   );
 }
 
-function replacedDirectory({ server }: ExecutorContext): string {
+function replacedDirectory({ server }: ActionContext): string {
   return `${server.spec.paths.dataDirectory}.replaced`;
 }
 

@@ -1,14 +1,14 @@
 // Converts the `synchronous_standby_names` string in an action back into the structured form that the server's
 // configuration takes.
 
-import type { SynchronousNames } from '../../postgres/index.ts';
+import type { SynchronousStandbyNames } from '../../postgres/index.ts';
 
 /**
  * Parses a value of `synchronous_standby_names` in the form that `decide` produces.
  *
  * @throws RangeError for any other form.
  */
-export function parseSynchronousStandbyNames(value: string): SynchronousNames {
+export function parseSynchronousStandbyNames(value: string): SynchronousStandbyNames {
   if (value === '') return { kind: 'none' };
   const match = /^ANY (\d+) \(([a-z0-9_, ]+)\)$/.exec(value);
   if (!match) throw new RangeError(`not synchronous names of ours: ${JSON.stringify(value)}`);

@@ -21,7 +21,10 @@ export class CorruptionCheck {
   readonly #logOnlyTask: PeriodicTask;
   #passDueAtMs: number;
 
-  /** @param maintenanceClock A clock that runs slowly while the cluster is idle. It schedules the steps between two full passes, which only read the server log. */
+  /**
+   * @param maintenanceClock A clock that runs slowly while the cluster is idle. It schedules the steps between two full
+   *   passes, which only read the server log.
+   */
   constructor(server: PostgresServer, now: () => number, maintenanceClock: () => number) {
     const { dataDirectory, logFile } = server.spec.paths;
     this.#scan = new ChecksumScan({ dataDirectory, logFile, endpoint: () => server.endpoint });

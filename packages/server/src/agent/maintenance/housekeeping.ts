@@ -12,7 +12,7 @@ const LOG_INTERVAL_MS = 60_000;
 const QUERY_TIMEOUT_MS = 3000;
 
 /** Runs the log and slot housekeeping of the local server at fixed intervals. */
-export class Housekeeping {
+export class LogAndSlotHousekeeping {
   readonly #server: PostgresServer;
   readonly #slotsTask: PeriodicTask;
   readonly #logTask: PeriodicTask;

@@ -1,32 +1,34 @@
-// Coordinates the agent's background work that is unrelated to failover. It restores the managed objects (the roles, database and `pg_hba.conf` lines that Understudy needs), and checks for corruption, collation changes and tablespace directories shared with another member.
+// Coordinates the agent's background work that is unrelated to failover. It restores the managed objects (the roles,
+// database and `pg_hba.conf` lines that Understudy needs), and checks for corruption, collation changes and tablespace
+// directories shared with another member.
 
 import type {
   ClusterState,
-  EventDraft,
   EventKind,
   MemberId,
   MemberReport,
   ServerProblem,
+  UnsavedEvent,
 } from '@understudy/core/cluster';
 import type { AgentView } from '@understudy/core/failover';
 import type { PostgresServer } from '../../postgres/index.ts';
 import { CollationCheck } from './collation-check.ts';
 import { CorruptionCheck } from './corruption-check.ts';
-import { ProblemTracker } from './problem-tracker.ts';
-import { Reconciler } from './reconciler.ts';
+import { ServerProblemTracker } from './problem-tracker.ts';
+import { ManagedObjectReconciler } from './reconciler.ts';
 import { TablespaceWatcher } from './tablespace-watcher.ts';
 
 /** If the agent's login has been refused for this long, further WAL replay is not expected to fix it. */
 const LOCKED_OUT_TIMEOUT_MS = 10_000;
 /** A new primary usually starts to accept writes within this time. */
-const PRIMARY_OPENING_MS = 1000;
+const NEW_PRIMARY_GRACE_MS = 1000;
 
 interface MaintenanceDependencies {
   readonly server: PostgresServer;
   readonly now: () => number;
   /** Clock for tasks that can be postponed while the cluster is idle. */
   readonly maintenanceClock: () => number;
-  readonly emit: (kind: EventKind, message: string, inputs?: EventDraft['inputs']) => void;
+  readonly emit: (kind: EventKind, message: string, inputs?: UnsavedEvent['inputs']) => void;
   readonly log: (line: string) => void;
 }
 
@@ -34,31 +36,31 @@ interface MaintenanceDependencies {
  * Keeps the managed objects on the local server in place, and checks that its data is intact and not shared with
  * another member. Problems that it cannot repair go into the member's report.
  */
-export class Maintenance {
+export class ServerMaintenance {
   readonly #deps: MaintenanceDependencies;
-  readonly #problems: ProblemTracker;
-  readonly #reconciler: Reconciler;
-  readonly #corruption: CorruptionCheck;
-  readonly #collations: CollationCheck;
-  readonly #tablespaces: TablespaceWatcher;
-  #isCorrupt = false;
+  readonly #problems: ServerProblemTracker;
+  readonly #reconciler: ManagedObjectReconciler;
+  readonly #corruptionCheck: CorruptionCheck;
+  readonly #collationCheck: CollationCheck;
+  readonly #tablespaceWatcher: TablespaceWatcher;
+  #needsClone = false;
   /** True if this server may have written to another member's tablespace files. */
   #hasSharedTablespace = false;
   #lockedOutSinceMs: number | null = null;
   #primarySinceMs: number | null = null;
-  #isOpen = false;
+  #acceptsWrites = false;
   #isBeingRebuilt = false;
 
   constructor(deps: MaintenanceDependencies) {
     const { server, now, maintenanceClock, emit } = deps;
     this.#deps = deps;
-    this.#problems = new ProblemTracker(now, emit);
-    this.#reconciler = new Reconciler(server, maintenanceClock, restoredItems =>
+    this.#problems = new ServerProblemTracker(now, emit);
+    this.#reconciler = new ManagedObjectReconciler(server, maintenanceClock, restoredItems =>
       emit('objects-restored', `Restored what Understudy needs: ${restoredItems.join('; ')}.`),
     );
-    this.#corruption = new CorruptionCheck(server, now, maintenanceClock);
-    this.#collations = new CollationCheck(server, maintenanceClock);
-    this.#tablespaces = new TablespaceWatcher(server, ({ location }, outcome) => {
+    this.#corruptionCheck = new CorruptionCheck(server, now, maintenanceClock);
+    this.#collationCheck = new CollationCheck(server, maintenanceClock);
+    this.#tablespaceWatcher = new TablespaceWatcher(server, ({ location }, outcome) => {
       this.#hasSharedTablespace ||= outcome === 'shared-files';
       emit(
         'decision',
@@ -68,45 +70,56 @@ export class Maintenance {
   }
 
   /** True if only a new clone can repair this member. */
-  get isDamaged(): boolean {
-    return this.#isCorrupt;
+  get needsClone(): boolean {
+    return this.#needsClone;
   }
 
   /** The fields for the member's report. Empty if there are no problems. */
-  get report(): Pick<MemberReport, 'findings' | 'isDamaged'> {
-    const findings: readonly ServerProblem[] = this.#problems.all;
-    return { ...(findings.length === 0 ? {} : { findings }), ...(this.#isCorrupt ? { isDamaged: true as const } : {}) };
+  get reportFields(): Pick<MemberReport, 'findings' | 'isDamaged'> {
+    const findings: readonly ServerProblem[] = this.#problems.activeProblems;
+    return {
+      ...(findings.length === 0 ? {} : { findings }),
+      ...(this.#needsClone ? { isDamaged: true as const } : {}),
+    };
   }
 
   /**
    * Records the server's error message for a refused login, or null if the agent can log in.
    *
-   * `isLockedOut` means that every login has been refused since the server started. Such a replica cannot recover by itself. The repaired role would have to arrive from the primary by streaming, and the agent cannot start streaming without logging in.
+   * `isLockedOut` means that every login has been refused since the server started. Such a replica cannot recover by
+   * itself. The repaired role would have to arrive from the primary by streaming, and the agent cannot start streaming
+   * without logging in.
    */
-  recordLoginRefusal(problem: string | null, isLockedOut: boolean): void {
-    this.#problems.update('login-refused', problem);
-    if (problem === null || !isLockedOut) this.#lockedOutSinceMs = null;
+  recordLoginRefusal(errorMessage: string | null, isLockedOut: boolean): void {
+    this.#problems.update('login-refused', errorMessage);
+    if (errorMessage === null || !isLockedOut) this.#lockedOutSinceMs = null;
     else this.#lockedOutSinceMs ??= this.#deps.now();
   }
 
   /** Makes the next iteration reconcile the managed objects, because their desired state has changed. */
-  expedite(): void {
-    this.#reconciler.expedite();
+  scheduleReconcileNow(): void {
+    this.#reconciler.markDue();
   }
 
   /** Must be called before a clean shutdown of the server. */
   async runBeforeShutdown(): Promise<void> {
-    if (this.#isOpen) await this.#reconciler.runBeforeShutdown();
+    if (this.#acceptsWrites) await this.#reconciler.runBeforeShutdown();
   }
 
-  /** Must be called in every iteration of the agent's loop. All work runs in the background. `acceptsWrites` is true if this member is the primary and can acknowledge writes. */
-  runIfDue(view: AgentView, report: MemberReport, isOpen: boolean): void {
-    this.#isOpen = isOpen;
-    const isLeader = view.state.rule?.primary === view.self && report.server.kind === 'primary' && !view.state.standby;
-    this.#primarySinceMs = isLeader ? (this.#primarySinceMs ?? this.#deps.now()) : null;
-    // Do not write to a new primary while it waits for its standbys to catch up. If that wait is long, however, the cause may be a changed replication role that keeps the standbys from logging in, so reconcile anyway.
+  /**
+   * Must be called in every iteration of the agent's loop. All work runs in the background. `acceptsWrites` is true if
+   * this member is the primary and can acknowledge writes.
+   */
+  runIfDue(view: AgentView, report: MemberReport, acceptsWrites: boolean): void {
+    this.#acceptsWrites = acceptsWrites;
+    const isElectedPrimary =
+      view.state.rule?.primary === view.self && report.server.kind === 'primary' && !view.state.standby;
+    this.#primarySinceMs = isElectedPrimary ? (this.#primarySinceMs ?? this.#deps.now()) : null;
+    // Do not write to a new primary while it waits for its standbys to catch up. If that wait is long, however, the
+    // cause may be a changed replication role that keeps the standbys from logging in, so reconcile anyway.
     const mayWrite =
-      isOpen || (this.#primarySinceMs !== null && this.#deps.now() - this.#primarySinceMs > PRIMARY_OPENING_MS);
+      acceptsWrites ||
+      (this.#primarySinceMs !== null && this.#deps.now() - this.#primarySinceMs > NEW_PRIMARY_GRACE_MS);
     if (!view.local.busy && view.state.paused === null && view.state.released === undefined) this.#reconcile(mayWrite);
     this.#checkData(view, report);
   }
@@ -117,40 +130,43 @@ export class Maintenance {
     });
   }
 
-  /** Runs the data checks. A corrupt replica is marked to be cloned again. If the primary is corrupt, or there is no primary to clone, an operator must decide what to do. */
+  /**
+   * Runs the data checks. A corrupt replica is marked to be cloned again. If the primary is corrupt, or there is no
+   * primary to clone, an operator must decide what to do.
+   */
   #checkData({ state, self }: AgentView, { server, operation }: MemberReport): void {
     this.#isBeingRebuilt = operation?.kind === 'cloning' || operation?.kind === 'rewinding';
     if (this.#isBeingRebuilt) {
       this.#hasSharedTablespace = false;
-      this.#isCorrupt = false;
+      this.#needsClone = false;
       this.#lockedOutSinceMs = null;
-      this.#tablespaces.setEnabled(false);
+      this.#tablespaceWatcher.setEnabled(false);
       return;
     }
-    this.#tablespaces.setEnabled(server.kind === 'replica' && !isOnlyMemberOnHost(state, self));
-    const isLeader = state.rule?.primary === self;
-    void this.#collations.runIfDue().then(problem => {
+    this.#tablespaceWatcher.setEnabled(server.kind === 'replica' && !isOnlyMemberOnHost(state, self));
+    const isElectedPrimary = state.rule?.primary === self;
+    void this.#collationCheck.runIfDue().then(problem => {
       if (problem !== undefined) this.#problems.update('collation-changed', problem);
     });
-    void this.#corruption.runIfDue(isLeader ? 'primary' : 'replica').then(
+    void this.#corruptionCheck.runIfDue(isElectedPrimary ? 'primary' : 'replica').then(
       problem => {
         // A result from before a clone or rewind began does not apply to the new data.
-        if (problem !== undefined && !this.#isBeingRebuilt) this.#recordCorruption(problem, isLeader);
+        if (problem !== undefined && !this.#isBeingRebuilt) this.#recordCorruption(problem, isElectedPrimary);
       },
       (error: Error) => this.#deps.log(`looking for damage: ${error.message}`),
     );
   }
 
-  #recordCorruption(problem: string | null, isLeader: boolean): void {
-    this.#problems.update('primary-damaged', isLeader ? problem : null);
-    this.#problems.update('replica-damaged', isLeader ? null : problem);
+  #recordCorruption(problem: string | null, isElectedPrimary: boolean): void {
+    this.#problems.update('primary-damaged', isElectedPrimary ? problem : null);
+    this.#problems.update('replica-damaged', isElectedPrimary ? null : problem);
     this.#problems.update(
       'tablespace-shared',
-      this.#hasSharedTablespace && !isLeader ? 'Its tablespace was that of another member' : null,
+      this.#hasSharedTablespace && !isElectedPrimary ? 'Its tablespace was that of another member' : null,
     );
     const isLockedOut =
       this.#lockedOutSinceMs !== null && this.#deps.now() - this.#lockedOutSinceMs > LOCKED_OUT_TIMEOUT_MS;
-    this.#isCorrupt = !isLeader && (problem !== null || this.#hasSharedTablespace || isLockedOut);
+    this.#needsClone = !isElectedPrimary && (problem !== null || this.#hasSharedTablespace || isLockedOut);
   }
 }
 

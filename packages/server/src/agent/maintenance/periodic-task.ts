@@ -13,7 +13,7 @@ export class PeriodicTask {
   }
 
   /** Makes the task due immediately. */
-  expedite(): void {
+  markDue(): void {
     this.#dueAtMs = Number.NEGATIVE_INFINITY;
   }
 

@@ -9,7 +9,7 @@ const INTERVAL_MS = 2000;
 const QUERY_TIMEOUT_MS = 5000;
 
 /** Periodically reconciles the managed database objects and authentication rules. */
-export class Reconciler {
+export class ManagedObjectReconciler {
   readonly #server: PostgresServer;
   readonly #task: PeriodicTask;
   readonly #onRestored: (restoredItems: readonly string[]) => void;
@@ -21,13 +21,16 @@ export class Reconciler {
     this.#onRestored = onRestored;
   }
 
-  expedite(): void {
-    this.#task.expedite();
+  markDue(): void {
+    this.#task.markDue();
   }
 
-  /** Reconciles one last time before the server stops. If a DBA has just broken the agent's login, the agent's existing session is the last chance to undo that change. */
+  /**
+   * Reconciles one last time before the server stops. If a DBA has just broken the agent's login, the agent's existing
+   * session is the last chance to undo that change.
+   */
   async runBeforeShutdown(): Promise<void> {
-    this.#task.expedite();
+    this.#task.markDue();
     await this.runIfDue(true);
   }
 
@@ -37,21 +40,21 @@ export class Reconciler {
    * inconclusive.
    */
   async runIfDue(isPrimary: boolean): Promise<string | null | undefined> {
-    if (isPrimary && !this.#wasPrimary) this.#task.expedite();
+    if (isPrimary && !this.#wasPrimary) this.#task.markDue();
     this.#wasPrimary = isPrimary;
     return this.#server.pid === null ? undefined : this.#task.runIfDue(() => this.#reconcile(isPrimary));
   }
 
   async #reconcile(isPrimary: boolean): Promise<string | null | undefined> {
     try {
-      const lines = await this.#server.reconcileConfigFiles();
-      if (lines.length > 0) this.#onRestored(lines);
+      const restoredConfigLines = await this.#server.reconcileConfigFiles();
+      if (restoredConfigLines.length > 0) this.#onRestored(restoredConfigLines);
       if (!isPrimary) return null;
       const restored = await this.#server.reconcileManagedObjects(QUERY_TIMEOUT_MS);
       if (restored.length > 0) {
         this.#onRestored(restored);
         // A database that was just restored may contain more to repair, so run again soon.
-        this.#task.expedite();
+        this.#task.markDue();
       }
       return null;
     } catch (error) {

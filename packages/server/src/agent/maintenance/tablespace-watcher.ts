@@ -18,13 +18,13 @@ import {
  */
 export class TablespaceWatcher {
   readonly #server: PostgresServer;
-  readonly #onSeparated: (tablespace: Tablespace, outcome: TablespaceRelocation) => void;
+  readonly #onRelocated: (tablespace: Tablespace, outcome: TablespaceRelocation) => void;
   #watcher: FSWatcher | null = null;
   #queue: Promise<void> = Promise.resolve();
 
-  constructor(server: PostgresServer, onSeparated: (tablespace: Tablespace, outcome: TablespaceRelocation) => void) {
+  constructor(server: PostgresServer, onRelocated: (tablespace: Tablespace, outcome: TablespaceRelocation) => void) {
     this.#server = server;
-    this.#onSeparated = onSeparated;
+    this.#onRelocated = onRelocated;
   }
 
   /**
@@ -37,26 +37,26 @@ export class TablespaceWatcher {
     this.#watcher = null;
     if (!isEnabled) return;
     try {
-      this.#watcher = watch(join(this.#server.spec.paths.dataDirectory, 'pg_tblspc'), () => this.#scheduleSeparation());
+      this.#watcher = watch(join(this.#server.spec.paths.dataDirectory, 'pg_tblspc'), () => this.#scheduleRelocation());
       this.#watcher.on('error', () => this.setEnabled(false));
     } catch {
       // The directory is being replaced. The next iteration tries again.
       return;
     }
-    this.#scheduleSeparation();
+    this.#scheduleRelocation();
   }
 
-  #scheduleSeparation(): void {
-    this.#queue = this.#queue.then(() => this.#separate()).catch(() => undefined);
+  #scheduleRelocation(): void {
+    this.#queue = this.#queue.then(() => this.#relocateSharedTablespaces()).catch(() => undefined);
   }
 
-  async #separate(): Promise<void> {
+  async #relocateSharedTablespaces(): Promise<void> {
     const { account, paths } = this.#server.spec;
     for (const tablespace of await listLinkedTablespaces(paths.dataDirectory)) {
       const outcome = await relocateSharedTablespace(account, paths, tablespace, location =>
         hasOpenFilesUnder(paths.dataDirectory, location),
       );
-      if (outcome !== 'not-shared') this.#onSeparated(tablespace, outcome);
+      if (outcome !== 'not-shared') this.#onRelocated(tablespace, outcome);
     }
   }
 }

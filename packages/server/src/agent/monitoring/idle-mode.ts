@@ -17,7 +17,7 @@ const IDLE_SLOWDOWN = 10;
  * that at no cost, and the first change ends idle mode. Anything else is caught by the loop, which continues at a
  * slower rate.
  */
-export class IdleMode {
+export class IdleModeDetector {
   readonly #paths: Pick<MemberPaths, 'dataDirectory' | 'logFile'>;
   readonly #now: () => number;
   readonly #onExit: () => void;
@@ -44,7 +44,10 @@ export class IdleMode {
     return this.#idleSinceMs === null ? now : this.#idleSinceMs + (now - this.#idleSinceMs) / IDLE_SLOWDOWN;
   }
 
-  /** Must be called in every iteration. `lsn` is the WAL position that all members have reached (see `findIdleLsn`), or null if the cluster is not idle. */
+  /**
+   * Must be called in every iteration. `lsn` is the WAL position that all members have reached (see
+   * `getLsnIfClusterIdle`), or null if the cluster is not idle.
+   */
   update(lsn: Lsn | null): void {
     if (lsn !== this.#stablePosition?.lsn) this.exit();
     if (lsn === null || this.isIdle) return;

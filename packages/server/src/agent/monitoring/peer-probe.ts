@@ -29,11 +29,11 @@ const DNS_TIMEOUT_FACTOR = 4;
  * Connects to the other members' PostgreSQL ports for as long as some member receives nothing from the primary (see
  * `selectPeersToProbe`). A machine that is merely busy still responds, because its kernel completes the handshake.
  */
-export class PeerProbe {
+export class PeerReachabilityProbe {
   readonly #config: FailoverConfig;
   readonly #onChange: () => void;
   #targets: readonly MemberSpec[] = [];
-  #attempts = new Map<MemberId, PeerProbeHistory>();
+  #historyByMember = new Map<MemberId, PeerProbeHistory>();
   #timer: NodeJS.Timeout | null = null;
 
   constructor(config: FailoverConfig, onChange: () => void) {
@@ -47,7 +47,7 @@ export class PeerProbe {
     if (targets.length === 0) {
       if (this.#timer) clearInterval(this.#timer);
       this.#timer = null;
-      this.#attempts = new Map();
+      this.#historyByMember = new Map();
     } else if (!this.#timer) {
       this.#timer = setInterval(() => this.#probeAll(), computePeerProbeTimings(this.#config).intervalMs);
       this.#probeAll();
@@ -56,15 +56,15 @@ export class PeerProbe {
 
   /** Returns the probe results so far, or null while no member is being probed. */
   reachability(silentMs: number): PeerReachability | null {
-    return this.#timer ? summarizeReachability(Math.round(silentMs), this.#attempts) : null;
+    return this.#timer ? summarizeReachability(Math.round(silentMs), this.#historyByMember) : null;
   }
 
   #probeAll(): void {
-    const attempts = this.#attempts;
+    const historyByMember = this.#historyByMember;
     for (const { id, host, port } of this.#targets) {
       void probeTcpPort(host, port, computePeerProbeTimings(this.#config).timeoutMs).then(outcome => {
-        attempts.set(id, recordPeerProbe(attempts.get(id), outcome));
-        if (attempts === this.#attempts) this.#onChange();
+        historyByMember.set(id, recordPeerProbe(historyByMember.get(id), outcome));
+        if (historyByMember === this.#historyByMember) this.#onChange();
       });
     }
   }
@@ -74,23 +74,23 @@ export class PeerProbe {
 export function probeTcpPort(host: string, port: number, timeoutMs: number): Promise<PeerProbeOutcome> {
   return new Promise(resolve => {
     const socket = connect({ host, port });
-    const settle = (outcome: PeerProbeOutcome): void => {
+    const finish = (outcome: PeerProbeOutcome): void => {
       clearTimeout(timer);
       socket.destroy();
       resolve(outcome);
     };
     // If this process was stalled, the result may already be pending. `setImmediate` lets the event loop deliver it
     // before the timeout takes effect.
-    const settleAfter = (outcome: PeerProbeOutcome, ms: number): NodeJS.Timeout =>
-      setTimeout(() => setImmediate(() => settle(outcome)), ms);
-    let timer = settleAfter('untried', DNS_TIMEOUT_FACTOR * timeoutMs);
+    const finishAfter = (outcome: PeerProbeOutcome, ms: number): NodeJS.Timeout =>
+      setTimeout(() => setImmediate(() => finish(outcome)), ms);
+    let timer = finishAfter('local-error', DNS_TIMEOUT_FACTOR * timeoutMs);
     socket.once('connectionAttempt', () => {
       clearTimeout(timer);
-      timer = settleAfter('lost', timeoutMs);
+      timer = finishAfter('lost', timeoutMs);
     });
-    socket.once('connect', () => settle('reached'));
+    socket.once('connect', () => finish('reached'));
     socket.once('error', (error: NodeJS.ErrnoException) =>
-      settle(UNREACHABLE_ERRORS.has(error.code) ? 'lost' : error.code === 'ECONNREFUSED' ? 'refused' : 'untried'),
+      finish(UNREACHABLE_ERRORS.has(error.code) ? 'lost' : error.code === 'ECONNREFUSED' ? 'refused' : 'local-error'),
     );
   });
 }

@@ -1,7 +1,7 @@
 // Finds out what a restart of the local server would change, for the member's report.
 
 import type { MemberReport } from '@understudy/core/cluster';
-import type { PendingSettings, PostgresServer } from '../../postgres/index.ts';
+import type { PendingRestartSettings, PostgresServer } from '../../postgres/index.ts';
 import type { InstalledBinaries } from '../state/installed-binaries.ts';
 
 /** Settings change rarely, and reading them costs more than a normal observation. */
@@ -25,7 +25,7 @@ export class PendingRestartMonitor {
   readonly #binaries: InstalledBinaries;
   readonly #now: () => number;
   readonly #maintenanceClock: () => number;
-  #pending: PendingSettings | null = null;
+  #pendingSettings: PendingRestartSettings | null = null;
   #settingsCheckedAtMs = Number.NEGATIVE_INFINITY;
   #binariesDueAtMs = Number.NEGATIVE_INFINITY;
   #isChecking = false;
@@ -39,13 +39,13 @@ export class PendingRestartMonitor {
   }
 
   /** The fields for the member's report. Values that are not known yet are omitted. */
-  get report(): Pick<MemberReport, 'installedVersion' | 'pendingRestart' | 'limits'> {
-    return { installedVersion: this.#binaries.version, ...this.#pending };
+  get reportFields(): Pick<MemberReport, 'installedVersion' | 'pendingRestart' | 'limits'> {
+    return { installedVersion: this.#binaries.version, ...this.#pendingSettings };
   }
 
   /** Discards the result. Call this when the settings change or the postmaster starts or exits. */
   reset(): void {
-    this.#pending = null;
+    this.#pendingSettings = null;
     this.#settingsCheckedAtMs = Number.NEGATIVE_INFINITY;
   }
 
@@ -61,7 +61,10 @@ export class PendingRestartMonitor {
     }
   }
 
-  /** Checks for newly installed binaries. If they are unusable, as during a package installation, the next check follows after `INTERVAL_MS` instead of `BINARIES_INTERVAL_MS`. */
+  /**
+   * Checks for newly installed binaries. If they are unusable, as during a package installation, the next check follows
+   * after `INTERVAL_MS` instead of `BINARIES_INTERVAL_MS`.
+   */
   async #checkBinaries(): Promise<void> {
     const now = this.#now();
     if (now < this.#binariesDueAtMs) return;
@@ -75,7 +78,7 @@ export class PendingRestartMonitor {
     if (now - this.#settingsCheckedAtMs < INTERVAL_MS) return;
     this.#settingsCheckedAtMs = now;
     const { pid } = this.#server;
-    const pendingSettings = await this.#server.readPending(QUERY_TIMEOUT_MS);
-    if (this.#server.pid === pid && this.#settingsCheckedAtMs === now) this.#pending = pendingSettings;
+    const pendingSettings = await this.#server.readPendingRestartSettings(QUERY_TIMEOUT_MS);
+    if (this.#server.pid === pid && this.#settingsCheckedAtMs === now) this.#pendingSettings = pendingSettings;
   }
 }

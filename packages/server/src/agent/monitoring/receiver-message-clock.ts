@@ -1,7 +1,7 @@
 // Measures the age of the walreceiver's last message in a way that is safe against changes of the system clock.
 
 /** The walreceiver's last message, as PostgreSQL reports it by the server's wall clock. */
-export interface ReceiverMessageInfo {
+export interface WalReceiverLastMessage {
   /** Process ID of the walreceiver. */
   readonly pid: number;
   /** The receipt timestamp as text, or null if no message has arrived yet. */
@@ -16,7 +16,7 @@ export interface ReceiverMessageInfo {
  * PostgreSQL records the receipt time by the wall clock, which can jump. A changed timestamp only proves that a message
  * arrived since the previous observation, so the reported age is clamped to the time between the two observations.
  */
-export class ReceiverMessageClock {
+export class WalReceiverMessageAgeTracker {
   #lastMessage: { readonly pid: number; readonly receivedAt: string } | null = null;
   #receivedAtMs = 0;
   #observedAtMs = Number.NEGATIVE_INFINITY;
@@ -25,14 +25,14 @@ export class ReceiverMessageClock {
    * Must be called for every observation, with null if there is no walreceiver. Returns the age in milliseconds, or
    * infinity if there is no message.
    */
-  update(receipt: ReceiverMessageInfo | null, nowMs: number): number {
+  update(message: WalReceiverLastMessage | null, nowMs: number): number {
     const sinceLastObservationMs = nowMs - this.#observedAtMs;
     this.#observedAtMs = nowMs;
-    if (!receipt || receipt.receivedAt === null) {
+    if (!message || message.receivedAt === null) {
       this.#lastMessage = null;
       return Number.POSITIVE_INFINITY;
     }
-    const { pid, receivedAt, ageMs } = receipt;
+    const { pid, receivedAt, ageMs } = message;
     if (this.#lastMessage?.pid !== pid || this.#lastMessage.receivedAt !== receivedAt) {
       this.#lastMessage = { pid, receivedAt };
       this.#receivedAtMs = nowMs - Math.min(Math.max(0, ageMs), sinceLastObservationMs);

@@ -6,15 +6,15 @@
 import type { FailoverConfig, ServerReport } from '@understudy/core/cluster';
 import {
   type DiskReport,
+  findWalFileBeingReplayed,
   isProcessStopped,
   PostgresError,
   type PostgresServer,
-  readReplayingWalFile,
-  readVitals,
+  readServerProcessStats,
   type ServerObservation,
 } from '../../postgres/index.ts';
 import { HangTimer } from './hang-timer.ts';
-import { ReceiverMessageClock } from './receiver-message-clock.ts';
+import { WalReceiverMessageAgeTracker } from './receiver-message-clock.ts';
 
 /** How often the disk is probed. Each probe is a write and an fsync. */
 const DISK_INTERVAL_MS = 1000;
@@ -25,15 +25,22 @@ const IDLE_DISK_INTERVAL_MS = 3000;
  * and would make routers hold requests needlessly.
  */
 const UNRESPONSIVE_AFTER_MS = 1000;
-/** A replica must reject connections for this long before it is inspected without a connection. A replica that is about to accept connections briefly looks the same. */
-const CLOSED_AFTER_MS = 1000;
+/**
+ * A replica must reject connections for this long before it is inspected without a connection. A replica that is about
+ * to accept connections briefly looks the same.
+ */
+const REJECTING_CONNECTIONS_GRACE_MS = 1000;
 /**
  * Timeout of an observation. It doubles after each failure, up to the maximum, because short observations would never
  * complete on an overloaded machine.
  */
 const OBSERVE_TIMEOUT_MS = 1000;
 const MAX_OBSERVE_TIMEOUT_MS = 8000;
-/** How often an observation includes a ping, for which the server has to fork a process. Pings can be rare: a postmaster stopped by a signal is detected from its process state in every iteration, and other causes, such as a hung disk, usually block the observation too. */
+/**
+ * How often an observation includes a ping, for which the server has to fork a process. Pings can be rare: a postmaster
+ * stopped by a signal is detected from its process state in every iteration, and other causes, such as a hung disk,
+ * usually block the observation too.
+ */
 const HEALTHY_PING_INTERVAL_MS = 10_000;
 /** Interval and timeout of pings while the server does not respond to observations. */
 const UNRESPONSIVE_PING_INTERVAL_MS = 500;
@@ -58,7 +65,7 @@ export class ServerMonitor {
   /** When the running server last responded, or null if it has not yet. */
   #respondedAtMs: number | null = null;
   /** Since when the server has appeared to be a replica that accepts no connections. */
-  #closedSinceMs: number | null = null;
+  #rejectingConnectionsSinceMs: number | null = null;
   #failedObservations = 0;
   /** When the last successful ping began, and when the last ping outside an observation was sent. */
   #pingSucceededAtMs = Number.NEGATIVE_INFINITY;
@@ -68,13 +75,13 @@ export class ServerMonitor {
   #loginError: string | null = null;
   #isStopped = false;
   readonly #hangTimer: HangTimer;
-  readonly #messageClock = new ReceiverMessageClock();
+  readonly #messageAgeTracker = new WalReceiverMessageAgeTracker();
   /** The result of the last disk probe if it found a problem, otherwise null. */
   #diskProblem: { readonly report: DiskReport; readonly sinceMs: number } | null = null;
   /** Measures how long a disk probe has been pending, discounting time during which the machine was starved of CPU. */
   readonly #diskHangTimer: HangTimer;
   #diskProbedAtMs = Number.NEGATIVE_INFINITY;
-  #observing: Promise<void> | null = null;
+  #runningObservation: Promise<void> | null = null;
   #observedAtMs = Number.NEGATIVE_INFINITY;
   #observeDurationMs = 0;
   #validAsOfMs = Number.NEGATIVE_INFINITY;
@@ -155,7 +162,8 @@ export class ServerMonitor {
     const { pid } = this.#server;
     if (pid === null) return;
     const now = this.#now();
-    if (this.#diskProblem?.report.kind === 'hanging') this.#diskHangTimer.measure(now, readVitals(pid), false);
+    if (this.#diskProblem?.report.kind === 'hanging')
+      this.#diskHangTimer.recordSample(now, readServerProcessStats(pid), false);
     this.#isStopped = isProcessStopped(pid);
     // Process statistics are read only for an unresponsive server, because that takes several file reads per process.
     const isUnresponsive = this.#isStopped || this.#hangTimer.weightedHangMs > this.#config.heartbeatMs;
@@ -166,7 +174,7 @@ export class ServerMonitor {
     // A ping counts only if it is recent and more recent than the last response.
     this.#respondsToPing =
       this.#pingSucceededAtMs > (this.#respondedAtMs ?? 0) && now - this.#pingSucceededAtMs < PING_TIMEOUT_MS;
-    this.#hangTimer.measure(now, isUnresponsive ? readVitals(pid) : null, this.#respondsToPing);
+    this.#hangTimer.recordSample(now, isUnresponsive ? readServerProcessStats(pid) : null, this.#respondsToPing);
   }
 
   async #ping(timeoutMs: number): Promise<boolean> {
@@ -182,20 +190,22 @@ export class ServerMonitor {
     const hangMs = Math.round(this.#hangTimer.weightedHangMs);
     if (this.#report?.kind === 'starting') return { ...this.#report, sinceMs: hangMs };
     if (this.#report?.kind !== 'primary' && this.#report?.kind !== 'replica') return this.#report;
-    const was = this.#report.kind;
-    // Allow more time if the server responds to pings, because the agent's query is then probably waiting for a lock. A client transaction that runs through a router may hold that lock. The router would not send its COMMIT to a server that is reported as unresponsive, so the lock would never be released.
+    const lastRole = this.#report.kind;
+    // Allow more time if the server responds to pings, because the agent's query is then probably waiting for a lock. A
+    // client transaction that runs through a router may hold that lock. The router would not send its COMMIT to a
+    // server that is reported as unresponsive, so the lock would never be released.
     const thresholdMs = this.#respondsToPing
       ? this.#config.hangTimeoutMs
       : Math.min(UNRESPONSIVE_AFTER_MS, this.#config.hangTimeoutMs);
-    if (hangMs >= thresholdMs) return { kind: 'unresponsive', forMs: hangMs, was };
-    return this.#diskFailureReport(was) ?? this.#report;
+    if (hangMs >= thresholdMs) return { kind: 'unresponsive', forMs: hangMs, was: lastRole };
+    return this.#diskFailureReport(lastRole) ?? this.#report;
   }
 
   /** Must be called whenever the postmaster starts or exits. Discards everything except the state of the disk. */
   reset(): void {
     this.#observation = null;
     this.#respondedAtMs = null;
-    this.#closedSinceMs = null;
+    this.#rejectingConnectionsSinceMs = null;
     this.#failedObservations = 0;
     this.#pingSucceededAtMs = Number.NEGATIVE_INFINITY;
     this.#loginError = null;
@@ -207,14 +217,14 @@ export class ServerMonitor {
 
   /** Observes the server, or joins the periodic observation that is in progress. */
   async observe(): Promise<void> {
-    this.#observing ??= this.#timedObserve().finally(() => {
-      this.#observing = null;
+    this.#runningObservation ??= this.#timedObserve().finally(() => {
+      this.#runningObservation = null;
     });
-    await this.#observing;
+    await this.#runningObservation;
   }
 
   /** Always starts a new observation, because one in progress may predate the change that the caller has just made. */
-  async observeAgain(): Promise<void> {
+  async observeAfterChange(): Promise<void> {
     await this.#timedObserve();
   }
 
@@ -242,12 +252,12 @@ export class ServerMonitor {
       if (this.#respondedAtMs === null) {
         if (this.#server.isLoginBlocked || this.#failedObservations > 0)
           await this.#server.probeLogin(OBSERVE_TIMEOUT_MS);
-        if (!(await this.#server.acceptsConnections())) return await this.#observeClosed(pid, startMs);
+        if (!(await this.#server.acceptsConnections())) return await this.#observeWithoutConnection(pid, startMs);
       }
       const timeoutMs = this.#observeTimeoutMs();
       const isPingDue = startMs - this.#pingSucceededAtMs >= HEALTHY_PING_INTERVAL_MS;
       const [observed, pingSucceeded] = await Promise.all([
-        this.#server.observe(timeoutMs, 'kept'),
+        this.#server.observe(timeoutMs, 'cached'),
         isPingDue ? this.#ping(timeoutMs) : true,
       ]);
       if (this.#server.pid !== pid) return;
@@ -279,15 +289,20 @@ export class ServerMonitor {
     }
   }
 
-  /** Handles a server that accepts no connections. It is reported as starting, unless it is a replica that has rejected connections for a while. Such a replica is inspected without a connection. */
-  async #observeClosed(pid: number, startMs: number): Promise<void> {
-    const isClosed = await this.#server.isClosed();
+  /**
+   * Handles a server that accepts no connections. It is reported as starting, unless it is a replica that has rejected
+   * connections for a while. Such a replica is inspected without a connection.
+   */
+  async #observeWithoutConnection(pid: number, startMs: number): Promise<void> {
+    const rejectsConnections = await this.#server.isUnqueryableReplica();
     if (this.#server.pid !== pid) return;
-    this.#closedSinceMs = isClosed ? (this.#closedSinceMs ?? startMs) : null;
-    const isBrieflyClosed =
-      this.#closedSinceMs !== null && startMs - this.#closedSinceMs < CLOSED_AFTER_MS && !this.#server.isLoginBlocked;
-    if (this.#closedSinceMs === null || isBrieflyClosed) return this.#recordStarting(pid);
-    const observed = await this.#server.observeClosed();
+    this.#rejectingConnectionsSinceMs = rejectsConnections ? (this.#rejectingConnectionsSinceMs ?? startMs) : null;
+    const isWithinGracePeriod =
+      this.#rejectingConnectionsSinceMs !== null &&
+      startMs - this.#rejectingConnectionsSinceMs < REJECTING_CONNECTIONS_GRACE_MS &&
+      !this.#server.isLoginBlocked;
+    if (this.#rejectingConnectionsSinceMs === null || isWithinGracePeriod) return this.#recordStarting(pid);
+    const observed = await this.#server.observeFromFiles();
     if (this.#server.pid !== pid || startMs < this.#validAsOfMs) return;
     this.#report = observed;
     this.#validAsOfMs = startMs;
@@ -297,13 +312,17 @@ export class ServerMonitor {
   #withMessageAge(observed: ServerObservation, nowMs: number): ServerObservation {
     if (observed.kind !== 'replica') return observed;
     const { receiver, source } = observed;
-    const receipt =
+    const lastMessage =
       receiver && source ? { pid: source.pid, receivedAt: source.receivedAt, ageMs: receiver.lastMessageAgeMs } : null;
-    const lastMessageAgeMs = this.#messageClock.update(receipt, nowMs);
+    const lastMessageAgeMs = this.#messageAgeTracker.update(lastMessage, nowMs);
     return { ...observed, receiver: receiver && { ...receiver, lastMessageAgeMs } };
   }
 
-  /** Records that the server rejected the agent's login or query. If the server has responded before, it counts as working and the last observation stays valid. If it has rejected the agent ever since it started, its state is unknown, and the hang timer keeps running as for a starting server. */
+  /**
+   * Records that the server rejected the agent's login or query. If the server has responded before, it counts as
+   * working and the last observation stays valid. If it has rejected the agent ever since it started, its state is
+   * unknown, and the hang timer keeps running as for a starting server.
+   */
   #recordLoginError(message: string): void {
     this.#loginError = message;
     this.#failedObservations = 0;
@@ -312,7 +331,7 @@ export class ServerMonitor {
 
   #recordStarting(pid: number): void {
     if (this.#server.pid !== pid) return;
-    const replaying = readReplayingWalFile(pid);
+    const replaying = findWalFileBeingReplayed(pid);
     this.#report = { kind: 'starting', sinceMs: 0, ...(replaying === null ? {} : { replaying }) };
   }
 
@@ -325,17 +344,18 @@ export class ServerMonitor {
 
   async #observeStopped(): Promise<void> {
     const startMs = this.#now();
-    // An error while reading the system identifier is ignored, because the report already describes what is wrong with the data directory.
-    const [stopped, systemId] = await Promise.all([
+    // An error while reading the system identifier is ignored, because the report already describes what is wrong with
+    // the data directory.
+    const [stoppedReport, systemId] = await Promise.all([
       this.#server.reportStopped(),
       this.#server.systemId().catch(() => null),
     ]);
     if (this.#server.pid !== null) return;
     this.#observation = null;
-    this.#report = stopped;
+    this.#report = stoppedReport;
     this.#validAsOfMs = startMs;
-    this.#systemId = stopped.kind === 'absent' ? null : systemId;
-    if (stopped.kind !== 'absent') this.#probeDisk();
+    this.#systemId = stoppedReport.kind === 'absent' ? null : systemId;
+    if (stoppedReport.kind !== 'absent') this.#probeDisk();
   }
 
   /** Probes the disk in the background, so that a hung disk does not block the observation. */
@@ -350,12 +370,14 @@ export class ServerMonitor {
     });
   }
 
-  #diskFailureReport(was: 'primary' | 'replica'): ServerReport | null {
+  #diskFailureReport(lastRole: 'primary' | 'replica'): ServerReport | null {
     if (!this.#diskProblem || this.#diskProblem.report.kind === 'full') return null;
     const { report, sinceMs } = this.#diskProblem;
     const isHanging = report.kind === 'hanging';
     const forMs = Math.round(isHanging ? this.#diskHangTimer.weightedHangMs : this.#now() - sinceMs);
-    return isHanging && forMs < UNRESPONSIVE_AFTER_MS ? null : { kind: 'failing', was, fault: 'fsync', forMs };
+    return isHanging && forMs < UNRESPONSIVE_AFTER_MS
+      ? null
+      : { kind: 'failing', was: lastRole, fault: 'fsync', forMs };
   }
 }
 

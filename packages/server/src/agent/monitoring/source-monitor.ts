@@ -8,16 +8,17 @@ import {
   type MemberId,
   maxLsn,
   type ServerReport,
-  type SourceAddress,
-  type SourceReport,
-  type SourceSpec,
-  standbySlotName,
+  type SourceClusterReport,
+  type SourceConnectionSpec,
+  type SourceServerAddress,
+  standbyClusterSlotName,
   type TimelineHistory,
 } from '@understudy/core/cluster';
 import type { ObservedSourceCluster } from '@understudy/core/failover';
 import {
   type Connection,
   ConnectionCache,
+  classifySourceError,
   dropSlot,
   HOT_STANDBY_DEFAULTS,
   maintainSourceSlot,
@@ -25,10 +26,12 @@ import {
   type PostgresServer,
   type SourceRequirements,
   sourceEndpoint,
-  toSourceFault,
 } from '../../postgres/index.ts';
 
-/** The standby leader (the member that streams from the source) observes often, to measure the lag and to notice a failover in the source. The other members only check that they could take over from the leader. */
+/**
+ * The standby leader (the member that streams from the source) observes often, to measure the lag and to notice a
+ * failover in the source. The other members only check that they could take over from the leader.
+ */
 const OBSERVE_INTERVAL_MS = { leader: 500, other: 5000 };
 const QUERY_TIMEOUT_MS = 2000;
 /** Slots on servers that this cluster does not stream from must be advanced explicitly. */
@@ -64,7 +67,7 @@ type ObservationResult =
  * Polls the source's servers over one persistent connection each, and remembers the furthest position seen. No method
  * blocks the caller.
  */
-export class SourceMonitor {
+export class SourceClusterMonitor {
   readonly #self: MemberId;
   readonly #server: PostgresServer;
   readonly #now: () => number;
@@ -72,23 +75,23 @@ export class SourceMonitor {
   readonly #log: (line: string) => void;
   readonly #connections = new Map<string, ConnectionCache>();
   readonly #histories = new Map<string, Map<number, TimelineHistory>>();
-  #source: SourceSpec | null = null;
-  #slot = '';
+  #source: SourceConnectionSpec | null = null;
+  #slotName = '';
   /** The source that was followed before the promotion, and its servers that may still have this cluster's slot. */
   #formerSource: {
-    readonly source: SourceSpec;
-    readonly hosts: readonly SourceAddress[];
+    readonly source: SourceConnectionSpec;
+    readonly hosts: readonly SourceServerAddress[];
     readonly atMs: number;
     readonly triedAtMs: number;
   } | null = null;
-  #facts: ObservedSourceCluster | null = null;
+  #observation: ObservedSourceCluster | null = null;
   #observedAtMs: number | null = null;
-  #lastStartAtMs = Number.NEGATIVE_INFINITY;
+  #observationStartedAtMs = Number.NEGATIVE_INFINITY;
   #isObserving = false;
-  #slotsAtMs = Number.NEGATIVE_INFINITY;
-  #newest: { readonly timeline: number; readonly lsn: Lsn; readonly atMs: number } | null = null;
-  #shutdown: ShutdownCheck = NOT_CHECKED;
-  #primaryAtMs: number | null = null;
+  #slotsMaintainedAtMs = Number.NEGATIVE_INFINITY;
+  #newestPosition: { readonly timeline: number; readonly lsn: Lsn; readonly atMs: number } | null = null;
+  #shutdownCheck: ShutdownCheck = NOT_CHECKED;
+  #primarySeenAtMs: number | null = null;
 
   constructor(
     self: MemberId,
@@ -105,28 +108,28 @@ export class SourceMonitor {
   }
 
   /** The latest observation, or null before the first. */
-  get facts(): ObservedSourceCluster | null {
-    return this.#facts;
+  get observation(): ObservedSourceCluster | null {
+    return this.#observation;
   }
 
   /** Returns the part of the member's report about the source, or null if this is not a standby cluster. */
-  buildReport(server: ServerReport): SourceReport | null {
+  buildReport(server: ServerReport): SourceClusterReport | null {
     if (this.#source === null) return null;
     const now = this.#now();
-    const newest = this.#newest;
-    const { lsn, isShutdownRecord } = this.#shutdown;
+    const newest = this.#newestPosition;
+    const { lsn, isShutdownRecord } = this.#shutdownCheck;
     return {
-      servers: (this.#facts?.servers ?? []).map(({ host, port, role, timeline, lsn }) => ({
+      servers: (this.#observation?.servers ?? []).map(({ host, port, role, timeline, lsn }) => ({
         host,
         port,
         role,
         timeline,
         lsn,
       })),
-      faults: this.#facts?.faults ?? [],
+      faults: this.#observation?.faults ?? [],
       ageMs: this.#observedAtMs === null ? null : Math.round(now - this.#observedAtMs),
       newest: newest && { timeline: newest.timeline, lsn: newest.lsn, ageMs: Math.round(now - newest.atMs) },
-      primarySeenMs: this.#primaryAtMs === null ? null : Math.round(now - this.#primaryAtMs),
+      primarySeenMs: this.#primarySeenAtMs === null ? null : Math.round(now - this.#primarySeenAtMs),
       // A result for an earlier end of WAL does not apply to the current one.
       endsWithShutdown: lsn !== null && lsn === durableLsn(server) ? isShutdownRecord : null,
     };
@@ -141,13 +144,13 @@ export class SourceMonitor {
     }
     this.#formerSource = null;
     this.#source = state.standby.source;
-    this.#slot = standbySlotName(state.name);
-    const isLeader = (state.rule?.primary ?? state.proposal?.by) === this.#self;
-    const intervalMs = isLeader ? OBSERVE_INTERVAL_MS.leader : OBSERVE_INTERVAL_MS.other;
-    if (this.#isObserving || this.#now() - this.#lastStartAtMs < intervalMs) return;
+    this.#slotName = standbyClusterSlotName(state.name);
+    const isStandbyLeader = (state.rule?.primary ?? state.proposal?.by) === this.#self;
+    const intervalMs = isStandbyLeader ? OBSERVE_INTERVAL_MS.leader : OBSERVE_INTERVAL_MS.other;
+    if (this.#isObserving || this.#now() - this.#observationStartedAtMs < intervalMs) return;
     this.#isObserving = true;
-    this.#lastStartAtMs = this.#now();
-    void this.#observeAll(state, state.standby.source, report, isLeader)
+    this.#observationStartedAtMs = this.#now();
+    void this.#observeAll(state, state.standby.source, report, isStandbyLeader)
       .catch((error: Error) => this.#log(`the source could not be checked: ${error.message}`))
       .finally(() => {
         this.#isObserving = false;
@@ -155,7 +158,12 @@ export class SourceMonitor {
       });
   }
 
-  async #observeAll(state: ClusterState, source: SourceSpec, report: ServerReport, isLeader: boolean): Promise<void> {
+  async #observeAll(
+    state: ClusterState,
+    source: SourceConnectionSpec,
+    report: ServerReport,
+    isStandbyLeader: boolean,
+  ): Promise<void> {
     const atMs = this.#now();
     const members = Object.values(state.members);
     const outcomes = await Promise.all(
@@ -169,52 +177,56 @@ export class SourceMonitor {
       }),
     );
     if (this.#source === null) return;
-    const seen = outcomes.flatMap(outcome => (outcome.kind === 'seen' ? [outcome] : []));
-    const systemId = seen[0]?.systemId ?? null;
-    this.#facts = {
+    const successes = outcomes.flatMap(outcome => (outcome.kind === 'seen' ? [outcome] : []));
+    const systemId = successes[0]?.systemId ?? null;
+    this.#observation = {
       systemId,
-      // Keep only the servers that have the same system identifier as the first one. This matters only until the cluster has a system identifier, which is then required of every server.
-      servers: seen.filter(each => each.systemId === systemId).map(({ server }) => server),
+      // Keep only the servers that have the same system identifier as the first one. This matters only until the
+      // cluster has a system identifier, which is then required of every server.
+      servers: successes.filter(each => each.systemId === systemId).map(({ server }) => server),
       faults: outcomes.flatMap(outcome => (outcome.kind === 'fault' ? [outcome.fault] : [])),
     };
     this.#observedAtMs = atMs;
     this.#updateNewestPosition(atMs);
-    if (this.#facts.servers.some(({ role }) => role === 'primary')) this.#primaryAtMs = atMs;
+    if (this.#observation.servers.some(({ role }) => role === 'primary')) this.#primarySeenAtMs = atMs;
     this.#checkForShutdownRecord(report);
-    if (isLeader && report.kind === 'replica') await this.#maintainSlots(source, report);
+    if (isStandbyLeader && report.kind === 'replica') await this.#maintainSlots(source, report);
   }
 
   #requirements(state: ClusterState, report: ServerReport): SourceRequirements {
     const { provider, settings } = this.#server.spec;
     const localLimits = Object.fromEntries(
-      Object.entries(HOT_STANDBY_DEFAULTS).map(([name, value]) => [name, Number(settings.operator[name] ?? value)]),
+      Object.entries(HOT_STANDBY_DEFAULTS).map(([name, value]) => [
+        name,
+        Number(settings.operatorSettings[name] ?? value),
+      ]),
     );
     return {
       systemId: state.systemId,
       major: provider.version.major,
-      limits: report.kind === 'absent' ? localLimits : null,
-      slot: this.#slot,
+      standbyLimits: report.kind === 'absent' ? localLimits : null,
+      slotName: this.#slotName,
     };
   }
 
   async #observeServer(
-    source: SourceSpec,
-    address: SourceAddress,
+    source: SourceConnectionSpec,
+    address: SourceServerAddress,
     requirements: SourceRequirements,
   ): Promise<ObservationResult> {
     const name = formatSourceAddress(address);
     let histories = this.#histories.get(name);
     if (!histories) this.#histories.set(name, (histories = new Map()));
-    const known = histories;
+    const timelineHistories = histories;
     try {
       return {
         kind: 'seen',
         ...(await this.#withConnection(source, address, connection =>
-          observeSource(connection, address, requirements, known),
+          observeSource(connection, address, requirements, timelineHistories),
         )),
       };
     } catch (error) {
-      return { kind: 'fault', fault: toSourceFault(address, error) };
+      return { kind: 'fault', fault: classifySourceError(address, error) };
     }
   }
 
@@ -223,28 +235,29 @@ export class SourceMonitor {
    * a new one.
    */
   async #withConnection<T>(
-    source: SourceSpec,
-    address: SourceAddress,
+    source: SourceConnectionSpec,
+    address: SourceServerAddress,
     use: (connection: Connection) => Promise<T>,
   ): Promise<T> {
     const name = formatSourceAddress(address);
     let connections = this.#connections.get(name);
     if (!connections) this.#connections.set(name, (connections = new ConnectionCache()));
     const endpoint = sourceEndpoint(this.#server.spec, source, address);
-    const wasOpen = connections.isOpen;
+    const wasConnected = connections.hasOpenConnection;
     try {
-      return await connections.use(endpoint, 'kept', QUERY_TIMEOUT_MS, use);
+      return await connections.use(endpoint, 'cached', QUERY_TIMEOUT_MS, use);
     } catch (error) {
-      if (!wasOpen) throw error;
+      if (!wasConnected) throw error;
       return await connections.use(endpoint, 'fresh', QUERY_TIMEOUT_MS, use);
     }
   }
 
   #updateNewestPosition(atMs: number): void {
-    for (const { timeline, lsn } of this.#facts?.servers ?? []) {
-      const known = this.#newest;
-      const isNewer = !known || timeline > known.timeline || (timeline === known.timeline && lsn >= known.lsn);
-      if (isNewer) this.#newest = { timeline, lsn, atMs };
+    for (const { timeline, lsn } of this.#observation?.servers ?? []) {
+      const previous = this.#newestPosition;
+      const isNewer =
+        !previous || timeline > previous.timeline || (timeline === previous.timeline && lsn >= previous.lsn);
+      if (isNewer) this.#newestPosition = { timeline, lsn, atMs };
     }
   }
 
@@ -253,48 +266,54 @@ export class SourceMonitor {
    * the source responds, because it needs a restartpoint, which can be slow.
    */
   #checkForShutdownRecord(report: ServerReport): void {
-    const hasPrimary = this.#facts?.servers.some(({ role }) => role === 'primary');
+    const hasPrimary = this.#observation?.servers.some(({ role }) => role === 'primary');
     const localLsn = durableLsn(report);
-    if (hasPrimary || localLsn === null || this.#shutdown.lsn === localLsn) return;
-    if (this.#shutdown.isRunning || this.#now() - this.#shutdown.checkedAtMs < SHUTDOWN_CHECK_INTERVAL_MS) return;
-    this.#shutdown = { isShutdownRecord: null, lsn: null, checkedAtMs: this.#now(), isRunning: true };
-    const record = (isShutdownRecord: boolean | null): void => {
+    if (hasPrimary || localLsn === null || this.#shutdownCheck.lsn === localLsn) return;
+    if (this.#shutdownCheck.isRunning || this.#now() - this.#shutdownCheck.checkedAtMs < SHUTDOWN_CHECK_INTERVAL_MS)
+      return;
+    this.#shutdownCheck = { isShutdownRecord: null, lsn: null, checkedAtMs: this.#now(), isRunning: true };
+    const recordResult = (isShutdownRecord: boolean | null): void => {
       // An inconclusive check is repeated.
-      this.#shutdown = {
-        ...this.#shutdown,
+      this.#shutdownCheck = {
+        ...this.#shutdownCheck,
         isShutdownRecord,
         lsn: isShutdownRecord === null ? null : localLsn,
         isRunning: false,
       };
       this.#onChange();
     };
-    this.#server.endsWithShutdown(SHUTDOWN_CHECK_TIMEOUT_MS).then(record, () => record(null));
+    this.#server.walEndsWithShutdownCheckpoint(SHUTDOWN_CHECK_TIMEOUT_MS).then(recordResult, () => recordResult(null));
   }
 
-  async #maintainSlots(source: SourceSpec, report: Extract<ServerReport, { kind: 'replica' }>): Promise<void> {
-    const servers = this.#facts?.servers ?? [];
-    const isMissing = servers.some(({ slotLsn }) => slotLsn === null);
-    if (!isMissing && this.#now() - this.#slotsAtMs < SLOTS_INTERVAL_MS) return;
-    this.#slotsAtMs = this.#now();
+  async #maintainSlots(
+    source: SourceConnectionSpec,
+    report: Extract<ServerReport, { kind: 'replica' }>,
+  ): Promise<void> {
+    const servers = this.#observation?.servers ?? [];
+    const isSlotMissing = servers.some(({ slotLsn }) => slotLsn === null);
+    if (!isSlotMissing && this.#now() - this.#slotsMaintainedAtMs < SLOTS_INTERVAL_MS) return;
+    this.#slotsMaintainedAtMs = this.#now();
     const localLsn = durableLsn(report);
     await Promise.all(
       servers.map(address =>
-        this.#withConnection(source, address, connection => maintainSourceSlot(connection, this.#slot, localLsn)).catch(
-          (error: Error) => this.#log(`the slot ${this.#slot} on ${formatSourceAddress(address)}: ${error.message}`),
+        this.#withConnection(source, address, connection =>
+          maintainSourceSlot(connection, this.#slotName, localLsn),
+        ).catch((error: Error) =>
+          this.#log(`the slot ${this.#slotName} on ${formatSourceAddress(address)}: ${error.message}`),
         ),
       ),
     );
   }
 
   /** Resets the state when the cluster is no longer a standby. */
-  #stopFollowing(source: SourceSpec): void {
+  #stopFollowing(source: SourceConnectionSpec): void {
     this.#formerSource = { source, hosts: source.hosts, atMs: this.#now(), triedAtMs: Number.NEGATIVE_INFINITY };
     this.#source = null;
-    this.#facts = null;
+    this.#observation = null;
     this.#observedAtMs = null;
-    this.#newest = null;
-    this.#shutdown = NOT_CHECKED;
-    this.#primaryAtMs = null;
+    this.#newestPosition = null;
+    this.#shutdownCheck = NOT_CHECKED;
+    this.#primarySeenAtMs = null;
   }
 
   /**
@@ -306,8 +325,8 @@ export class SourceMonitor {
     if (former === null || this.#isObserving || this.#now() - former.triedAtMs < SLOTS_INTERVAL_MS) return;
     this.#formerSource = { ...former, triedAtMs: this.#now() };
     this.#isObserving = true;
-    const tryDropSlot = (address: SourceAddress): Promise<SourceAddress | null> =>
-      this.#withConnection(former.source, address, connection => dropSlot(connection, this.#slot)).then(
+    const tryDropSlot = (address: SourceServerAddress): Promise<SourceServerAddress | null> =>
+      this.#withConnection(former.source, address, connection => dropSlot(connection, this.#slotName)).then(
         () => null,
         () => address,
       );
@@ -317,7 +336,7 @@ export class SourceMonitor {
       const isFinished = hosts.length === 0 || this.#now() - former.atMs > SLOT_CLEANUP_TIMEOUT_MS;
       if (this.#formerSource !== null) this.#formerSource = isFinished ? null : { ...this.#formerSource, hosts };
       if (!isFinished) return;
-      for (const connection of this.#connections.values()) connection.closeAll();
+      for (const connection of this.#connections.values()) connection.closeIdle();
       this.#connections.clear();
     });
   }

@@ -1,14 +1,17 @@
 // Tracks the installed PostgreSQL binaries, so that a minor upgrade is reported and takes effect at the next start.
 
 import { stat } from 'node:fs/promises';
-import { type PostgresProvider, versionNumber } from '../../postgres/index.ts';
+import { type PostgresProvider, toServerVersionNum } from '../../postgres/index.ts';
 
 /** The currently installed PostgreSQL binaries. A package upgrade can replace them while the server runs. */
 export class InstalledBinaries {
-  readonly #find: () => Promise<PostgresProvider>;
-  readonly #sentinelFile: (provider: PostgresProvider) => string;
+  readonly #findProvider: () => Promise<PostgresProvider>;
+  readonly #getSentinelPath: (provider: PostgresProvider) => string;
   #provider: PostgresProvider;
-  /** Cached path of the sentinel file, which changes whenever the binaries do. Locating that file is slower than a `stat` of it. Null if it must be located again. */
+  /**
+   * Cached path of the sentinel file, which changes whenever the binaries do. Locating that file is slower than a
+   * `stat` of it. Null if it must be located again.
+   */
   #sentinelPath: string | null = null;
   #fingerprint: string | null = null;
 
@@ -18,12 +21,12 @@ export class InstalledBinaries {
    */
   constructor(
     provider: PostgresProvider,
-    find: () => Promise<PostgresProvider>,
-    sentinelFile: (provider: PostgresProvider) => string,
+    findProvider: () => Promise<PostgresProvider>,
+    getSentinelPath: (provider: PostgresProvider) => string,
   ) {
     this.#provider = provider;
-    this.#find = find;
-    this.#sentinelFile = sentinelFile;
+    this.#findProvider = findProvider;
+    this.#getSentinelPath = getSentinelPath;
   }
 
   get provider(): PostgresProvider {
@@ -32,20 +35,20 @@ export class InstalledBinaries {
 
   /** The version in the format of `server_version_num`. */
   get version(): number {
-    return versionNumber(this.#provider.version);
+    return toServerVersionNum(this.#provider.version);
   }
 
   /** Picks up newly installed binaries. Rejects if they are unusable, and keeps the previous ones in that case. */
   async refresh(): Promise<void> {
     const fingerprint = await this.#readFingerprint();
     if (fingerprint === this.#fingerprint) return;
-    if (this.#fingerprint !== null) this.#provider = await this.#find();
+    if (this.#fingerprint !== null) this.#provider = await this.#findProvider();
     this.#sentinelPath = null;
     this.#fingerprint = fingerprint;
   }
 
   async #readFingerprint(): Promise<string> {
-    this.#sentinelPath ??= this.#sentinelFile(this.#provider);
+    this.#sentinelPath ??= this.#getSentinelPath(this.#provider);
     try {
       return await fingerprintFile(this.#sentinelPath);
     } catch (error) {

@@ -1,4 +1,7 @@
-// Accumulates the `LocalAgentState` that the agent passes to `decide`. It records when each member last streamed, how often repairs have failed, and when the agent first saw these parts of the cluster state: the proposal (an election in progress), the rule (the primary and synchronous standbys of a term, which is an election number), and the intent (an operation that an operator has requested).
+// Accumulates the `LocalAgentState` that the agent passes to `decide`. It records when each member last streamed, how
+// often repairs have failed, and when the agent first saw these parts of the cluster state: the proposal (an election
+// in progress), the rule (the primary and synchronous standbys of a term, which is an election number), and the intent
+// (an operation that an operator has requested).
 
 import {
   type ClusterState,
@@ -6,8 +9,8 @@ import {
   type MemberId,
   type MemberReport,
   type PrimaryRestart,
-  parseReplicationName,
-  parseStreamName,
+  parseAnyApplicationName,
+  parseReplicaApplicationName,
 } from '@understudy/core/cluster';
 import {
   getActivePrimary,
@@ -20,10 +23,10 @@ import {
 import type { ServerObservation } from '../../postgres/index.ts';
 
 /** The repair state of a member that streams or is the primary. Earlier failures no longer count. */
-const NO_REPAIR: LocalAgentState['repair'] = { attempts: 0, lastAtMs: 0, fault: 'unknown' };
+const NO_REPAIR_FAILURES: LocalAgentState['repair'] = { attempts: 0, lastAttemptAtMs: 0, failureCause: 'unknown' };
 
 /** If the primary has not reported itself as the active primary for this long, it is considered to have been down. */
-const LEADING_GAP_MS = 2000;
+const PRIMARY_DOWN_AFTER_MS = 2000;
 
 type Slot = ServerObservation['slots'][number];
 
@@ -31,67 +34,67 @@ type Slot = ServerObservation['slots'][number];
  * The agent's memory between iterations, fed with every cluster state, member report and observation. Nothing here is
  * durable. After a restart of the agent all timers start again, which can only make `decide` wait longer.
  */
-export class LocalFactsTracker {
+export class LocalAgentStateTracker {
   readonly #self: MemberId;
   readonly #startedAtMs: number;
   #state: ClusterState | null = null;
   #proposalTerm = -1;
-  #proposalAtMs: number;
+  #proposalSeenAtMs: number;
   #ruleTerm = -1;
-  #ruleAtMs: number;
+  #ruleSeenAtMs: number;
   #intentId: string | null = null;
-  #intentAtMs: number;
-  #leadingAtMs: number;
-  #leadingSinceMs: number;
+  #intentSeenAtMs: number;
+  #primaryActiveAtMs: number;
+  #primaryActiveSinceMs: number;
   #leaseSentAtMs: number;
-  #open: LocalAgentState['open'] = null;
-  #namesInForceSince: LocalAgentState['namesInForceSince'] = null;
+  #primaryConfirmation: LocalAgentState['startupBarrier'] = null;
+  #namesInForceSince: LocalAgentState['appliedSynchronousNames'] = null;
   #primaryFlush: LocalAgentState['primaryFlush'] = null;
   #streamedAtMs: Record<MemberId, number> = {};
   /** When the last message from the current term's primary arrived. */
   #primaryMessageAtMs: number;
-  #upstreamAtMs: number;
-  #followsAs: string | null = null;
-  #followsSinceMs: number;
+  #upstreamStreamingAtMs: number;
+  #applicationName: string | null = null;
+  #applicationNameSinceMs: number;
   readonly #diskFullAtMs: Record<MemberId, number> = {};
-  #slots: readonly string[] | null = null;
-  #leftoverSlots: readonly string[] = [];
+  #slotNames: readonly string[] | null = null;
+  #leftoverSlotNames: readonly string[] = [];
   #isReleased = false;
   #isCorrupt = false;
-  #repair = NO_REPAIR;
+  #repairFailures = NO_REPAIR_FAILURES;
   #source: ObservedSourceCluster | null = null;
   /** Start time of the last observed postmaster if it was a primary, otherwise null. */
   #primaryStartedAtMs: number | null = null;
-  #drainedIntent: string | null = null;
+  #drainedIntentId: string | null = null;
 
   constructor(self: MemberId, nowMs: number) {
     this.#self = self;
     this.#startedAtMs = nowMs;
-    this.#proposalAtMs = nowMs;
-    this.#ruleAtMs = nowMs;
-    this.#intentAtMs = nowMs;
-    this.#leadingAtMs = nowMs;
-    this.#leadingSinceMs = nowMs;
+    this.#proposalSeenAtMs = nowMs;
+    this.#ruleSeenAtMs = nowMs;
+    this.#intentSeenAtMs = nowMs;
+    this.#primaryActiveAtMs = nowMs;
+    this.#primaryActiveSinceMs = nowMs;
     this.#primaryMessageAtMs = nowMs;
-    this.#upstreamAtMs = nowMs;
-    this.#followsSinceMs = nowMs;
+    this.#upstreamStreamingAtMs = nowMs;
+    this.#applicationNameSinceMs = nowMs;
     this.#leaseSentAtMs = nowMs;
   }
 
   recordState(state: ClusterState, nowMs: number): void {
     this.#state = state;
-    const proposal = state.proposal?.term ?? 0;
-    if (proposal !== this.#proposalTerm) this.#proposalAtMs = nowMs;
-    this.#proposalTerm = proposal;
-    const rule = state.rule?.term ?? 0;
-    if (rule !== this.#ruleTerm) {
-      this.#ruleAtMs = nowMs;
+    const proposalTerm = state.proposal?.term ?? 0;
+    if (proposalTerm !== this.#proposalTerm) this.#proposalSeenAtMs = nowMs;
+    this.#proposalTerm = proposalTerm;
+    const ruleTerm = state.rule?.term ?? 0;
+    if (ruleTerm !== this.#ruleTerm) {
+      this.#ruleSeenAtMs = nowMs;
       this.#streamedAtMs = {};
     }
-    this.#ruleTerm = rule;
-    const intent = state.intent?.id ?? null;
-    if (intent !== this.#intentId) this.#intentAtMs = nowMs;
-    this.#intentId = intent;
+    this.#ruleTerm = ruleTerm;
+    const intentId = state.intent?.id ?? null;
+    if (intentId !== this.#intentId) this.#intentSeenAtMs = nowMs;
+    this.#intentId = intentId;
   }
 
   recordReport(report: MemberReport, nowMs: number): void {
@@ -99,76 +102,86 @@ export class LocalFactsTracker {
     const rule = this.#state?.rule;
     if (!rule) return;
     if (report.id === this.#state?.members[this.#self]?.follows && isStreamingInTerm(report, rule.term))
-      this.#upstreamAtMs = nowMs;
+      this.#upstreamStreamingAtMs = nowMs;
     if (this.#state?.standby) return this.#recordStandbyReport(report, rule.primary, nowMs);
-    const leading = getActivePrimary(report, rule);
-    if (!leading) return;
-    if (nowMs - this.#leadingAtMs > LEADING_GAP_MS) this.#leadingSinceMs = nowMs;
-    this.#leadingAtMs = nowMs;
+    const activePrimary = getActivePrimary(report, rule);
+    if (!activePrimary) return;
+    if (nowMs - this.#primaryActiveAtMs > PRIMARY_DOWN_AFTER_MS) this.#primaryActiveSinceMs = nowMs;
+    this.#primaryActiveAtMs = nowMs;
     const previousFlush = this.#primaryFlush;
-    if (previousFlush?.term !== rule.term || leading.flushLsn > previousFlush.lsn)
-      this.#primaryFlush = { term: rule.term, lsn: leading.flushLsn };
+    if (previousFlush?.term !== rule.term || activePrimary.flushLsn > previousFlush.lsn)
+      this.#primaryFlush = { term: rule.term, lsn: activePrimary.flushLsn };
   }
 
-  /** Handles a report in a standby cluster, which has no primary. Its leader counts as active while it runs as a replica, and each member's streaming state is taken from that member's report. */
+  /**
+   * Handles a report in a standby cluster, which has no primary. Its leader counts as active while it runs as a
+   * replica, and each member's streaming state is taken from that member's report.
+   */
   #recordStandbyReport({ id, server }: MemberReport, leader: MemberId, nowMs: number): void {
     if (server.kind !== 'replica') return;
-    if (id === leader) this.#leadingAtMs = nowMs;
+    if (id === leader) this.#primaryActiveAtMs = nowMs;
     if (server.receiver?.streaming) this.#streamedAtMs[id] = nowMs;
   }
 
   /** Records the latest observation of the external cluster that a standby cluster replicates. */
-  recordSource(facts: ObservedSourceCluster | null): void {
-    this.#source = facts;
+  recordSource(source: ObservedSourceCluster | null): void {
+    this.#source = source;
   }
 
   /** Records an observation of the running local server. */
   recordObservation(observation: ServerObservation, nowMs: number): void {
     this.#primaryStartedAtMs = observation.kind === 'primary' ? observation.startedAtMs : null;
-    this.#slots = observation.slots.filter(isUsable).map(slot => slot.name);
-    this.#leftoverSlots =
-      observation.kind === 'replica' ? observation.slots.filter(isLeftover).map(slot => slot.name) : [];
+    this.#slotNames = observation.slots.filter(isUsableManagedSlot).map(slot => slot.name);
+    this.#leftoverSlotNames =
+      observation.kind === 'replica' ? observation.slots.filter(isLeftoverFailoverSlot).map(slot => slot.name) : [];
     const term = this.#state?.rule?.term;
     if (term === undefined) return;
     if (observation.kind === 'replica') {
       this.#namesInForceSince = null;
-      if (observation.followsAs !== this.#followsAs) this.#followsSinceMs = nowMs;
-      this.#followsAs = observation.followsAs;
-      const name = observation.receiver?.streaming ? parseReplicationName(observation.receiver.applicationName) : null;
-      const streams = name?.id === this.#self && name.term === term;
-      if (streams) this.#repair = NO_REPAIR;
-      if (streams && name.upstream === null)
+      if (observation.followsAs !== this.#applicationName) this.#applicationNameSinceMs = nowMs;
+      this.#applicationName = observation.followsAs;
+      const name = observation.receiver?.streaming
+        ? parseAnyApplicationName(observation.receiver.applicationName)
+        : null;
+      const isStreaming = name?.id === this.#self && name.term === term;
+      if (isStreaming) this.#repairFailures = NO_REPAIR_FAILURES;
+      if (isStreaming && name.upstream === null)
         this.#primaryMessageAtMs = Math.max(
           this.#primaryMessageAtMs,
           nowMs - (observation.receiver?.lastMessageAgeMs ?? Number.POSITIVE_INFINITY),
         );
       // A delayed replica that deliberately requests no WAL yet counts as streaming.
-      if (streams || isDelayingReplay(this.#state?.members[this.#self], observation))
+      if (isStreaming || isDelayingReplay(this.#state?.members[this.#self], observation))
         this.#streamedAtMs[this.#self] = nowMs;
       return;
     }
-    this.#repair = NO_REPAIR;
+    this.#repairFailures = NO_REPAIR_FAILURES;
     for (const sender of observation.senders) {
-      const name = parseStreamName(sender.applicationName);
+      const name = parseReplicaApplicationName(sender.applicationName);
       if (name?.term === term && sender.state === 'streaming') this.#streamedAtMs[name.id] = nowMs;
     }
     if (!observation.synchronousNamesInForce) this.#namesInForceSince = null;
     else if (this.#namesInForceSince?.names !== observation.synchronousNames) {
-      // Use the flush LSN, not the insert LSN. Every commit that was acknowledged under the previous `synchronous_standby_names` had been flushed locally, so the flush LSN covers them all. The insert LSN may point just past an empty page's header, and a replica would not reach that position until more WAL is written.
+      // Use the flush LSN, not the insert LSN. Every commit that was acknowledged under the previous
+      // `synchronous_standby_names` had been flushed locally, so the flush LSN covers them all. The insert LSN may
+      // point just past an empty page's header, and a replica would not reach that position until more WAL is written.
       this.#namesInForceSince = { names: observation.synchronousNames, lsn: observation.flushLsn };
     }
   }
 
   /** Discards the facts about the previous postmaster. Call this whenever the local postmaster starts or exits. */
-  resetServerFacts(): void {
-    this.#open = null;
+  resetPostmasterState(): void {
+    this.#primaryConfirmation = null;
     this.xidBoundary = null;
     this.#namesInForceSince = null;
-    this.#slots = null;
-    this.#leftoverSlots = [];
+    this.#slotNames = null;
+    this.#leftoverSlotNames = [];
   }
 
-  /** Records a start of the server in the given role. `previousStartedAtMs` becomes null unless the server starts as a primary and the previous postmaster was observed as a primary. */
+  /**
+   * Records a start of the server in the given role. `previousStartedAtMs` becomes null unless the server starts as a
+   * primary and the previous postmaster was observed as a primary.
+   */
   recordStart(role: 'primary' | 'replica'): void {
     this.previousStartedAtMs = role === 'primary' ? this.#primaryStartedAtMs : null;
     this.#primaryStartedAtMs = null;
@@ -177,7 +190,10 @@ export class LocalFactsTracker {
 
   /** Start time of the previous postmaster. Null if it is unknown, or if this server is not a restarted primary. */
   previousStartedAtMs: number | null = null;
-  /** Identifies the previous postmaster of a restarted primary, so that routers can determine the status of commits that were in flight. See `MemberReport.restart`. */
+  /**
+   * Identifies the previous postmaster of a restarted primary, so that routers can determine the status of commits that
+   * were in flight. See `MemberReport.restart`.
+   */
   restart: PrimaryRestart | null = null;
 
   /**
@@ -188,7 +204,7 @@ export class LocalFactsTracker {
 
   /** Returns the time since the last message from the current term's primary. */
   primarySilentMs(nowMs: number): number {
-    return nowMs - Math.max(this.#primaryMessageAtMs, this.#ruleAtMs);
+    return nowMs - Math.max(this.#primaryMessageAtMs, this.#ruleSeenAtMs);
   }
 
   /** Records that the store has confirmed a report that was sent at `sentAtMs`. */
@@ -196,20 +212,24 @@ export class LocalFactsTracker {
     this.#leaseSentAtMs = Math.max(this.#leaseSentAtMs, sentAtMs);
   }
 
-  recordOpenBarrier(term: number, barrierLsn: bigint, atWallMs: number): void {
-    this.#open = { term, barrierLsn, confirmed: false, atWallMs };
+  recordConfirmationBarrier(term: number, barrierLsn: bigint, recordedAtWallMs: number): void {
+    this.#primaryConfirmation = { term, barrierLsn, confirmed: false, recordedAtWallMs };
   }
 
-  recordConfirmed(term: number): void {
-    if (this.#open?.term === term) this.#open = { ...this.#open, confirmed: true };
+  recordPrimaryConfirmed(term: number): void {
+    if (this.#primaryConfirmation?.term === term)
+      this.#primaryConfirmation = { ...this.#primaryConfirmation, confirmed: true };
   }
 
   recordDrained(intentId: string): void {
-    this.#drainedIntent = intentId;
+    this.#drainedIntentId = intentId;
   }
 
-  recordRepair(outcome: 'done' | 'failed', nowMs: number, fault: RepairFailureCause = 'unknown'): void {
-    this.#repair = outcome === 'done' ? NO_REPAIR : { attempts: this.#repair.attempts + 1, lastAtMs: nowMs, fault };
+  recordRepair(outcome: 'done' | 'failed', nowMs: number, failureCause: RepairFailureCause = 'unknown'): void {
+    this.#repairFailures =
+      outcome === 'done'
+        ? NO_REPAIR_FAILURES
+        : { attempts: this.#repairFailures.attempts + 1, lastAttemptAtMs: nowMs, failureCause };
   }
 
   /**
@@ -217,7 +237,7 @@ export class LocalFactsTracker {
    * retried at once.
    */
   resetRepairBackoff(): void {
-    this.#repair = NO_REPAIR;
+    this.#repairFailures = NO_REPAIR_FAILURES;
   }
 
   recordCorruption(isDamaged: boolean): void {
@@ -228,48 +248,54 @@ export class LocalFactsTracker {
     this.#isReleased = true;
   }
 
-  /** The term in which this primary has confirmed that enough synchronous standbys have flushed its earlier WAL, so that routers may use it. Null until then. Published as `openTerm`. */
-  get openTerm(): number | null {
-    return this.#open?.confirmed ? this.#open.term : null;
+  /**
+   * The term in which this primary has confirmed that enough synchronous standbys have flushed its earlier WAL, so that
+   * routers may use it. Null until then. Published as `confirmedTerm`.
+   */
+  get confirmedTerm(): number | null {
+    return this.#primaryConfirmation?.confirmed ? this.#primaryConfirmation.term : null;
   }
 
-  /** All WAL that this primary had when it started lies before this LSN. Null until enough synchronous standbys have flushed it. Published as `openLsn`. */
-  get openLsn(): Lsn | null {
-    return this.#open?.confirmed ? this.#open.barrierLsn : null;
+  /**
+   * All WAL that this primary had when it started lies before this LSN. Null until enough synchronous standbys have
+   * flushed it. Published as `confirmedBarrierLsn`.
+   */
+  get confirmedBarrierLsn(): Lsn | null {
+    return this.#primaryConfirmation?.confirmed ? this.#primaryConfirmation.barrierLsn : null;
   }
 
   snapshot(promisedTerm: number, busy: boolean): LocalAgentState {
     return {
       promisedTerm,
       busy,
-      repair: this.#repair,
+      repair: this.#repairFailures,
       startedAtMs: this.#startedAtMs,
-      leaseSentAtMs: this.#leaseSentAtMs,
-      open: this.#open,
-      namesInForceSince: this.#namesInForceSince,
-      seen: {
-        proposalAtMs: this.#proposalAtMs,
-        ruleAtMs: this.#ruleAtMs,
-        intentAtMs: this.#intentAtMs,
-        leadingAtMs: this.#leadingAtMs,
-        leadingSinceMs: this.#leadingSinceMs,
+      leaseRenewalSentAtMs: this.#leaseSentAtMs,
+      startupBarrier: this.#primaryConfirmation,
+      appliedSynchronousNames: this.#namesInForceSince,
+      observed: {
+        proposalAtMs: this.#proposalSeenAtMs,
+        ruleAtMs: this.#ruleSeenAtMs,
+        intentAtMs: this.#intentSeenAtMs,
+        primaryActiveAtMs: this.#primaryActiveAtMs,
+        primaryActiveSinceMs: this.#primaryActiveSinceMs,
       },
-      streamedAtMs: { ...this.#streamedAtMs },
-      cascade: { upstreamAtMs: this.#upstreamAtMs, sinceMs: this.#followsSinceMs },
+      lastStreamedAtMs: { ...this.#streamedAtMs },
+      cascade: { upstreamStreamedAtMs: this.#upstreamStreamingAtMs, followingSinceMs: this.#applicationNameSinceMs },
       primaryFlush: this.#primaryFlush,
-      routersDrained: this.#drainedIntent !== null && this.#drainedIntent === this.#intentId,
-      slots: this.#slots,
-      leftoverSlots: this.#leftoverSlots,
+      routersDrained: this.#drainedIntentId !== null && this.#drainedIntentId === this.#intentId,
+      managedSlots: this.#slotNames,
+      leftoverFailoverSlots: this.#leftoverSlotNames,
       isReleased: this.#isReleased,
       isDamaged: this.#isCorrupt,
       diskFullAtMs: { ...this.#diskFullAtMs },
-      source: this.#source,
+      sourceCluster: this.#source,
     };
   }
 }
 
 /** True for a managed physical slot. A slot that has lost its WAL counts as missing, so it is recreated. */
-function isUsable(slot: Slot): boolean {
+function isUsableManagedSlot(slot: Slot): boolean {
   return slot.kind === 'physical' && slot.name.startsWith('understudy_') && slot.walStatus !== 'lost';
 }
 
@@ -277,6 +303,6 @@ function isUsable(slot: Slot): boolean {
  * On a replica, a failover slot that is not synchronized from the primary is left over from when this server was the
  * primary.
  */
-function isLeftover(slot: Slot): boolean {
+function isLeftoverFailoverSlot(slot: Slot): boolean {
   return slot.kind === 'logical' && slot.failover && !slot.synced && !slot.active;
 }

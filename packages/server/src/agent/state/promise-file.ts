@@ -1,12 +1,16 @@
-// Stores the highest term (election number) that this member has promised. By promising a term, a member agrees to accept no WAL from a primary of a lower term. The stored value plays the role of Raft's persistent `currentTerm`.
+// Stores the highest term (election number) that this member has promised. By promising a term, a member agrees to
+// accept no WAL from a primary of a lower term. The stored value plays the role of Raft's persistent `currentTerm`.
 
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { writeFileDurably } from '../../store/durable-file.ts';
 
-/** The file that holds a member's promised term. It is written with fsync before the promise is reported. The file is outside the data directory, so that a clone or a rewind cannot restore an older promise. */
-export class PromiseFile {
+/**
+ * The file that holds a member's promised term. It is written with fsync before the promise is reported. The file is
+ * outside the data directory, so that a clone or a rewind cannot restore an older promise.
+ */
+export class TermPromiseFile {
   readonly #path: string;
   #term: number;
 
@@ -25,7 +29,7 @@ export class PromiseFile {
    *
    * @throws RangeError if the term is lower than the one already promised.
    */
-  promise(term: number): void {
+  promiseTerm(term: number): void {
     if (term < this.#term) throw new RangeError(`term ${term} is below the promised ${this.#term}`);
     if (term === this.#term) return;
     writeFileDurably(this.#path, `${JSON.stringify({ term })}\n`);

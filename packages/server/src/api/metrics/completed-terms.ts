@@ -1,4 +1,5 @@
-// Detects completed changes of primary, for metrics and traces. Each change begins a term (the numbered period of one primary), and is complete once the term is established, which means that the new primary accepts writes.
+// Detects completed changes of primary, for metrics and traces. Each change begins a term (the numbered period of one
+// primary), and is complete once the term is established, which means that the new primary accepts writes.
 
 import type { TermRecord } from '@understudy/core/cluster';
 import type { ClusterFacade } from '../facade.ts';
@@ -7,7 +8,7 @@ import type { ClusterFacade } from '../facade.ts';
  * Reports each change of primary once, when its term is established. Skips the cluster's first term and terms that were
  * established before the tracker was created.
  */
-export class CompletedTermTracker {
+export class PrimaryChangeTracker {
   #lastTerm: number;
 
   constructor(facade: Pick<ClusterFacade, 'state'>) {

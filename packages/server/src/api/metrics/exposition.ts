@@ -16,7 +16,11 @@ interface Series {
   readonly histogram: Histogram;
 }
 
-/** Collects the metrics for one scrape. Each scrape uses a new registry, so series of removed members do not linger. A gauge that was not set is left out instead of reported as 0, because 0 in a timestamp gauge would mean 1970 and trigger alerts. */
+/**
+ * Collects the metrics for one scrape. Each scrape uses a new registry, so series of removed members do not linger. A
+ * gauge that was not set is left out instead of reported as 0, because 0 in a timestamp gauge would mean 1970 and
+ * trigger alerts.
+ */
 export class MetricsExposition {
   readonly #registry = new Registry();
   readonly #metrics = new Map<MetricName, Gauge | Counter>();
@@ -26,16 +30,16 @@ export class MetricsExposition {
     for (const name of Object.keys(METRICS) as MetricName[]) this.#add(name);
   }
 
-  set<N extends MetricNameOfType<'gauge'>>(name: N, labels: MetricLabels<N>, value: number): void {
+  setGauge<N extends MetricNameOfType<'gauge'>>(name: N, labels: MetricLabels<N>, value: number): void {
     (this.#metrics.get(name) as Gauge).set(labels, value);
   }
 
   /** Adds to a counter's value in this scrape. */
-  count<N extends MetricNameOfType<'counter'>>(name: N, labels: MetricLabels<N>, value: number): void {
+  addToCounter<N extends MetricNameOfType<'counter'>>(name: N, labels: MetricLabels<N>, value: number): void {
     (this.#metrics.get(name) as Counter).inc(labels, value);
   }
 
-  histogram<N extends MetricNameOfType<'histogram'>>(name: N, labels: MetricLabels<N>, histogram: Histogram): void {
+  addHistogram<N extends MetricNameOfType<'histogram'>>(name: N, labels: MetricLabels<N>, histogram: Histogram): void {
     this.#histograms.get(name)?.push({ labels, histogram });
   }
 

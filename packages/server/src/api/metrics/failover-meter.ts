@@ -3,7 +3,7 @@
 import { EVENT_KINDS, type EventKind, type TermRecord } from '@understudy/core/cluster';
 import { type Histogram, newHistogram, recordDuration } from '@understudy/core/routing';
 import type { ClusterFacade } from '../facade.ts';
-import { CompletedTermTracker } from './completed-terms.ts';
+import { PrimaryChangeTracker } from './completed-terms.ts';
 
 /** The possible causes of a change of primary. */
 export type FailoverTrigger = Exclude<TermRecord['trigger'], 'bootstrap'>;
@@ -29,39 +29,42 @@ export type FailoverPhase = (typeof FAILOVER_PHASES)[number];
  * Counts the events and changes of primary since this process started. The stored history is truncated, so it cannot
  * serve as a counter.
  */
-export class FailoverMeter {
-  readonly events: Map<EventKind, number> = new Map(Object.keys(EVENT_KINDS).map(kind => [kind as EventKind, 0]));
-  readonly failovers: Map<FailoverTrigger, number> = new Map(
+export class FailoverMetrics {
+  readonly eventCounts: Map<EventKind, number> = new Map(Object.keys(EVENT_KINDS).map(kind => [kind as EventKind, 0]));
+  readonly failoverCounts: Map<FailoverTrigger, number> = new Map(
     Object.keys(TRIGGERS).map(trigger => [trigger as FailoverTrigger, 0]),
   );
-  readonly phases: Readonly<Record<FailoverPhase, Histogram>> = {
+  readonly phaseHistograms: Readonly<Record<FailoverPhase, Histogram>> = {
     detect: newHistogram(),
     elect: newHistogram(),
     promote: newHistogram(),
     establish: newHistogram(),
   };
-  readonly #terms: CompletedTermTracker;
+  readonly #primaryChanges: PrimaryChangeTracker;
 
   constructor(facade: Pick<ClusterFacade, 'state' | 'subscribe'>) {
-    this.#terms = new CompletedTermTracker(facade);
+    this.#primaryChanges = new PrimaryChangeTracker(facade);
     facade.subscribe(({ kind }) => {
-      this.events.set(kind, (this.events.get(kind) ?? 0) + 1);
+      this.eventCounts.set(kind, (this.eventCounts.get(kind) ?? 0) + 1);
       this.update(facade.state().history);
     });
   }
 
   /** Counts the changes of primary that have completed since the last call. */
   update(history: readonly TermRecord[]): void {
-    for (const record of this.#terms.takeCompleted(history)) {
+    for (const record of this.#primaryChanges.takeCompleted(history)) {
       const trigger = record.trigger as FailoverTrigger;
-      this.failovers.set(trigger, (this.failovers.get(trigger) ?? 0) + 1);
+      this.failoverCounts.set(trigger, (this.failoverCounts.get(trigger) ?? 0) + 1);
       for (const [phase, ms] of Object.entries(computePhaseDurations(record)))
-        if (ms !== null) recordDuration(this.phases[phase as FailoverPhase], ms);
+        if (ms !== null) recordDuration(this.phaseHistograms[phase as FailoverPhase], ms);
     }
   }
 }
 
-/** Returns the duration of each phase of a change of primary, in milliseconds, or null for a phase that has not completed or was not measured. `establish` is the time from the promotion until the new primary accepts writes. */
+/**
+ * Returns the duration of each phase of a change of primary, in milliseconds, or null for a phase that has not
+ * completed or was not measured. `establish` is the time from the promotion until the new primary accepts writes.
+ */
 export function computePhaseDurations(record: TermRecord): Readonly<Record<FailoverPhase, number | null>> {
   const { detectMs, raisedAtMs, electedAtMs, promotedAtMs, establishedAtMs } = record;
   return {

@@ -35,7 +35,11 @@ export class DirectoryStorage implements ArchiveStorage {
     return await this.#withArchiveErrors(name, () => readFile(join(this.#root, name)).catch(nullIfMissing));
   }
 
-  /** Writes a temporary file and hard-links it to the final name. `link` fails if the name exists, so only one of several concurrent writers succeeds. On file systems without hard links, the name is reserved with an exclusive `open` instead. */
+  /**
+   * Writes a temporary file and hard-links it to the final name. `link` fails if the name exists, so only one of
+   * several concurrent writers succeeds. On file systems without hard links, the name is reserved with an exclusive
+   * `open` instead.
+   */
   async create(name: string, content: Buffer): Promise<boolean> {
     return await this.#withArchiveErrors(name, async () => {
       const path = join(this.#root, name);

@@ -2,15 +2,15 @@
 
 import { DirectoryStorage } from './directory.ts';
 import type { ArchiveStorage } from './storage.ts';
-import { TimeoutStorage } from './timeout.ts';
+import { StorageWithTimeout } from './timeout.ts';
 
 /**
  * Opens the storage at a directory path or at `s3://bucket/prefix`. Throws `archive-unreachable` if the address is
  * invalid.
  */
 export async function openArchiveStorage(address: string): Promise<ArchiveStorage> {
-  if (!address.startsWith('s3://')) return new TimeoutStorage(new DirectoryStorage(address));
+  if (!address.startsWith('s3://')) return new StorageWithTimeout(new DirectoryStorage(address));
   // The AWS SDK is large, so it is loaded only when needed.
   const { S3Storage } = await import('./s3.ts');
-  return new TimeoutStorage(new S3Storage(address));
+  return new StorageWithTimeout(new S3Storage(address));
 }

@@ -18,30 +18,32 @@ export interface S3Address {
   /** Server-side encryption: with `AES256` or `aws:kms`, or with a customer-provided key from a file (SSE-C). */
   readonly encryption:
     | { readonly kind: 'none' }
-    | { readonly kind: 'store'; readonly algorithm: 'AES256' | 'aws:kms'; readonly kmsKey: string | null }
-    | { readonly kind: 'own-key'; readonly file: string };
+    | { readonly kind: 'service-key'; readonly algorithm: 'AES256' | 'aws:kms'; readonly kmsKey: string | null }
+    | { readonly kind: 'customer-key'; readonly file: string };
 }
 
-const OPTIONS: ReadonlySet<string> = new Set(['endpoint', 'region', 'path-style', 'sse', 'kms-key', 'key-file']);
+const KNOWN_OPTIONS: ReadonlySet<string> = new Set(['endpoint', 'region', 'path-style', 'sse', 'kms-key', 'key-file']);
 
 /**
  * Parses `s3://bucket/prefix?endpoint=…&region=…&path-style=true&sse=AES256`. Throws `archive-unreachable` with the
  * reason if it is invalid.
  */
 export function parseS3Address(text: string): S3Address {
-  const invalid = (why: string): ArchiveError =>
-    new ArchiveError('archive-unreachable', `${text.split('?')[0]} ${why}`);
-  if (!URL.canParse(text)) throw invalid('is not an address such as s3://bucket/prefix');
+  const invalidAddressError = (reason: string): ArchiveError =>
+    new ArchiveError('archive-unreachable', `${text.split('?')[0]} ${reason}`);
+  if (!URL.canParse(text)) throw invalidAddressError('is not an address such as s3://bucket/prefix');
   const { host, pathname, searchParams } = new URL(text);
-  const unknown = [...searchParams.keys()].find(name => !OPTIONS.has(name));
-  if (unknown !== undefined)
-    throw invalid(`has the unknown option ${JSON.stringify(unknown)}; the options are ${[...OPTIONS].join(', ')}`);
-  if (host === '') throw invalid('names no bucket');
+  const unknownOption = [...searchParams.keys()].find(name => !KNOWN_OPTIONS.has(name));
+  if (unknownOption !== undefined)
+    throw invalidAddressError(
+      `has the unknown option ${JSON.stringify(unknownOption)}; the options are ${[...KNOWN_OPTIONS].join(', ')}`,
+    );
+  if (host === '') throw invalidAddressError('names no bucket');
   const path = decodeURIComponent(pathname).replaceAll(/^\/+|\/+$/g, '');
   const [sse, file] = [searchParams.get('sse'), searchParams.get('key-file')];
   if (sse !== null && sse !== 'AES256' && sse !== 'aws:kms')
-    throw invalid('has an sse that is neither AES256 nor aws:kms');
-  if (sse !== null && file !== null) throw invalid('has both sse and key-file: use only one of them');
+    throw invalidAddressError('has an sse that is neither AES256 nor aws:kms');
+  if (sse !== null && file !== null) throw invalidAddressError('has both sse and key-file: use only one of them');
   return {
     bucket: host,
     prefix: path === '' ? '' : `${path}/`,
@@ -50,9 +52,9 @@ export function parseS3Address(text: string): S3Address {
     pathStyle: searchParams.get('path-style') === 'true',
     encryption:
       file !== null
-        ? { kind: 'own-key', file }
+        ? { kind: 'customer-key', file }
         : sse === null
           ? { kind: 'none' }
-          : { kind: 'store', algorithm: sse, kmsKey: searchParams.get('kms-key') },
+          : { kind: 'service-key', algorithm: sse, kmsKey: searchParams.get('kms-key') },
   };
 }

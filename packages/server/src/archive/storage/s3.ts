@@ -17,7 +17,7 @@ import { ArchiveError, type ArchiveStorage } from './storage.ts';
 /** After these timeouts the service counts as unavailable, and the request is retried. */
 const CONNECTION_TIMEOUT_MS = 5000;
 const REQUEST_TIMEOUT_MS = 60_000;
-const ATTEMPTS = 3;
+const MAX_ATTEMPTS = 3;
 
 type Encryption = Pick<PutObjectCommandInput, 'ServerSideEncryption' | 'SSEKMSKeyId'>;
 /** A customer-provided key (SSE-C) must be sent with every request. */
@@ -33,8 +33,8 @@ export class S3Storage implements ArchiveStorage {
   readonly #customerKey: CustomerKey;
 
   /** Throws `archive-unreachable` if the address is invalid or the key file cannot be read. */
-  constructor(text: string) {
-    const address = parseS3Address(text);
+  constructor(url: string) {
+    const address = parseS3Address(url);
     const { bucket, prefix, endpoint, region, pathStyle } = address;
     this.displayName = `s3://${bucket}/${prefix}`;
     this.#address = address;
@@ -42,8 +42,9 @@ export class S3Storage implements ArchiveStorage {
     this.#customerKey = readCustomerKey(address);
     this.#client = new S3Client({
       forcePathStyle: pathStyle,
-      maxAttempts: ATTEMPTS,
-      // Send checksums only where they are required. Some S3-compatible services do not support the SDK's newer checksums, and would store them as part of the object. New objects are verified by reading them back anyway.
+      maxAttempts: MAX_ATTEMPTS,
+      // Send checksums only where they are required. Some S3-compatible services do not support the SDK's newer
+      // checksums, and would store them as part of the object. New objects are verified by reading them back anyway.
       requestChecksumCalculation: 'WHEN_REQUIRED',
       responseChecksumValidation: 'WHEN_REQUIRED',
       requestHandler: { connectionTimeout: CONNECTION_TIMEOUT_MS, requestTimeout: REQUEST_TIMEOUT_MS },
@@ -158,8 +159,8 @@ export class S3Storage implements ArchiveStorage {
     } catch (error) {
       if (error instanceof ArchiveError) throw error;
       const isFull = httpStatus(error) === 507 || /Quota|StorageFull/.test((error as Error).name);
-      const why = `${(error as Error).name}: ${(error as Error).message}`;
-      throw new ArchiveError(isFull ? 'archive-full' : 'archive-unreachable', `${this.displayName}${name}: ${why}`, {
+      const reason = `${(error as Error).name}: ${(error as Error).message}`;
+      throw new ArchiveError(isFull ? 'archive-full' : 'archive-unreachable', `${this.displayName}${name}: ${reason}`, {
         cause: error,
       });
     }
@@ -171,7 +172,7 @@ function httpStatus(error: unknown): number | null {
 }
 
 function encryptionParameters({ encryption }: S3Address): Encryption {
-  if (encryption.kind !== 'store') return {};
+  if (encryption.kind !== 'service-key') return {};
   return {
     ServerSideEncryption: encryption.algorithm,
     ...(encryption.kmsKey === null ? {} : { SSEKMSKeyId: encryption.kmsKey }),
@@ -179,7 +180,7 @@ function encryptionParameters({ encryption }: S3Address): Encryption {
 }
 
 function readCustomerKey({ encryption }: S3Address): CustomerKey {
-  if (encryption.kind !== 'own-key') return {};
+  if (encryption.kind !== 'customer-key') return {};
   try {
     const key = Buffer.from(readFileSync(encryption.file, 'utf8').trim(), 'base64');
     if (key.length !== 32) throw new Error('it holds no 32 bytes in Base64 (openssl rand -base64 32)');

@@ -9,7 +9,7 @@ const DEFAULT_TIMEOUT_MS = 120_000;
  * Wraps a storage that may hang, such as a network share. A call that has timed out cannot be cancelled, so further
  * calls fail immediately until it has completed, instead of piling up.
  */
-export class TimeoutStorage implements ArchiveStorage {
+export class StorageWithTimeout implements ArchiveStorage {
   readonly displayName: string;
   readonly flushIntervalMs: number;
   readonly #storage: ArchiveStorage;
@@ -46,11 +46,11 @@ export class TimeoutStorage implements ArchiveStorage {
           ),
         );
       }, this.#timeoutMs);
-      const settled = (): void => {
+      const onCallEnded = (): void => {
         clearTimeout(timer);
         if (hasTimedOut) this.#overdueCalls -= 1;
       };
-      result.finally(settled).then(resolve, reject);
+      result.finally(onCallEnded).then(resolve, reject);
     });
   }
 }

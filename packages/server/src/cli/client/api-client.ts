@@ -3,28 +3,31 @@
 import { type ClusterEvent, ERROR_CATALOG, type ErrorCode, UnderstudyError } from '@understudy/core/cluster';
 import type { OperationResult } from '../../api/facade.ts';
 import type {
+  ConnectionUrlResponse,
   ErrorResponse,
   EventsResponse,
-  LoadResponse,
   PlanResponse,
+  ResourceUsageResponse,
   StatusDocument,
   TourChapter,
-  TourDocument,
-  UrlResponse,
+  TourStatus,
 } from '../../api/types.ts';
 import { errorMessage } from '../output/failure.ts';
 import { createFetch, type Fetch, type FetchInit } from './https-fetch.ts';
 
-export type UrlRole = 'router' | 'primary' | 'replica';
+export type ConnectionTarget = 'router' | 'primary' | 'replica';
 
 /** Timeout for GET requests. The API answers them from memory, so a request that takes longer than this has hung. */
-const QUERY_TIMEOUT_MS = 5000;
+const READ_TIMEOUT_MS = 5000;
 /** GET /load queries the PostgreSQL servers. The timeout is short so that a hung server does not delay `status`. */
-const LOAD_TIMEOUT_MS = 1000;
+const RESOURCE_USAGE_TIMEOUT_MS = 1000;
 /** How long after an operation's own timeout the client still waits for the response. */
 const OPERATION_GRACE_MS = 5000;
 
-/** Client of one cluster's HTTP API, with or without a token. Connection failures and error responses are thrown as UnderstudyError. */
+/**
+ * Client of one cluster's HTTP API, with or without a token. Connection failures and error responses are thrown as
+ * UnderstudyError.
+ */
 export class ApiClient {
   readonly url: string;
   readonly #token: string | null;
@@ -45,18 +48,23 @@ export class ApiClient {
     return (await this.#getJson('/status')) as StatusDocument;
   }
 
-  async connectionUrl(role: UrlRole | 'agent'): Promise<string> {
-    return ((await this.#getJson(`/url?role=${role}`)) as UrlResponse).url;
+  async connectionUrl(role: ConnectionTarget | 'agent'): Promise<string> {
+    return ((await this.#getJson(`/url?role=${role}`)) as ConnectionUrlResponse).url;
   }
 
   async events(afterId: number, limit: number): Promise<readonly ClusterEvent[]> {
     return ((await this.#getJson(`/events?after=${afterId}&limit=${limit}`)) as EventsResponse).events;
   }
 
-  /** Fetches GET /load. Returns null on any failure, for example if a PostgreSQL server hangs or the cluster runs an older Understudy version without this endpoint. */
-  async load(): Promise<LoadResponse | null> {
-    const response = await this.#request('/load', { signal: AbortSignal.timeout(LOAD_TIMEOUT_MS) }).catch(() => null);
-    return response === null ? null : ((await response.json()) as LoadResponse);
+  /**
+   * Fetches GET /load. Returns null on any failure, for example if a PostgreSQL server hangs or the cluster runs an
+   * older Understudy version without this endpoint.
+   */
+  async resourceUsage(): Promise<ResourceUsageResponse | null> {
+    const response = await this.#request('/load', { signal: AbortSignal.timeout(RESOURCE_USAGE_TIMEOUT_MS) }).catch(
+      () => null,
+    );
+    return response === null ? null : ((await response.json()) as ResourceUsageResponse);
   }
 
   /** Fetches the dry-run plan of an operation. Undefined parameters are omitted. */
@@ -66,8 +74,8 @@ export class ApiClient {
     return (await this.#getJson(`/plan?${params}`)) as PlanResponse;
   }
 
-  async tour(): Promise<TourDocument> {
-    return (await this.#getJson('/tour')) as TourDocument;
+  async tour(): Promise<TourStatus> {
+    return (await this.#getJson('/tour')) as TourStatus;
   }
 
   /** Runs a chapter of the tour and waits until it has finished. */
@@ -78,7 +86,7 @@ export class ApiClient {
   }
 
   /** Performs an operation and waits for its outcome. */
-  async operate(
+  async performOperation(
     method: 'POST' | 'DELETE',
     path: string,
     body: Readonly<Record<string, unknown>>,
@@ -102,7 +110,7 @@ export class ApiClient {
   }
 
   async #getJson(path: string): Promise<unknown> {
-    const response = await this.#request(path, { signal: AbortSignal.timeout(QUERY_TIMEOUT_MS) });
+    const response = await this.#request(path, { signal: AbortSignal.timeout(READ_TIMEOUT_MS) });
     return await response.json();
   }
 

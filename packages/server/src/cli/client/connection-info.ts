@@ -22,20 +22,20 @@ export function printConnectionInfo(info: ConnectionInfo, context: CommandContex
 }
 
 /** Includes secrets only on a terminal, because any other output may end up in a log. */
-function formatWelcome({ status, url, token, mode }: ConnectionInfo, { terminal, caller }: CommandContext): string {
-  const command = (text: string): string => formatCommand(caller, text);
+function formatWelcome({ status, url, token, mode }: ConnectionInfo, { terminal, invocation }: CommandContext): string {
+  const command = (text: string): string => formatCommand(invocation, text);
   const { bold, dim, green } = terminal.outColors;
-  const shown = terminal.outIsTty ? url : removeUrlPassword(url);
+  const displayedUrl = terminal.outIsTty ? url : removeUrlPassword(url);
   const dashboard = terminal.outIsTty ? `${status.endpoints.http}/#token=${token}` : status.endpoints.http;
-  const stop = mode === 'foreground' ? 'Ctrl-C' : command('down');
+  const stopHint = mode === 'foreground' ? 'Ctrl-C' : command('down');
   return `${[
     `${green('●')} ${status.summary}`,
     '',
-    `  connect    ${bold(shown)}${terminal.outIsTty ? '' : dim(`   (with the password: ${command('url')})`)}`,
+    `  connect    ${bold(displayedUrl)}${terminal.outIsTty ? '' : dim(`   (with the password: ${command('url')})`)}`,
     `  dashboard  ${dashboard}`,
     `  try it     ${command('psql -- -c "select pg_is_in_recovery()"')}`,
     `  watch it   ${command('status --watch')}`,
-    `  stop it    ${stop}`,
+    `  stop it    ${stopHint}`,
   ].join('\n')}\n`;
 }
 

@@ -17,16 +17,20 @@ export interface FetchInit {
 /** Statuses for which a Response must not have a body, not even an empty one. */
 const NO_BODY_STATUSES: ReadonlySet<number> = new Set([204, 205, 304]);
 
-/** Returns a `fetch` that trusts only the certificate authority `ca` (PEM), or the system's authorities if `ca` is null. Node's built-in fetch is not used for two reasons: it has no option for a custom authority, and compiling its HTTP parser on first use takes longer than most commands run. */
+/**
+ * Returns a `fetch` that trusts only the certificate authority `ca` (PEM), or the system's authorities if `ca` is null.
+ * Node's built-in fetch is not used for two reasons: it has no option for a custom authority, and compiling its HTTP
+ * parser on first use takes longer than most commands run.
+ */
 export function createFetch(ca: string | null): Fetch {
   return (url, { method = 'GET', headers, body, signal }) => {
     const request = url.startsWith('https:') ? secureRequest : plainRequest;
     return new Promise((resolve, reject) => {
       // Without Content-Length, servers ignore the body of methods that rarely have one, such as DELETE.
-      const length = body === undefined ? {} : { 'content-length': String(Buffer.byteLength(body)) };
+      const lengthHeader = body === undefined ? {} : { 'content-length': String(Buffer.byteLength(body)) };
       const outgoing = request(
         url,
-        { method, headers: { ...headers, ...length }, ...(ca !== null && { ca }), signal },
+        { method, headers: { ...headers, ...lengthHeader }, ...(ca !== null && { ca }), signal },
         response => {
           const status = response.statusCode ?? 0;
           // Node's and the DOM's ReadableStream types differ, but both are byte streams.

@@ -1,22 +1,22 @@
 // Maps the flags and arguments of each command that changes a running cluster to its API request and its messages.
 
-import { APPLY_DELAY_MS_MAX, formatDuration, parseDuration, UnderstudyError } from '@understudy/core/cluster';
+import { formatDuration, MAX_APPLY_DELAY_MS, parseDuration, UnderstudyError } from '@understudy/core/cluster';
 import type { CliOperation } from './run-operation.ts';
 
 /** For operations that clone servers or restart them one at a time. */
 const LONG_TIMEOUT_MS = 3_600_000;
 
-export function switchover({ to }: { readonly to?: string }): CliOperation {
+export function buildSwitchoverOperation({ to }: { readonly to?: string }): CliOperation {
   return {
     command: 'switchover',
     body: { to },
     progressText: `Switching over to ${to ?? 'the best replica'}`,
-    confirmation: `${to ?? 'The best replica'} will become the primary. Clients wait for a moment. Continue?`,
-    plan: { kind: 'switchover', member: to },
+    confirmationPrompt: `${to ?? 'The best replica'} will become the primary. Clients wait for a moment. Continue?`,
+    planQuery: { kind: 'switchover', member: to },
   };
 }
 
-export function failover({
+export function buildFailoverOperation({
   to,
   acceptDataLoss = false,
 }: {
@@ -27,61 +27,70 @@ export function failover({
     command: 'failover',
     body: { to, acceptDataLoss },
     progressText: 'Failing over',
-    confirmation: acceptDataLoss
+    confirmationPrompt: acceptDataLoss
       ? 'A replica will be promoted. Acknowledged writes may be permanently lost. Continue?'
       : 'A replica will be promoted, even if the primary does not respond. Continue?',
-    plan: { kind: 'failover', acceptDataLoss: String(acceptDataLoss), member: to },
+    planQuery: { kind: 'failover', acceptDataLoss: String(acceptDataLoss), member: to },
   };
 }
 
-export function restart({ member, all }: { readonly member?: string; readonly all?: boolean }): CliOperation {
-  const which = member ?? (all ? 'every server, one at a time' : 'the servers whose settings need it');
+export function buildRestartOperation({
+  member,
+  all,
+}: {
+  readonly member?: string;
+  readonly all?: boolean;
+}): CliOperation {
+  const serversDescription = member ?? (all ? 'every server, one at a time' : 'the servers whose settings need it');
   return {
     command: 'restart',
     body: { member, all },
-    progressText: `Restarting ${which}`,
+    progressText: `Restarting ${serversDescription}`,
     timeoutMs: LONG_TIMEOUT_MS,
-    confirmation: `PostgreSQL will restart: ${which}. Reads go to other servers, and clients wait for a moment while the primary changes. Continue?`,
-    plan: { kind: 'restart', member, all: all ? 'true' : undefined },
+    confirmationPrompt: `PostgreSQL will restart: ${serversDescription}. Reads go to other servers, and clients wait for a moment while the primary changes. Continue?`,
+    planQuery: { kind: 'restart', member, all: all ? 'true' : undefined },
   };
 }
 
-export function upgrade(): CliOperation {
+export function buildUpgradeOperation(): CliOperation {
   return {
     command: 'upgrade',
     progressText: 'Restarting the servers to use the installed minor version',
     timeoutMs: LONG_TIMEOUT_MS,
-    confirmation:
+    confirmationPrompt:
       'Servers that do not run the installed version will restart. Clients wait for a moment while the primary changes. Continue?',
-    plan: { kind: 'upgrade' },
+    planQuery: { kind: 'upgrade' },
   };
 }
 
-export function move({ from, to }: { readonly from: string; readonly to: string }): CliOperation {
+export function buildMoveMemberOperation({ from, to }: { readonly from: string; readonly to: string }): CliOperation {
   return {
     command: 'move',
     body: { from, to },
     progressText: `Waiting for ${to} to replace ${from}`,
     timeoutMs: LONG_TIMEOUT_MS,
-    confirmation: `${to} will replace ${from}. Then ${from} and its data are removed. Continue?`,
-    plan: { kind: 'move', member: from, to },
+    confirmationPrompt: `${to} will replace ${from}. Then ${from} and its data are removed. Continue?`,
+    planQuery: { kind: 'move', member: from, to },
   };
 }
 
 /** `understudy release`: stops managing the PostgreSQL servers and leaves them running. */
-export function release(): CliOperation {
+export function buildReleaseServersOperation(): CliOperation {
   return {
     command: 'release',
     progressText: 'Releasing the servers',
     timeoutMs: 300_000,
-    confirmation:
+    confirmationPrompt:
       'PostgreSQL will run without Understudy, and without automatic failover. In a cluster on one machine, the replicas are deleted. Continue?',
-    plan: { kind: 'release' },
+    planQuery: { kind: 'release' },
   };
 }
 
-/** `understudy promote`: makes a standby cluster accept writes. With `split`, it does so even if the source cluster still accepts writes. */
-export function promote({
+/**
+ * `understudy promote`: makes a standby cluster accept writes. With `split`, it does so even if the source cluster
+ * still accepts writes.
+ */
+export function buildPromoteOperation({
   acceptDataLoss = false,
   split = false,
 }: {
@@ -92,32 +101,47 @@ export function promote({
     command: 'promote',
     body: { acceptDataLoss, split },
     progressText: 'Promoting the standby cluster',
-    confirmation: split
+    confirmationPrompt: split
       ? 'Two clusters will take writes, and each will have writes that the other lacks. Continue?'
       : acceptDataLoss
         ? 'The last writes of the source may be lost. Have you made sure that the source takes no more writes?'
         : 'This cluster will take writes. Its source must no longer take any. Continue?',
-    plan: { kind: 'promote', acceptDataLoss: String(acceptDataLoss), split: String(split) },
+    planQuery: { kind: 'promote', acceptDataLoss: String(acceptDataLoss), split: String(split) },
   };
 }
 
 /** `understudy pause`: suspends automatic failover and repair. */
-export function pause(): CliOperation {
-  return { command: 'pause', progressText: 'Pausing', timeoutMs: 30_000, confirmation: null, plan: { kind: 'pause' } };
+export function buildPauseOperation(): CliOperation {
+  return {
+    command: 'pause',
+    progressText: 'Pausing',
+    timeoutMs: 30_000,
+    confirmationPrompt: null,
+    planQuery: { kind: 'pause' },
+  };
 }
 
-export function resume(): CliOperation {
+export function buildResumeOperation(): CliOperation {
   return {
     command: 'resume',
     progressText: 'Resuming',
     timeoutMs: 30_000,
-    confirmation: null,
-    plan: { kind: 'resume' },
+    confirmationPrompt: null,
+    planQuery: { kind: 'resume' },
   };
 }
 
-/** `understudy replica add`. `follows` names the upstream of a cascading replica. Throws `bad-option` for an invalid --delay. */
-export function addReplica({ delay, follows }: { readonly delay?: string; readonly follows?: string }): CliOperation {
+/**
+ * `understudy replica add`. `follows` names the upstream of a cascading replica. Throws `bad-option` for an invalid
+ * --delay.
+ */
+export function buildAddReplicaOperation({
+  delay,
+  follows,
+}: {
+  readonly delay?: string;
+  readonly follows?: string;
+}): CliOperation {
   const applyDelayMs = delay === undefined ? undefined : parseDelay(delay);
   return {
     command: 'replica add',
@@ -125,25 +149,25 @@ export function addReplica({ delay, follows }: { readonly delay?: string; readon
     body: { applyDelayMs, follows },
     progressText: `Adding a replica: copying ${follows ?? 'the primary'}`,
     timeoutMs: LONG_TIMEOUT_MS,
-    confirmation: null,
-    plan: { kind: 'add-replica', applyDelayMs: applyDelayMs?.toString(), follows },
+    confirmationPrompt: null,
+    planQuery: { kind: 'add-replica', applyDelayMs: applyDelayMs?.toString(), follows },
   };
 }
 
 function parseDelay(text: string): number {
   const ms = parseDuration(text);
-  if (ms !== null && ms > 0 && ms <= APPLY_DELAY_MS_MAX) return ms;
-  const why = `must be a time such as 30min or 1h, at most ${formatDuration(APPLY_DELAY_MS_MAX)}`;
+  if (ms !== null && ms > 0 && ms <= MAX_APPLY_DELAY_MS) return ms;
+  const why = `must be a time such as 30min or 1h, at most ${formatDuration(MAX_APPLY_DELAY_MS)}`;
   throw new UnderstudyError('bad-option', { option: '--delay', why, command: 'replica add' });
 }
 
-export function removeReplica({ id }: { readonly id: string }): CliOperation {
+export function buildRemoveReplicaOperation({ id }: { readonly id: string }): CliOperation {
   return {
     command: 'replica remove',
     method: 'DELETE',
     path: `/replicas/${encodeURIComponent(id)}`,
     progressText: `Removing ${id}`,
-    confirmation: `${id} and its data will be removed. Continue?`,
-    plan: { kind: 'remove-replica', member: id },
+    confirmationPrompt: `${id} and its data will be removed. Continue?`,
+    planQuery: { kind: 'remove-replica', member: id },
   };
 }

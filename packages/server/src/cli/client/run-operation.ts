@@ -2,7 +2,7 @@
 
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import type { PlanResponse } from '../../api/types.ts';
-import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { connectToApi } from './target.ts';
 
 export interface CliOperation {
@@ -18,20 +18,20 @@ export interface CliOperation {
   /** Defaults to {@link DEFAULT_TIMEOUT_MS}. */
   readonly timeoutMs?: number;
   /** The question that an interactive user must confirm first; null for a harmless operation. */
-  readonly confirmation: string | null;
+  readonly confirmationPrompt: string | null;
   /** The query parameters of GET /plan, for --dry-run. */
-  readonly plan: Readonly<Record<string, string | undefined>>;
+  readonly planQuery: Readonly<Record<string, string | undefined>>;
 }
 
 const DEFAULT_TIMEOUT_MS = 60_000;
 
-export interface OperationOptions extends TargetOptions {
+export interface OperationOptions extends CommonCliOptions {
   readonly yes?: boolean;
   readonly dryRun?: boolean;
 }
 
 /** Before these operations, the user is warned about unreplicated data that a change of primary would lose. */
-const CHANGES_PRIMARY: ReadonlySet<string> = new Set(['switchover', 'restart', 'upgrade', 'move']);
+const PRIMARY_CHANGING_OPERATIONS: ReadonlySet<string> = new Set(['switchover', 'restart', 'upgrade', 'move']);
 
 /** Requests the operation, waits for its result and prints it. With --dry-run it only prints the plan. */
 export async function runOperation(
@@ -41,14 +41,17 @@ export async function runOperation(
 ): Promise<ExitCode> {
   const { command, method = 'POST', path = `/${command}`, body = {}, timeoutMs = DEFAULT_TIMEOUT_MS } = operation;
   const client = await connectToApi(context, options, command);
-  // If the operation would be refused, `printPlan` reports the same error, so a dry run exits with the same code as the operation would.
-  if (options.dryRun) return printPlan(context, options, await client.plan(operation.plan));
+  // If the operation would be refused, `printPlan` reports the same error, so a dry run exits with the same code as the
+  // operation would.
+  if (options.dryRun) return printPlan(context, options, await client.plan(operation.planQuery));
   const { terminal } = context;
-  const { losses = [] } = CHANGES_PRIMARY.has(operation.plan['kind'] ?? '') ? await client.plan(operation.plan) : {};
-  if (!options.json) for (const loss of losses) terminal.err(`${loss}\n`);
+  const { losses = [] } = PRIMARY_CHANGING_OPERATIONS.has(operation.planQuery['kind'] ?? '')
+    ? await client.plan(operation.planQuery)
+    : {};
+  if (!options.json) for (const warning of losses) terminal.err(`${warning}\n`);
   await requireConfirmation(context, options, operation);
   if (!options.json) terminal.err(`${operation.progressText}…\n`);
-  const result = await client.operate(method, path, body, timeoutMs);
+  const result = await client.performOperation(method, path, body, timeoutMs);
   terminal.out(options.json ? `${JSON.stringify(result)}\n` : `${result.message}\n`);
   return EXIT_CODES.ok;
 }
@@ -57,19 +60,22 @@ export async function runOperation(
 async function requireConfirmation(
   context: CommandContext,
   options: OperationOptions,
-  { confirmation, command }: CliOperation,
+  { confirmationPrompt, command }: CliOperation,
 ): Promise<void> {
-  if (confirmation === null || options.yes || options.json || context.confirm === null) return;
-  if (!(await context.confirm(confirmation)))
+  if (confirmationPrompt === null || options.yes || options.json || context.confirm === null) return;
+  if (!(await context.confirm(confirmationPrompt)))
     throw new UnderstudyError('not-confirmed', { what: `\`understudy ${command}\`` });
 }
 
-/** Prints the steps of a dry run. If the operation would be refused, throws that error; with --json, prints the plan and returns the error's exit code instead. */
-export function printPlan(context: CommandContext, options: TargetOptions, plan: PlanResponse): ExitCode {
+/**
+ * Prints the steps of a dry run. If the operation would be refused, throws that error; with --json, prints the plan and
+ * returns the error's exit code instead.
+ */
+export function printPlan(context: CommandContext, options: CommonCliOptions, plan: PlanResponse): ExitCode {
   if (plan.refusal && !options.json) throw new UnderstudyError(plan.refusal.code, plan.refusal.details);
   if (options.json) {
     context.terminal.out(`${JSON.stringify(plan)}\n`);
-    return plan.refusal ? new UnderstudyError(plan.refusal.code, plan.refusal.details).exit : EXIT_CODES.ok;
+    return plan.refusal ? new UnderstudyError(plan.refusal.code, plan.refusal.details).exitCode : EXIT_CODES.ok;
   }
   context.terminal.out(`${plan.steps.map((step, i) => `${i + 1}. ${step}`).join('\n')}\n`);
   context.terminal.err('nothing was done (--dry-run)\n');

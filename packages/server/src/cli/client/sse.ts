@@ -6,7 +6,10 @@ export interface SseMessage {
   readonly data: string;
 }
 
-/** Limits the memory that an incomplete message can use. The API's messages are short lines of JSON and never approach this size. */
+/**
+ * Limits the memory that an incomplete message can use. The API's messages are short lines of JSON and never approach
+ * this size.
+ */
 const MESSAGE_LIMIT_CHARACTERS = 1024 * 1024;
 
 /** Yields messages until the stream ends. Comments and `retry` fields are skipped. */
@@ -14,12 +17,12 @@ export async function* readSseMessages(
   stream: ReadableStream<Uint8Array>,
 ): AsyncGenerator<SseMessage, void, undefined> {
   const decoder = new TextDecoder();
-  let rest = '';
+  let buffer = '';
   for await (const chunk of stream) {
-    rest += decoder.decode(chunk, { stream: true });
-    const blocks = rest.split('\n\n');
-    rest = blocks.pop() ?? '';
-    if (rest.length > MESSAGE_LIMIT_CHARACTERS) throw new RangeError('a message of the event stream is too long');
+    buffer += decoder.decode(chunk, { stream: true });
+    const blocks = buffer.split('\n\n');
+    buffer = blocks.pop() ?? '';
+    if (buffer.length > MESSAGE_LIMIT_CHARACTERS) throw new RangeError('a message of the event stream is too long');
     for (const block of blocks) {
       const message = parseMessage(block);
       if (message) yield message;

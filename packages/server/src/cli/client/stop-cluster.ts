@@ -2,7 +2,7 @@
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { PlanResponse } from '../../api/types.ts';
-import { findLockHolder } from '../../cluster-dir/lock.ts';
+import { findLockHolderPid } from '../../cluster-dir/lock.ts';
 import { clearRestartRequest, requestRestart } from '../../cluster-dir/restart-request.ts';
 import { poll } from '../../waiting.ts';
 import { createLocalClient, type LocalCluster } from './target.ts';
@@ -21,13 +21,17 @@ export interface StopOutcome {
  * supervisor left running. Throws `timed-out`.
  */
 export async function stopCluster(cluster: LocalCluster, print: (text: string) => void): Promise<StopOutcome> {
-  // A restore that was killed may have left its restart request behind. Remove it, or the supervisor would restart the cluster instead of exiting.
+  // A restore that was killed may have left its restart request behind. Remove it, or the supervisor would restart the
+  // cluster instead of exiting.
   clearRestartRequest(cluster.paths);
   return await stop(cluster, print);
 }
 
-/** Like `stopCluster`, but first asks a running supervisor to restart the cluster once the restore has finished and unlocked the directory. Throws `timed-out`. */
-export async function stopForRestore(cluster: LocalCluster, print: (text: string) => void): Promise<void> {
+/**
+ * Like `stopCluster`, but first asks a running supervisor to restart the cluster once the restore has finished and
+ * unlocked the directory. Throws `timed-out`.
+ */
+export async function stopClusterForRestore(cluster: LocalCluster, print: (text: string) => void): Promise<void> {
   if (cluster.supervisorPid !== null) requestRestart(cluster.paths);
   await stop(cluster, print);
 }
@@ -37,9 +41,10 @@ async function stop(cluster: LocalCluster, print: (text: string) => void): Promi
   if (supervisorPid === null) return await stopOrphanedServers(paths.root);
   print(`Stopping the cluster in ${paths.root}…`);
   await requestShutdown(cluster, supervisorPid);
-  // Wait for the supervisor to release the directory lock. Testing only whether its PID exists would be wrong if the PID has been reused.
+  // Wait for the supervisor to release the directory lock. Testing only whether its PID exists would be wrong if the
+  // PID has been reused.
   const exited = await poll(
-    () => (findLockHolder(paths.lock) === supervisorPid ? null : true),
+    () => (findLockHolderPid(paths.lock) === supervisorPid ? null : true),
     STOP_TIMEOUT_MS,
     POLL_INTERVAL_MS,
   );
@@ -52,7 +57,7 @@ async function stop(cluster: LocalCluster, print: (text: string) => void): Promi
 }
 
 /** Returns the dry-run plan for stopping the cluster. An unresponsive supervisor would be stopped by a signal. */
-export async function planStop(cluster: LocalCluster): Promise<PlanResponse> {
+export async function planClusterStop(cluster: LocalCluster): Promise<PlanResponse> {
   const planWith = (...steps: string[]): PlanResponse => ({ allowed: true, member: null, steps, refusal: null });
   const { paths, supervisorPid } = cluster;
   if (supervisorPid === null)
@@ -70,19 +75,20 @@ export async function planStop(cluster: LocalCluster): Promise<PlanResponse> {
 
 async function requestShutdown(cluster: LocalCluster, pid: number): Promise<void> {
   try {
-    await createLocalClient(cluster).operate('POST', '/shutdown', {}, STOP_TIMEOUT_MS);
+    await createLocalClient(cluster).performOperation('POST', '/shutdown', {}, STOP_TIMEOUT_MS);
   } catch {
-    // The API did not respond, so send SIGTERM, which the supervisor treats as a shutdown request. Check the lock first, to be sure that the PID still belongs to the supervisor.
-    if (findLockHolder(cluster.paths.lock) === pid) process.kill(pid, 'SIGTERM');
+    // The API did not respond, so send SIGTERM, which the supervisor treats as a shutdown request. Check the lock
+    // first, to be sure that the PID still belongs to the supervisor.
+    if (findLockHolderPid(cluster.paths.lock) === pid) process.kill(pid, 'SIGTERM');
   }
 }
 
 async function stopOrphanedServers(directory: string): Promise<StopOutcome> {
-  const { stopOrphans } = await import('../../cluster-dir/orphans.ts');
-  const servers = await stopOrphans(directory);
-  if (servers === 0) return { message: `Nothing is running in ${directory}.`, stopped: false };
+  const { stopOrphanedServers: stopOrphans } = await import('../../cluster-dir/orphans.ts');
+  const stoppedCount = await stopOrphans(directory);
+  if (stoppedCount === 0) return { message: `Nothing is running in ${directory}.`, stopped: false };
   return {
-    message: `No supervisor was running. ${servers} PostgreSQL servers that were still running in ${directory} are stopped.`,
+    message: `No supervisor was running. ${stoppedCount} PostgreSQL servers that were still running in ${directory} are stopped.`,
     stopped: true,
   };
 }

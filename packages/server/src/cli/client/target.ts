@@ -2,13 +2,13 @@
 
 import { existsSync, readFileSync } from 'node:fs';
 import { resolve } from 'node:path';
-import { type SourceTls, UnderstudyError } from '@understudy/core/cluster';
-import { findLockHolder } from '../../cluster-dir/lock.ts';
+import { type SourceTlsSettings, UnderstudyError } from '@understudy/core/cluster';
+import { findLockHolderPid } from '../../cluster-dir/lock.ts';
 import { type ClusterPaths, clusterPaths } from '../../cluster-dir/paths.ts';
 import { type RuntimeInfo, readRuntimeFile } from '../../cluster-dir/runtime-file.ts';
 import type { LoadedSettings } from '../../settings/load.ts';
 import { loadSettings } from '../../settings/load.ts';
-import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { findClusterDirectory } from '../options/data-dir.ts';
 import { ApiClient } from './api-client.ts';
 
@@ -23,34 +23,38 @@ export interface LocalCluster {
 
 export function inspectLocalCluster(directory: string): LocalCluster {
   const paths = clusterPaths(directory);
-  const supervisorPid = findLockHolder(paths.lock);
-  const runtime = supervisorPid === null ? null : readRuntimeFile(paths.runtime);
+  const supervisorPid = findLockHolderPid(paths.lock);
+  const runtime = supervisorPid === null ? null : readRuntimeFile(paths.runtimeFile);
   return { paths, supervisorPid, runtime: runtime?.pid === supervisorPid ? runtime : null };
 }
 
 /** Inspects the directory named by --data, the environment or the configuration file, or else the default directory. */
 export async function findLocalCluster(
   context: CommandContext,
-  options: TargetOptions,
+  options: CommonCliOptions,
   command: string,
 ): Promise<LocalCluster> {
   return inspectLocalCluster(await findClusterDirectory(targetSettings(context, options, command), context.cwd));
 }
 
-function targetSettings(context: CommandContext, options: TargetOptions, command: string): LoadedSettings {
+function targetSettings(context: CommandContext, options: CommonCliOptions, command: string): LoadedSettings {
   return loadSettings({ flags: { data: options.data }, env: context.env, cwd: context.cwd, command, configPath: null });
 }
 
-/** Returns the TLS options for connecting directly to the cluster's PostgreSQL servers, or null if no certificate authority is configured. In a multi-machine cluster, the servers refuse unencrypted remote connections. Their certificates are signed by the same authority as the API's certificate, so the API's CA file is used. */
+/**
+ * Returns the TLS options for connecting directly to the cluster's PostgreSQL servers, or null if no certificate
+ * authority is configured. In a multi-machine cluster, the servers refuse unencrypted remote connections. Their
+ * certificates are signed by the same authority as the API's certificate, so the API's CA file is used.
+ */
 export async function resolveServerTls(
   context: CommandContext,
-  options: TargetOptions,
+  options: CommonCliOptions,
   command: string,
-): Promise<SourceTls | null> {
+): Promise<SourceTlsSettings | null> {
   const isRemote = options.url !== undefined || (options.data === undefined && context.env['UNDERSTUDY_URL']);
   const caPath = options.ca ?? context.env['UNDERSTUDY_CA'];
-  const local = isRemote ? null : (await findLocalCluster(context, options, command)).runtime;
-  const rootCert = isRemote ? (caPath ? resolve(context.cwd, caPath) : null) : (local?.http.ca ?? null);
+  const runtime = isRemote ? null : (await findLocalCluster(context, options, command)).runtime;
+  const rootCert = isRemote ? (caPath ? resolve(context.cwd, caPath) : null) : (runtime?.http.ca ?? null);
   return rootCert === null ? null : { mode: 'verify-ca', rootCert, cert: null, key: null };
 }
 
@@ -60,14 +64,14 @@ export async function resolveServerTls(
  */
 export async function connectToApi(
   context: CommandContext,
-  options: TargetOptions,
+  options: CommonCliOptions,
   command: string,
 ): Promise<ApiClient> {
   const url = options.url ?? (options.data === undefined ? context.env['UNDERSTUDY_URL'] : undefined);
   if (url) {
     const ca = options.ca ?? context.env['UNDERSTUDY_CA'];
-    const authority = ca ? readCaCertificate(resolve(context.cwd, ca), command) : null;
-    return new ApiClient(validateUrl(url, command), context.env['UNDERSTUDY_TOKEN'] ?? null, authority);
+    const caCertificate = ca ? readCaCertificate(resolve(context.cwd, ca), command) : null;
+    return new ApiClient(validateUrl(url, command), context.env['UNDERSTUDY_TOKEN'] ?? null, caCertificate);
   }
   const cluster = await findLocalCluster(context, options, command);
   return createLocalClient(cluster);

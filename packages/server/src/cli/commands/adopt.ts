@@ -1,11 +1,11 @@
 // `understudy adopt`: starts managing a running PostgreSQL server, without restarting it or moving its data.
 
 import { resolve } from 'node:path';
-import type { AdoptionCheck } from '@understudy/core/adoption';
+import type { AdoptionCheckResult } from '@understudy/core/adoption';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { clusterPaths } from '../../cluster-dir/paths.ts';
-import { type AdoptionReport, type AdoptRequest, adopt } from '../../provision/adopt.ts';
-import { adoptLocally } from '../../provision/adopt-locally.ts';
+import { type AdoptionReport, type AdoptRequest, adoptAsClusterMember } from '../../provision/adopt.ts';
+import { adoptAsSingleMachineCluster } from '../../provision/adopt-locally.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { resolveClusterDirectory } from '../options/data-dir.ts';
 import { loadServiceConfig, type ServiceOptions } from '../options/service.ts';
@@ -13,9 +13,9 @@ import { loadUpSettings, type UpOptions } from '../options/up.ts';
 import { startDetached } from '../up/detached.ts';
 
 /** Flags for a single-machine cluster. With --config, the file provides these settings. */
-const LOCAL_FLAGS = ['replicas', 'port', 'httpPort', 'binDir'] as const;
+const SINGLE_MACHINE_FLAGS = ['replicas', 'port', 'httpPort', 'binDir'] as const;
 
-export interface AdoptOptions extends ServiceOptions, Pick<UpOptions, (typeof LOCAL_FLAGS)[number]> {
+export interface AdoptOptions extends ServiceOptions, Pick<UpOptions, (typeof SINGLE_MACHINE_FLAGS)[number]> {
   readonly pgdata?: string;
   readonly dbUser?: string;
   readonly dryRun?: boolean;
@@ -35,38 +35,41 @@ export async function run(context: CommandContext, options: AdoptOptions): Promi
     onProgress: message => terminal.err(`${message}\n`),
   };
   if (!(options.config ?? context.env['UNDERSTUDY_CONFIG'])) return await adoptOnOneMachine(context, options, request);
-  if (LOCAL_FLAGS.some(name => options[name] !== undefined))
+  if (SINGLE_MACHINE_FLAGS.some(name => options[name] !== undefined))
     throw new UnderstudyError('bad-option', {
       option: '--config',
       why: 'cannot be used with the options for one machine',
       command: 'adopt',
     });
-  const report = await adopt(loadServiceConfig(context, options, 'adopt'), request);
-  const code = finish(context, options, report);
+  const report = await adoptAsClusterMember(loadServiceConfig(context, options, 'adopt'), request);
+  const exitCode = reportOutcome(context, options, report);
   if (report.outcome === 'adopted' && !options.json)
     terminal.out(
       `\nThe ${report.role} is now member ${report.member}. Start its service: \`understudy member --config …\`, or systemctl enable --now understudy-member.\n`,
     );
-  return code;
+  return exitCode;
 }
 
-/** Adopts the server, then starts the cluster in the background like `up --detach`. With --json, a successful adoption prints only the status document. */
+/**
+ * Adopts the server, then starts the cluster in the background like `up --detach`. With --json, a successful adoption
+ * prints only the status document.
+ */
 async function adoptOnOneMachine(
   context: CommandContext,
   options: AdoptOptions,
   request: AdoptRequest,
 ): Promise<ExitCode> {
-  const loaded = loadUpSettings(context, options);
-  const { path } = await resolveClusterDirectory(loaded, context.cwd);
-  const report = await adoptLocally(loaded, clusterPaths(path), request);
-  if (report.outcome !== 'adopted') return finish(context, options, report);
+  const loadedSettings = loadUpSettings(context, options);
+  const { path } = await resolveClusterDirectory(loadedSettings, context.cwd);
+  const report = await adoptAsSingleMachineCluster(loadedSettings, clusterPaths(path), request);
+  if (report.outcome !== 'adopted') return reportOutcome(context, options, report);
   if (!options.json) printReport(context, report);
   const { port, httpPort } = options;
-  const ports = [...(port ? ['--port', port] : []), ...(httpPort ? ['--http-port', httpPort] : [])];
-  return await startDetached(path, context, options.json ?? false, ['up', '--data', path, ...ports]);
+  const portArgs = [...(port ? ['--port', port] : []), ...(httpPort ? ['--http-port', httpPort] : [])];
+  return await startDetached(path, context, options.json ?? false, ['up', '--data', path, ...portArgs]);
 }
 
-function finish(context: CommandContext, options: AdoptOptions, report: AdoptionReport): ExitCode {
+function reportOutcome(context: CommandContext, options: AdoptOptions, report: AdoptionReport): ExitCode {
   if (options.json) context.terminal.out(`${JSON.stringify(report)}\n`);
   else printReport(context, report);
   if (report.outcome !== 'refused') return EXIT_CODES.ok;
@@ -77,7 +80,7 @@ function finish(context: CommandContext, options: AdoptOptions, report: Adoption
 
 function printReport({ terminal }: CommandContext, { findings, steps, outcome }: AdoptionReport): void {
   const { outColors } = terminal;
-  const labels: Record<AdoptionCheck['level'], string> = {
+  const labels: Record<AdoptionCheckResult['level'], string> = {
     stop: outColors.red('STOP'),
     warn: outColors.yellow('warn'),
     note: 'note',

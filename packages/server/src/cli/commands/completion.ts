@@ -10,7 +10,7 @@ export interface CompletionEntry {
   /** The command's words, such as `replica add`; empty for the program itself. */
   readonly path: string;
   readonly description: string;
-  readonly words: readonly string[];
+  readonly subcommands: readonly string[];
   readonly flags: readonly { readonly name: string; readonly description: string }[];
 }
 
@@ -35,7 +35,7 @@ export function listCompletionEntries(program: Command, path: readonly string[] 
   const entry: CompletionEntry = {
     path: path.join(' '),
     description: program.description(),
-    words: children.map(command => command.name()),
+    subcommands: children.map(command => command.name()),
     flags: program.options.flatMap(option =>
       option.hidden || !option.long ? [] : [{ name: option.long, description: option.description }],
     ),
@@ -44,9 +44,9 @@ export function listCompletionEntries(program: Command, path: readonly string[] 
 }
 
 function bashScript(commands: readonly CompletionEntry[]): string {
-  const cases = commands.map(({ path, words, flags }) => {
-    const all = [...words, ...flags.map(flag => flag.name), '--help'].join(' ');
-    return `    ${path === '' ? '""' : JSON.stringify(path)}) words="${all}" ;;`;
+  const cases = commands.map(({ path, subcommands, flags }) => {
+    const candidates = [...subcommands, ...flags.map(flag => flag.name), '--help'].join(' ');
+    return `    ${path === '' ? '""' : JSON.stringify(path)}) words="${candidates}" ;;`;
   });
   return `# bash completion for understudy: eval "$(understudy completion bash)"
 _understudy() {
@@ -73,14 +73,14 @@ complete -F _understudy understudy
 function fishScript(commands: readonly CompletionEntry[]): string {
   const quote = (text: string): string => `'${text.replaceAll(/['\\]/g, character => `\\${character}`)}'`;
   const descriptions = new Map(commands.map(({ path, description }) => [path, description]));
-  const lines = commands.flatMap(({ path, words, flags }) => {
+  const lines = commands.flatMap(({ path, subcommands, flags }) => {
     const names = path.split(' ').filter(Boolean);
     const condition =
       names.length === 0
         ? '__fish_use_subcommand'
         : names.map(name => `__fish_seen_subcommand_from ${name}`).join('; and ');
     return [
-      ...words.map(
+      ...subcommands.map(
         word =>
           `complete -c understudy -f -n ${quote(condition)} -a ${word} -d ${quote(descriptions.get([...names, word].join(' ')) ?? '')}`,
       ),

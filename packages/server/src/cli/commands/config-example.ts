@@ -2,11 +2,11 @@
 
 import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
 import { exampleConfigFile } from '../../settings/example.ts';
-import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 
 export async function run(
   context: CommandContext,
-  options: TargetOptions & { readonly kind: 'up' | 'member' | 'proxy' },
+  options: CommonCliOptions & { readonly kind: 'up' | 'member' | 'proxy' },
 ): Promise<ExitCode> {
   context.terminal.out(exampleConfigFile(options.kind));
   return EXIT_CODES.ok;

@@ -13,16 +13,16 @@ import {
 import type { TourChapter } from '../../api/types.ts';
 import type { ApiClient } from '../client/api-client.ts';
 import { connectToApi } from '../client/target.ts';
-import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { wrapText } from '../output/table.ts';
 
-export interface DemoOptions extends TargetOptions {
+export interface DemoOptions extends CommonCliOptions {
   readonly chapter?: readonly string[];
   readonly yes?: boolean;
 }
 
 /** The outcome of a chapter's quiz question. */
-type QuizResult = 'right' | 'wrong' | 'none' | 'quit';
+type QuizResult = 'right' | 'wrong' | 'unanswered' | 'quit';
 
 /** Long, because one chapter adds a replica, which copies the whole database. */
 const CHAPTER_TIMEOUT_MS = 900_000;
@@ -33,20 +33,20 @@ export async function run(context: CommandContext, options: DemoOptions): Promis
   const { chapters } = await client.tour();
   const chosen = options.chapter ? options.chapter.map(id => findChapter(chapters, id)) : chapters;
   if (!options.yes && context.confirm === null) return listChapters(context, options, chosen);
-  const explainedWords = new Set<GlossaryKey>();
+  const explainedTerms = new Set<GlossaryKey>();
   const answers: QuizResult[] = [];
   try {
     for (const chapter of chosen) {
-      answers.push(await playChapter(client, context, options, chapter, explainedWords));
+      answers.push(await playChapter(client, context, options, chapter, explainedTerms));
       if (answers.at(-1) === 'quit') break;
     }
   } finally {
-    await client.operate('DELETE', '/tour', {}, CHAPTER_TIMEOUT_MS);
+    await client.performOperation('DELETE', '/tour', {}, CHAPTER_TIMEOUT_MS);
   }
-  const given = answers.filter(answer => answer === 'right' || answer === 'wrong');
-  if (given.length > 0)
+  const answered = answers.filter(answer => answer === 'right' || answer === 'wrong');
+  if (answered.length > 0)
     context.terminal.out(
-      `\nYou answered ${given.filter(answer => answer === 'right').length} of ${given.length} questions right.\n`,
+      `\nYou answered ${answered.filter(answer => answer === 'right').length} of ${answered.length} questions right.\n`,
     );
   if (!options.json)
     context.terminal.err(
@@ -55,7 +55,10 @@ export async function run(context: CommandContext, options: DemoOptions): Promis
   return EXIT_CODES.ok;
 }
 
-/** Connects to the cluster, and offers to start one if none is running, because `demo` may be a new user's first command. */
+/**
+ * Connects to the cluster, and offers to start one if none is running, because `demo` may be a new user's first
+ * command.
+ */
 async function connectOrStart(context: CommandContext, options: DemoOptions): Promise<ApiClient> {
   try {
     return await connectToApi(context, options, 'demo');
@@ -69,9 +72,9 @@ async function connectOrStart(context: CommandContext, options: DemoOptions): Pr
 }
 
 async function startCluster(options: DemoOptions): Promise<void> {
-  const data = options.data === undefined ? [] : ['--data', options.data];
+  const dataArgs = options.data === undefined ? [] : ['--data', options.data];
   const code = await new Promise<number | null>((resolve, reject) => {
-    const child = spawn(process.execPath, [process.argv[1]!, 'up', '--detach', ...data], {
+    const child = spawn(process.execPath, [process.argv[1]!, 'up', '--detach', ...dataArgs], {
       stdio: ['ignore', 'ignore', 'inherit'],
     });
     child.once('error', reject);
@@ -101,42 +104,42 @@ async function playChapter(
   context: CommandContext,
   options: DemoOptions,
   chapter: TourChapter,
-  explainedWords: Set<GlossaryKey>,
+  explainedTerms: Set<GlossaryKey>,
 ): Promise<QuizResult> {
   const { terminal } = context;
   const { bold, dim } = terminal.outColors;
-  const ask = options.yes || options.json ? null : context.ask;
+  const ask = options.yes || options.json ? null : context.prompt;
   const print = (text: string): void => {
     if (!options.json) terminal.out(text);
   };
   const paragraph = (text: string): string => `${wrapText(text, Math.min(terminal.columns(), 90)).join('\n')}\n`;
   print(`\n${bold(chapter.title)}\n${paragraph(chapter.idea)}`);
-  for (const { word } of splitAtGlossaryTerms(chapter.idea, explainedWords)) {
-    if (word === null) continue;
-    explainedWords.add(word);
-    print(`  ${dim(`${word}: ${GLOSSARY[word]}`)}\n`);
+  for (const { glossaryKey } of splitAtGlossaryTerms(chapter.idea, explainedTerms)) {
+    if (glossaryKey === null) continue;
+    explainedTerms.add(glossaryKey);
+    print(`  ${dim(`${glossaryKey}: ${GLOSSARY[glossaryKey]}`)}\n`);
   }
   print(`${paragraph(chapter.doing)}`);
   const input = await ask?.('Enter plays this chapter, s skips it, q ends the tour. ');
   if (input === null || input === 'q') return 'quit';
-  if (input === 's') return 'none';
+  if (input === 's') return 'unanswered';
   const played = await client.playChapter(chapter.id, CHAPTER_TIMEOUT_MS);
   if (options.json) {
     terminal.out(`${JSON.stringify(played)}\n`);
-    return 'none';
+    return 'unanswered';
   }
   for (const { label, value } of played.findings) print(`  ${bold(label)}  ${value}\n`);
   print(`\n${paragraph(`Question: ${played.question}`)}`);
   for (const [i, choice] of played.choices.entries()) print(`  ${i + 1}  ${choice}\n`);
-  const given = await ask?.(`Your answer, 1 to ${played.choices.length} (Enter shows it): `);
-  if (given === null) return 'quit';
-  const isRight = Number(given) === played.right + 1;
-  const verdict =
-    given === undefined || given === ''
+  const answerInput = await ask?.(`Your answer, 1 to ${played.choices.length} (Enter shows it): `);
+  if (answerInput === null) return 'quit';
+  const isRight = Number(answerInput) === played.right + 1;
+  const feedback =
+    answerInput === undefined || answerInput === ''
       ? `It is ${played.right + 1}.`
       : isRight
         ? 'Right.'
         : `Not quite, it is ${played.right + 1}.`;
-  print(paragraph(`${verdict} ${played.answer}`));
-  return given === undefined || given === '' ? 'none' : isRight ? 'right' : 'wrong';
+  print(paragraph(`${feedback} ${played.answer}`));
+  return answerInput === undefined || answerInput === '' ? 'unanswered' : isRight ? 'right' : 'wrong';
 }

@@ -11,7 +11,10 @@ export interface DemoteOptions extends OperationOptions {
   readonly standbyOf?: string;
 }
 
-/** Demotes a running cluster through its API. For a stopped local cluster, edits the state file instead, so that the cluster starts as a standby and never accepts a write in between. */
+/**
+ * Demotes a running cluster through its API. For a stopped local cluster, edits the state file instead, so that the
+ * cluster starts as a standby and never accepts a write in between.
+ */
 export async function run(context: CommandContext, options: DemoteOptions): Promise<ExitCode> {
   const { standbyOf } = options;
   if (standbyOf === undefined)
@@ -20,23 +23,23 @@ export async function run(context: CommandContext, options: DemoteOptions): Prom
       help: 'understudy demote --help',
     });
   if (options.url === undefined && !options.dryRun) {
-    const loaded = loadSettings({
+    const loadedSettings = loadSettings({
       flags: { data: options.data },
       env: context.env,
       cwd: context.cwd,
       command: 'demote',
       configPath: null,
     });
-    const path = await findClusterDirectory(loaded, context.cwd);
+    const path = await findClusterDirectory(loadedSettings, context.cwd);
     if (inspectLocalCluster(path).supervisorPid === null) return await demoteStopped(context, options, path, standbyOf);
   }
   return await runOperation(context, options, {
     command: 'demote',
     body: { standbyOf },
     progressText: 'Turning the cluster into a standby',
-    confirmation:
+    confirmationPrompt:
       'This cluster will no longer take writes. Writes that the other cluster does not have are saved in a separate directory. Continue?',
-    plan: { kind: 'demote', standbyOf },
+    planQuery: { kind: 'demote', standbyOf },
   });
 }
 
@@ -49,8 +52,8 @@ async function demoteStopped(
   const question = `The cluster in ${path} is not running. It will start as a standby next time. Continue?`;
   if (!options.yes && !options.json && context.confirm !== null && !(await context.confirm(question)))
     throw new UnderstudyError('not-confirmed', { what: '`understudy demote`' });
-  const { demoteDirectory } = await import('../../operations/demote-offline.ts');
-  const message = await demoteDirectory(path, standbyOf);
+  const { demoteStoppedCluster } = await import('../../operations/demote-offline.ts');
+  const message = await demoteStoppedCluster(path, standbyOf);
   context.terminal.out(options.json ? `${JSON.stringify({ message })}\n` : `${message}\n`);
   return EXIT_CODES.ok;
 }

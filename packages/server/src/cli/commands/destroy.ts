@@ -3,16 +3,16 @@
 import { existsSync, readdirSync, rmdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import { protectAdoptedServer } from '../../cluster-dir/adopted-server.ts';
-import { inspectDirectory } from '../../cluster-dir/directory.ts';
+import { requireNoAdoptedServer } from '../../cluster-dir/adopted-server.ts';
+import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { errnoOf } from '../../postgres/os/errors.ts';
 import { printPlan } from '../client/run-operation.ts';
-import { planStop, stopCluster } from '../client/stop-cluster.ts';
+import { planClusterStop, stopCluster } from '../client/stop-cluster.ts';
 import { findLocalCluster } from '../client/target.ts';
-import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 
-export interface DestroyOptions extends TargetOptions {
+export interface DestroyOptions extends CommonCliOptions {
   readonly yes?: boolean;
   readonly dryRun?: boolean;
 }
@@ -22,13 +22,18 @@ export async function run(context: CommandContext, options: DestroyOptions): Pro
   const { paths } = cluster;
   if (!existsSync(paths.root)) throw new UnderstudyError('no-cluster', { path: paths.root });
   // Never delete a directory that lacks Understudy's marker file.
-  if (inspectDirectory(paths).kind === 'new') throw new UnderstudyError('no-cluster', { path: paths.root });
-  protectAdoptedServer(paths, 'destroy');
+  if (inspectClusterDirectory(paths).kind === 'new') throw new UnderstudyError('no-cluster', { path: paths.root });
+  requireNoAdoptedServer(paths, 'destroy');
   if (options.dryRun) {
-    const { steps } = await planStop(cluster);
-    const deletion = `The data of all members, the secrets, the logs and the events in ${paths.root} are permanently deleted. Backups in other places stay.`;
-    const stop = cluster.supervisorPid === null ? steps : steps.slice(0, -1);
-    return printPlan(context, options, { allowed: true, member: null, steps: [...stop, deletion], refusal: null });
+    const { steps } = await planClusterStop(cluster);
+    const deletionStep = `The data of all members, the secrets, the logs and the events in ${paths.root} are permanently deleted. Backups in other places stay.`;
+    const stopSteps = cluster.supervisorPid === null ? steps : steps.slice(0, -1);
+    return printPlan(context, options, {
+      allowed: true,
+      member: null,
+      steps: [...stopSteps, deletionStep],
+      refusal: null,
+    });
   }
   const confirmed =
     options.yes || options.json || context.confirm === null
@@ -44,12 +49,12 @@ export async function run(context: CommandContext, options: DestroyOptions): Pro
   await stopCluster(cluster, text => {
     if (!options.json) context.terminal.err(`${text}\n`);
   });
-  const left = removeClusterFiles(paths);
+  const remainingFiles = removeClusterFiles(paths);
   const message =
-    left.length === 0
+    remainingFiles.length === 0
       ? `${paths.root} was deleted.`
-      : `The cluster was deleted. ${paths.root} stays, because it contains other files: ${left.join(', ')}.`;
-  context.terminal.out(options.json ? `${JSON.stringify({ message, left })}\n` : `${message}\n`);
+      : `The cluster was deleted. ${paths.root} stays, because it contains other files: ${remainingFiles.join(', ')}.`;
+  context.terminal.out(options.json ? `${JSON.stringify({ message, left: remainingFiles })}\n` : `${message}\n`);
   return EXIT_CODES.ok;
 }
 
@@ -57,7 +62,7 @@ export async function run(context: CommandContext, options: DestroyOptions): Pro
 const MAX_LISTED_FILES = 5;
 
 /** Removes an empty directory. A mount point (EBUSY) is left in place. */
-function removeFolder(path: string): void {
+function removeEmptyDirectory(path: string): void {
   try {
     rmdirSync(path);
   } catch (error) {
@@ -65,7 +70,10 @@ function removeFolder(path: string): void {
   }
 }
 
-/** Removes the cluster's files, and returns the paths of the first few other files that remain. The marker file, which identifies the directory as a cluster's, is removed last, so that an interrupted `destroy` can be run again. */
+/**
+ * Removes the cluster's files, and returns the paths of the first few other files that remain. The marker file, which
+ * identifies the directory as a cluster's, is removed last, so that an interrupted `destroy` can be run again.
+ */
 export function removeClusterFiles(paths: ClusterPaths): readonly string[] {
   const {
     members,
@@ -78,10 +86,10 @@ export function removeClusterFiles(paths: ClusterPaths): readonly string[] {
     events,
     secrets,
     state,
-    adopted,
+    adoptedServerFile,
     marker,
   } = paths;
-  const files = [state, secrets, events, adopted].flatMap(path => [
+  const files = [state, secrets, events, adoptedServerFile].flatMap(path => [
     path,
     `${path}.previous`,
     `${path}.1`,
@@ -89,7 +97,7 @@ export function removeClusterFiles(paths: ClusterPaths): readonly string[] {
   ]);
   for (const path of [members, preRestore, restoreStaging, restoreVerification, tls, run, log, ...files, marker])
     rmSync(path, { recursive: true, force: true });
-  const left = readdirSync(paths.root);
-  if (left.length === 0) removeFolder(paths.root);
-  return left.slice(0, MAX_LISTED_FILES).map(name => join(paths.root, name));
+  const remainingFiles = readdirSync(paths.root);
+  if (remainingFiles.length === 0) removeEmptyDirectory(paths.root);
+  return remainingFiles.slice(0, MAX_LISTED_FILES).map(name => join(paths.root, name));
 }

@@ -3,7 +3,7 @@
 import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
 import { loadSettings } from '../../settings/load.ts';
 import { findLocalCluster } from '../client/target.ts';
-import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import type { Terminal } from '../context/terminal.ts';
 import { checkArchive } from '../doctor/archive.ts';
 import type { DoctorCheck, DoctorResult } from '../doctor/check.ts';
@@ -16,10 +16,10 @@ import {
   checkSharedMemory,
 } from '../doctor/machine.ts';
 import {
-  checkAccount,
-  checkBinaries,
-  checkDirectory,
+  checkDataDirectory,
   checkHttpPort,
+  checkOsAccount,
+  checkPostgresBinaries,
   checkPsql,
   checkRouterPort,
 } from '../doctor/postgresql.ts';
@@ -27,9 +27,9 @@ import {
 const CHECKS: readonly DoctorCheck[] = [
   checkNodeVersion,
   checkLibc,
-  checkAccount,
-  checkBinaries,
-  checkDirectory,
+  checkOsAccount,
+  checkPostgresBinaries,
+  checkDataDirectory,
   checkRouterPort,
   checkHttpPort,
   checkDiskSpace,
@@ -41,18 +41,18 @@ const CHECKS: readonly DoctorCheck[] = [
 ];
 
 /** Exits with 1 if any check found a problem that would prevent a cluster from running. */
-export async function run(context: CommandContext, options: TargetOptions): Promise<ExitCode> {
-  const loaded = loadSettings({
+export async function run(context: CommandContext, options: CommonCliOptions): Promise<ExitCode> {
+  const loadedSettings = loadSettings({
     flags: { data: options.data },
     env: context.env,
     cwd: context.cwd,
     command: 'doctor',
     configPath: null,
   });
-  const subject = { loaded, cluster: await findLocalCluster(context, options, 'doctor') };
+  const doctorContext = { loadedSettings, cluster: await findLocalCluster(context, options, 'doctor') };
   const results: DoctorResult[] = [];
   for (const check of CHECKS) {
-    const checkResult = await check(subject);
+    const checkResult = await check(doctorContext);
     results.push(checkResult);
     if (!options.json) context.terminal.out(formatResult(checkResult, context.terminal));
   }

@@ -3,11 +3,11 @@
 import { existsSync } from 'node:fs';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { printPlan } from '../client/run-operation.ts';
-import { planStop, stopCluster } from '../client/stop-cluster.ts';
+import { planClusterStop, stopCluster } from '../client/stop-cluster.ts';
 import { findLocalCluster } from '../client/target.ts';
-import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 
-export interface DownOptions extends TargetOptions {
+export interface DownOptions extends CommonCliOptions {
   readonly dryRun?: boolean;
 }
 
@@ -16,7 +16,7 @@ export async function run(context: CommandContext, options: DownOptions): Promis
   if (!existsSync(cluster.paths.marker) && cluster.supervisorPid === null) {
     throw new UnderstudyError('no-cluster', { path: cluster.paths.root });
   }
-  if (options.dryRun) return printPlan(context, options, await planStop(cluster));
+  if (options.dryRun) return printPlan(context, options, await planClusterStop(cluster));
   const outcome = await stopCluster(cluster, text => {
     if (!options.json) context.terminal.err(`${text}\n`);
   });

@@ -5,10 +5,10 @@ import { sleep } from '../../waiting.ts';
 import type { ApiClient } from '../client/api-client.ts';
 import { readSseMessages } from '../client/sse.ts';
 import { connectToApi } from '../client/target.ts';
-import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { formatEventJson, formatEventLine } from '../output/event-view.ts';
 
-export interface EventsOptions extends TargetOptions {
+export interface EventsOptions extends CommonCliOptions {
   readonly follow?: boolean;
   readonly limit: number;
 }
@@ -39,12 +39,12 @@ async function follow(
   afterId: number,
   print: (event: ClusterEvent) => void,
 ): Promise<void> {
-  const stop = context.trapInterrupts();
+  const interruptSignal = context.trapInterrupts();
   let lastId = afterId;
   let disconnectedAtMs: number | null = null;
-  while (!stop.aborted) {
+  while (!interruptSignal.aborted) {
     try {
-      for await (const message of readSseMessages(await client.eventStream(lastId, stop))) {
+      for await (const message of readSseMessages(await client.eventStream(lastId, interruptSignal))) {
         disconnectedAtMs = null;
         if (message.event !== 'message') continue;
         const event = JSON.parse(message.data) as ClusterEvent;
@@ -52,12 +52,12 @@ async function follow(
         print(event);
       }
     } catch (error) {
-      if (stop.aborted) return;
+      if (interruptSignal.aborted) return;
       if (error instanceof UnderstudyError && error.code !== 'api-unreachable') throw error;
       if (disconnectedAtMs === null) context.terminal.err('connection lost, trying again\n');
       disconnectedAtMs ??= performance.now();
       if (performance.now() - disconnectedAtMs > RECONNECT_TIMEOUT_MS) throw error;
     }
-    await sleep(RETRY_MS, stop);
+    await sleep(RETRY_MS, interruptSignal);
   }
 }

@@ -3,10 +3,10 @@
 import { EXIT_CODES, type ExitCode, type MemberId } from '@understudy/core/cluster';
 import {
   CatalogSnapshot,
-  CurrentDatabaseFacts,
-  describeReason,
+  describeClassificationReason,
+  LatestCatalogFacts,
   type ParsedQuery,
-  type RouteDemand,
+  type QueryDestination,
   readCatalog,
   SqlClassifier,
 } from '@understudy/core/sql';
@@ -15,20 +15,23 @@ import pg from 'pg';
 import type { StatusDocument } from '../../api/types.ts';
 import type { ApiClient } from '../client/api-client.ts';
 import { connectToApi } from '../client/target.ts';
-import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 
 /** Timeout for connecting to the database and for each catalog query. */
 const CATALOG_TIMEOUT_MS = 5000;
 
-export interface ExplainOptions extends TargetOptions {
+export interface ExplainOptions extends CommonCliOptions {
   readonly sql: string;
   /** The database in which names are resolved. Defaults to the database in the cluster's URL. */
   readonly database?: string | undefined;
 }
 
 export interface RouteExplanation {
-  /** Where the statement must run: on the primary, on any fresh replica, on the session's current server, or in the router itself. */
-  readonly demand: RouteDemand;
+  /**
+   * Where the statement must run: on the primary, on any fresh replica, on the session's current server, or in the
+   * router itself.
+   */
+  readonly demand: QueryDestination;
   /**
    * Members that could run the statement now, outside a transaction. Empty if the statement needs no particular server.
    */
@@ -44,9 +47,11 @@ export interface RouteExplanation {
 export async function run(context: CommandContext, options: ExplainOptions): Promise<ExitCode> {
   const api = await connectToApi(context, options, 'explain');
   const status = await api.status();
-  const facts = new CurrentDatabaseFacts();
-  await loadCatalog(api, facts, options.database ?? null);
-  const { parsed } = new SqlClassifier({ parser: await loadSqlParser(), facts }).classifyText(options.sql);
+  const databaseFacts = new LatestCatalogFacts();
+  await loadCatalog(api, databaseFacts, options.database ?? null);
+  const { parsed } = new SqlClassifier({ parser: await loadSqlParser(), facts: databaseFacts }).classifyText(
+    options.sql,
+  );
   const explanation = explainRoute(parsed, status);
   context.terminal.out(options.json ? `${JSON.stringify(explanation)}\n` : formatExplanation(explanation));
   return EXIT_CODES.ok;
@@ -56,7 +61,7 @@ export async function run(context: CommandContext, options: ExplainOptions): Pro
  * Loads the database's catalog as the router does. If that fails the catalog stays empty, and statements on its
  * relations are routed to the primary.
  */
-async function loadCatalog(api: ApiClient, facts: CurrentDatabaseFacts, database: string | null): Promise<void> {
+async function loadCatalog(api: ApiClient, databaseFacts: LatestCatalogFacts, database: string | null): Promise<void> {
   try {
     const url = new URL(await api.connectionUrl('router'));
     if (database !== null) url.pathname = `/${encodeURIComponent(database)}`;
@@ -69,10 +74,10 @@ async function loadCatalog(api: ApiClient, facts: CurrentDatabaseFacts, database
     await client.connect();
     try {
       await client.query('BEGIN; SET LOCAL search_path = pg_catalog');
-      const reading = readCatalog(new Map());
-      let step = reading.next();
-      while (!step.done) step = reading.next(await queryScalar(client, step.value));
-      facts.snapshot = new CatalogSnapshot(step.value);
+      const catalogReader = readCatalog(new Map());
+      let step = catalogReader.next();
+      while (!step.done) step = catalogReader.next(await queryScalar(client, step.value));
+      databaseFacts.snapshot = new CatalogSnapshot(step.value);
     } finally {
       await client.end();
     }
@@ -91,14 +96,14 @@ async function queryScalar(client: pg.Client, text: string): Promise<string | nu
 export function explainRoute(parsed: ParsedQuery, status: StatusDocument): RouteExplanation {
   return {
     elsewhere: status.standby?.source ?? null,
-    demand: parsed.demand,
-    servers: eligibleServers(parsed.demand, status),
-    reason: describeReason(parsed.reason),
+    demand: parsed.destination,
+    servers: eligibleServers(parsed.destination, status),
+    reason: describeClassificationReason(parsed.reason),
     unknownFunctions: parsed.unknownFunctions.map(({ schema, name }) => (schema === null ? name : `${schema}.${name}`)),
   };
 }
 
-function eligibleServers(demand: RouteDemand, status: StatusDocument): readonly MemberId[] {
+function eligibleServers(demand: QueryDestination, status: StatusDocument): readonly MemberId[] {
   const primary = status.primary === null || status.verdict === 'no-primary' ? [] : [status.primary];
   switch (demand) {
     case 'primary':
@@ -117,7 +122,7 @@ function eligibleServers(demand: RouteDemand, status: StatusDocument): readonly 
   }
 }
 
-const DESTINATIONS: Readonly<Record<RouteDemand, string>> = {
+const DESTINATIONS: Readonly<Record<QueryDestination, string>> = {
   replica: 'a replica that is fresh enough, otherwise the primary',
   primary: 'the primary',
   session: 'the current server of the session; the router remembers what it changes',
@@ -127,10 +132,11 @@ const DESTINATIONS: Readonly<Record<RouteDemand, string>> = {
 function formatExplanation({ demand, servers, reason, unknownFunctions, elsewhere }: RouteExplanation): string {
   const noServer =
     elsewhere === null ? 'nobody, so it waits' : `nobody, so it fails: this is a standby of ${elsewhere}`;
-  const now = demand === 'primary' || demand === 'replica' ? ` (now: ${servers.join(', ') || noServer})` : '';
-  const unknown =
+  const currentServers =
+    demand === 'primary' || demand === 'replica' ? ` (now: ${servers.join(', ') || noServer})` : '';
+  const unknownFunctionsLine =
     unknownFunctions.length === 0
       ? ''
       : `unknown   ${unknownFunctions.join(', ')}: the router does not know whether this writes, and assumes that it does\n`;
-  return `goes to   ${DESTINATIONS[demand]}${now}\nwhy       ${reason}\n${unknown}fresh     a replica answers once it has replayed what the session's consistency level requires; see docs/consistency.md\nnote      in a transaction, every statement goes to the server of the transaction\n`;
+  return `goes to   ${DESTINATIONS[demand]}${currentServers}\nwhy       ${reason}\n${unknownFunctionsLine}fresh     a replica answers once it has replayed what the session's consistency level requires; see docs/consistency.md\nnote      in a transaction, every statement goes to the server of the transaction\n`;
 }

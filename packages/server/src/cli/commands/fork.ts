@@ -7,14 +7,14 @@ import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { choosePort } from '../../cluster-dir/ports.ts';
 import { planRestore, planRestoreToLatest } from '../../provision/restore.ts';
 import { findLocalCluster, inspectLocalCluster } from '../client/target.ts';
-import type { CommandContext, TargetOptions } from '../context/command-context.ts';
-import { contextForCluster } from '../context/hint-terminal.ts';
-import { parseTargetOption } from '../options/recovery-target.ts';
+import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
+import { withHintsForCluster } from '../context/hint-terminal.ts';
+import { parseRecoveryTargetOption } from '../options/recovery-target.ts';
 import { reportFailure } from '../output/failure.ts';
 import { startDetached } from '../up/detached.ts';
 import { removeClusterFiles } from './destroy.ts';
 
-export interface ForkOptions extends TargetOptions {
+export interface ForkOptions extends CommonCliOptions {
   readonly at: string;
   readonly into?: string;
 }
@@ -25,26 +25,35 @@ const FIRST_PORT = 6432;
 /** Creates an independent cluster with one primary and one replica from this cluster's archive. */
 export async function run(context: CommandContext, options: ForkOptions): Promise<ExitCode> {
   const { paths } = await findLocalCluster(context, options, 'fork');
-  const target = parseTargetOption(options.at, '--at', 'fork');
+  const target = parseRecoveryTargetOption(options.at, '--at', 'fork');
   const { state } = target.kind === 'newest' ? await planRestoreToLatest(paths) : await planRestore(paths, target);
   const directory = options.into === undefined ? findUnusedForkPath(paths.root) : resolve(context.cwd, options.into);
   if (existsSync(directory) && readdirSync(directory).length > 0)
     throw new UnderstudyError('restore-into-existing', { path: directory });
-  const taken = new Set<number>();
+  const usedPorts = new Set<number>();
   const nextPort = async (): Promise<string> => {
-    const chosen = await choosePort(HOST, { port: FIRST_PORT, explicit: false, flag: '--port' }, taken);
-    taken.add(chosen);
+    const chosen = await choosePort(HOST, { port: FIRST_PORT, explicit: false, flag: '--port' }, usedPorts);
+    usedPorts.add(chosen);
     return String(chosen);
   };
-  const ports = ['--host', HOST, '--port', await nextPort(), '--http-host', HOST, '--http-port', await nextPort()];
-  const origin = ['--from', state.archive!.to!, '--at', formatRecoveryTarget(target)];
+  const addressArgs = [
+    '--host',
+    HOST,
+    '--port',
+    await nextPort(),
+    '--http-host',
+    HOST,
+    '--http-port',
+    await nextPort(),
+  ];
+  const restoreArgs = ['--from', state.archive!.to!, '--at', formatRecoveryTarget(target)];
   const json = options.json ?? false;
-  const args = ['up', '--data', directory, '--replicas', '1', '--backups-to', 'none', ...ports, ...origin];
-  const forkContext = contextForCluster(context, directory);
+  const args = ['up', '--data', directory, '--replicas', '1', '--backups-to', 'none', ...addressArgs, ...restoreArgs];
+  const forkContext = withHintsForCluster(context, directory);
   try {
-    const code = await startDetached(directory, forkContext, json, args);
+    const exitCode = await startDetached(directory, forkContext, json, args);
     if (!json) forkContext.terminal.err('Delete it with `understudy destroy --yes`.\n');
-    return code;
+    return exitCode;
   } catch (error) {
     const { paths: forkPaths, supervisorPid } = inspectLocalCluster(directory);
     // Remove an incomplete copy, but keep one that is running and merely slow to become healthy.

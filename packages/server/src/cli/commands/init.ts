@@ -3,13 +3,13 @@
 import { resolve } from 'node:path';
 import { formatRecoveryTargetTime } from '@understudy/core/archive';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import { ROLE_NAME_PATTERN } from '../../cluster-dir/secrets.ts';
+import { UNQUOTED_ROLE_NAME_PATTERN } from '../../cluster-dir/secrets.ts';
 import { type ClusterLayout } from '../../machine/config-files.ts';
-import { prepareMachines, readLastLayout } from '../../machine/prepare-machines.ts';
-import type { CommandContext, TargetOptions } from '../context/command-context.ts';
-import { parseTargetOption, resolveArchiveLocation } from '../options/recovery-target.ts';
+import { generateMachineDirectories, readSavedClusterLayout } from '../../machine/prepare-machines.ts';
+import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
+import { parseRecoveryTargetOption, resolveArchiveLocation } from '../options/recovery-target.ts';
 
-export interface InitOptions extends TargetOptions {
+export interface InitOptions extends CommonCliOptions {
   readonly machines?: string;
   readonly etcd?: string;
   readonly members?: string;
@@ -26,7 +26,10 @@ export interface InitOptions extends TargetOptions {
   readonly at?: string;
 }
 
-/** Both ways of rotating secrets can surprise the operator. --rotate leaves a leaked superuser password valid, and --rotate-all locks out applications that still use the old one. */
+/**
+ * Both ways of rotating secrets can surprise the operator. --rotate leaves a leaked superuser password valid, and
+ * --rotate-all locks out applications that still use the old one.
+ */
 const SUPERUSER_NOTICES = {
   rotate: "The superuser's password is unchanged. If secrets.json has leaked, run this again with --rotate-all.",
   'rotate-all':
@@ -37,14 +40,17 @@ const SUPERUSER_NOTICES = {
 export async function run(context: CommandContext, options: InitOptions): Promise<ExitCode> {
   const directory = resolve(context.cwd, options.out);
   const mode = options.rotateAll ? 'rotate-all' : options.rotate ? 'rotate' : options.renew ? 'renew' : 'new';
-  const layout = { ...parseLayout(options, readLastLayout(directory)), ...parseRestoreOptions(options, context.cwd) };
-  const { addresses, kept } = await prepareMachines(directory, layout, mode, options.superuser);
+  const layout = {
+    ...parseLayout(options, readSavedClusterLayout(directory)),
+    ...parseRestoreOptions(options, context.cwd),
+  };
+  const { addresses, editedFiles } = await generateMachineDirectories(directory, layout, mode, options.superuser);
   context.terminal.out(
     options.json
-      ? `${JSON.stringify({ directory, addresses, kept })}\n`
+      ? `${JSON.stringify({ directory, addresses, kept: editedFiles })}\n`
       : `${addresses.map(address => `${directory}/${address}/  goes to /etc/understudy/ on ${address}`).join('\n')}\n` +
           `${directory}/ca/  stays where it is safe: whoever has ca.key can make members\n` +
-          kept
+          editedFiles
             .map(name => `${directory}/${name}  was edited and stays; ${name}.new is what would have been written\n`)
             .join(''),
   );
@@ -60,7 +66,7 @@ function parseRestoreOptions({ from, at }: InitOptions, cwd: string): Pick<Clust
   if (from === undefined && at !== undefined)
     throw new UnderstudyError('bad-option', { option: '--at', why: 'needs --from', command: 'init' });
   if (from === undefined) return {};
-  const target = parseTargetOption(at ?? 'latest', '--at', 'init');
+  const target = parseRecoveryTargetOption(at ?? 'latest', '--at', 'init');
   return {
     restore: {
       from: resolveArchiveLocation(from, cwd),
@@ -69,33 +75,33 @@ function parseRestoreOptions({ from, at }: InitOptions, cwd: string): Pick<Clust
   };
 }
 
-function parseLayout(options: InitOptions, last: ClusterLayout | null): ClusterLayout {
-  const list = (text: string | undefined): readonly string[] =>
+function parseLayout(options: InitOptions, previousLayout: ClusterLayout | null): ClusterLayout {
+  const parseAddressList = (text: string | undefined): readonly string[] =>
     (text ?? options.machines ?? '')
       .split(',')
       .map(each => each.trim())
       .filter(each => each !== '');
   const layout = {
-    cluster: options.cluster ?? last?.cluster ?? 'main',
-    etcd: list(options.etcd),
-    members: list(options.members),
-    proxies: list(options.proxies),
-    dataDirectory: options.dataDir ?? last?.dataDirectory ?? '/var/lib/understudy',
-    provider: options.provider ?? last?.provider ?? 'embedded',
+    cluster: options.cluster ?? previousLayout?.cluster ?? 'main',
+    etcd: parseAddressList(options.etcd),
+    members: parseAddressList(options.members),
+    proxies: parseAddressList(options.proxies),
+    dataDirectory: options.dataDir ?? previousLayout?.dataDirectory ?? '/var/lib/understudy',
+    provider: options.provider ?? previousLayout?.provider ?? 'embedded',
   };
-  const refuse = (option: string, why: string): never => {
+  const throwBadOption = (option: string, why: string): never => {
     throw new UnderstudyError('bad-option', { option, why, command: 'init' });
   };
   if (!/^[a-z][a-z0-9_-]{0,31}$/.test(layout.cluster))
-    refuse('--cluster', `${layout.cluster} is not a name of lower-case letters, digits, - and _`);
-  if (layout.etcd.length === 0 || layout.members.length === 0) refuse('--machines', 'no addresses are given');
+    throwBadOption('--cluster', `${layout.cluster} is not a name of lower-case letters, digits, - and _`);
+  if (layout.etcd.length === 0 || layout.members.length === 0) throwBadOption('--machines', 'no addresses are given');
   const invalid = [...layout.etcd, ...layout.members, ...layout.proxies].find(
     each => !/^[A-Za-z0-9][A-Za-z0-9.:-]{0,252}$/.test(each),
   );
-  if (invalid !== undefined) refuse('--machines', `${invalid} is no address or host name`);
-  if (!ROLE_NAME_PATTERN.test(options.superuser))
-    refuse('--superuser', `${options.superuser} is not a name of lower-case letters, digits and _`);
+  if (invalid !== undefined) throwBadOption('--machines', `${invalid} is no address or host name`);
+  if (!UNQUOTED_ROLE_NAME_PATTERN.test(options.superuser))
+    throwBadOption('--superuser', `${options.superuser} is not a name of lower-case letters, digits and _`);
   if (layout.provider !== 'embedded' && layout.provider !== 'system')
-    refuse('--provider', 'must be embedded or system');
+    throwBadOption('--provider', 'must be embedded or system');
   return layout as ClusterLayout;
 }

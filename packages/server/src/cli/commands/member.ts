@@ -1,14 +1,14 @@
 // `understudy member`: runs one member of a multi-machine cluster until it is stopped.
 
 import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
-import { runMember } from '../../node/run-member.ts';
+import { runMemberService } from '../../node/run-member.ts';
 import { type ServiceSettings } from '../../settings/service.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { createServiceContext, loadServiceConfig, type ServiceOptions } from '../options/service.ts';
 
 export async function run(context: CommandContext, options: ServiceOptions): Promise<ExitCode> {
-  const load = (): ServiceSettings => loadServiceConfig(context, options, 'member');
-  const settings = load();
-  await runMember(settings, createServiceContext(context, settings, 'member'), load);
+  const reloadSettings = (): ServiceSettings => loadServiceConfig(context, options, 'member');
+  const settings = reloadSettings();
+  await runMemberService(settings, createServiceContext(context, settings, 'member'), reloadSettings);
   return EXIT_CODES.ok;
 }

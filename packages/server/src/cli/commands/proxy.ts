@@ -1,15 +1,15 @@
 // `understudy proxy`: runs a proxy for a multi-machine cluster, or for external PostgreSQL servers.
 
 import { EXIT_CODES, type ExitCode, type Settings, UnderstudyError } from '@understudy/core/cluster';
-import type { ServerSource } from '@understudy/router';
+import type { ServerDiscoveryConfig } from '@understudy/router';
 import { choosePort } from '../../cluster-dir/ports.ts';
 import { ROUTER_SETUP_SQL } from '../../machine/setup-sql.ts';
-import { type ExternalProxyConfig, runExternalProxy } from '../../node/external-proxy.ts';
+import { type ExternalProxyConfig, runProxyForExternalServers } from '../../node/external-proxy.ts';
 import { runProxy } from '../../node/proxy-service.ts';
 import { type ActivatedSocket, takeActivatedSocket } from '../../node/socket-activation.ts';
 import { type ServiceSettings } from '../../settings/service.ts';
 import type { CommandContext } from '../context/command-context.ts';
-import { loadExternalProxyConfig, type ProxyCommandOptions, parseServerSource } from '../options/external-proxy.ts';
+import { loadExternalProxyConfig, type ProxyCommandOptions, parseExternalServers } from '../options/external-proxy.ts';
 import { createServiceContext, loadServiceConfig } from '../options/service.ts';
 
 /**
@@ -21,36 +21,46 @@ export async function run(context: CommandContext, options: ProxyCommandOptions)
     context.terminal.out(ROUTER_SETUP_SQL);
     return EXIT_CODES.ok;
   }
-  const source = parseServerSource(context, options);
+  const source = parseExternalServers(context, options);
   if (source !== null) return await runForExternalServers(source, context, options);
-  const { config: _config, data: _data, url: _url, ca: _ca, json: _json, setupSql: _setup, ...others } = options;
-  const unexpected = Object.keys(others).find(key => others[key as keyof typeof others] !== undefined);
-  if (unexpected !== undefined) {
-    const why = `--${unexpected.replaceAll(/[A-Z]/g, letter => `-${letter.toLowerCase()}`)} can only be used with --servers or --patroni; otherwise set it in the configuration file`;
+  const {
+    config: _config,
+    data: _data,
+    url: _url,
+    ca: _ca,
+    json: _json,
+    setupSql: _setup,
+    ...externalOnlyOptions
+  } = options;
+  const unexpectedOption = Object.keys(externalOnlyOptions).find(
+    key => externalOnlyOptions[key as keyof typeof externalOnlyOptions] !== undefined,
+  );
+  if (unexpectedOption !== undefined) {
+    const why = `--${unexpectedOption.replaceAll(/[A-Z]/g, letter => `-${letter.toLowerCase()}`)} can only be used with --servers or --patroni; otherwise set it in the configuration file`;
     throw new UnderstudyError('bad-usage', { why, help: 'understudy proxy --help' });
   }
-  const load = (): ServiceSettings => loadServiceConfig(context, options, 'proxy');
-  const settings = load();
+  const reloadSettings = (): ServiceSettings => loadServiceConfig(context, options, 'proxy');
+  const settings = reloadSettings();
   const socket = takeActivatedSocket(process.env, process.pid);
-  await runProxy(settings, { ...createServiceContext(context, settings, 'proxy'), socket }, load);
+  await runProxy(settings, { ...createServiceContext(context, settings, 'proxy'), socket }, reloadSettings);
   return EXIT_CODES.ok;
 }
 
 async function runForExternalServers(
-  source: ServerSource,
+  source: ServerDiscoveryConfig,
   context: CommandContext,
   options: ProxyCommandOptions,
 ): Promise<ExitCode> {
-  const { config, loaded } = loadExternalProxyConfig(context, options, source);
+  const { config, loadedSettings } = loadExternalProxyConfig(context, options, source);
   const socket = takeActivatedSocket(process.env, process.pid);
-  const { host, port } = await chooseListenAddress(socket, config.settings, loaded.sources.has('port'));
+  const { host, port } = await chooseListenAddress(socket, config.settings, loadedSettings.sources.has('port'));
   const withAddress = (next: ExternalProxyConfig): ExternalProxyConfig => ({
     ...next,
     listenFd: socket?.fd ?? null,
     settings: { ...next.settings, host, port },
   });
   const reload = (): ExternalProxyConfig => withAddress(loadExternalProxyConfig(context, options, source).config);
-  await runExternalProxy(
+  await runProxyForExternalServers(
     withAddress(config),
     createServiceContext(context, { settings: config.settings, name: `${host}:${port}` }, 'proxy'),
     reload,

@@ -6,11 +6,11 @@ import { EXIT_CODES, type ExitCode, formatBytes } from '@understudy/core/cluster
 import { clusterPaths } from '../../cluster-dir/paths.ts';
 import { readSecrets } from '../../cluster-dir/secrets.ts';
 import { connectToApi, findLocalCluster } from '../client/target.ts';
-import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { errorMessage } from '../output/failure.ts';
 import { packageVersion } from '../package-version.ts';
 
-export interface ReportOptions extends TargetOptions {
+export interface ReportOptions extends CommonCliOptions {
   readonly to?: string;
 }
 
@@ -24,7 +24,7 @@ const EVENTS_LIMIT = 2000;
  */
 export async function run(context: CommandContext, options: ReportOptions): Promise<ExitCode> {
   const text = redactSecrets(
-    `${JSON.stringify(await gather(context, options), null, 2)}\n`,
+    `${JSON.stringify(await collectReport(context, options), null, 2)}\n`,
     await collectSecrets(context, options),
   );
   const file = resolve(
@@ -37,7 +37,7 @@ export async function run(context: CommandContext, options: ReportOptions): Prom
   return EXIT_CODES.ok;
 }
 
-async function gather(context: CommandContext, options: ReportOptions): Promise<unknown> {
+async function collectReport(context: CommandContext, options: ReportOptions): Promise<unknown> {
   const client = await connectToApi(context, options, 'report').catch((error: unknown) => errorMessage(error));
   const tryQuery = async (query: (c: Exclude<typeof client, string>) => Promise<unknown>): Promise<unknown> =>
     typeof client === 'string' ? client : await query(client).catch((error: unknown) => errorMessage(error));
@@ -87,13 +87,13 @@ function readTextOrError(path: string): string {
 }
 
 async function collectSecrets(context: CommandContext, options: ReportOptions): Promise<readonly string[]> {
-  const known = context.env['UNDERSTUDY_TOKEN'] ? [context.env['UNDERSTUDY_TOKEN']] : [];
-  if (options.url !== undefined) return known;
+  const environmentSecrets = context.env['UNDERSTUDY_TOKEN'] ? [context.env['UNDERSTUDY_TOKEN']] : [];
+  if (options.url !== undefined) return environmentSecrets;
   try {
     const { paths } = await findLocalCluster(context, options, 'report');
-    return [...known, ...Object.values(readSecrets(clusterPaths(paths.root).secrets))];
+    return [...environmentSecrets, ...Object.values(readSecrets(clusterPaths(paths.root).secrets))];
   } catch {
-    return known;
+    return environmentSecrets;
   }
 }
 
@@ -102,10 +102,10 @@ async function collectSecrets(context: CommandContext, options: ReportOptions): 
  * SCRAM verifier.
  */
 export function redactSecrets(text: string, secrets: readonly string[]): string {
-  let clean = text;
+  let redacted = text;
   for (const secret of secrets)
-    clean = clean.replaceAll(secret, REMOVED).replaceAll(encodeURIComponent(secret), REMOVED);
-  return clean
+    redacted = redacted.replaceAll(secret, REMOVED).replaceAll(encodeURIComponent(secret), REMOVED);
+  return redacted
     .replaceAll(/(postgres(?:ql)?:\/\/[^:@/\s"]+:)[^@\s"]+@/g, `$1${REMOVED}@`)
     .replaceAll(/(password\s*(?:=|:)?\s*(?:\\?['"]))[^'"\\]+/gi, `$1${REMOVED}`)
     .replaceAll(/SCRAM-SHA-256\$[^\s"'\\]+/g, REMOVED);

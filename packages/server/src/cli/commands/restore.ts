@@ -2,33 +2,33 @@
 
 import { existsSync } from 'node:fs';
 import { type ExitCode, formatBytes, UnderstudyError } from '@understudy/core/cluster';
-import { protectAdoptedServer } from '../../cluster-dir/adopted-server.ts';
+import { requireNoAdoptedServer } from '../../cluster-dir/adopted-server.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import type { ProgressEvent } from '../../cluster-dir/progress.ts';
 import { describeRecoveredData, describeRecoveryTarget } from '../../provision/origin.ts';
 import {
-  lockRestore,
+  acquireRestoreLock,
   planRestore,
   planRestoreToLatest,
-  preflightSwap,
+  preflightDataSwap,
   type RestorePlan,
   removeStagedRestore,
   type StagedRestore,
   type StageRestoreOptions,
   stageRestore,
-  swapInRestore,
+  swapInRestoredData,
 } from '../../provision/restore.ts';
 import { parseDropTable, stageRestoreBeforeDrop } from '../../provision/restore-before-drop.ts';
 import { loadSettings } from '../../settings/load.ts';
 import { printPlan } from '../client/run-operation.ts';
-import { stopForRestore } from '../client/stop-cluster.ts';
+import { stopClusterForRestore } from '../client/stop-cluster.ts';
 import { findLocalCluster, inspectLocalCluster, type LocalCluster } from '../client/target.ts';
 import { waitForRestart } from '../client/wait-for-restart.ts';
-import type { CommandContext, TargetOptions } from '../context/command-context.ts';
-import { parseTargetOption } from '../options/recovery-target.ts';
+import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
+import { parseRecoveryTargetOption } from '../options/recovery-target.ts';
 import { createProgressView } from '../output/progress-view.ts';
 
-export interface RestoreCommandOptions extends TargetOptions {
+export interface RestoreCommandOptions extends CommonCliOptions {
   readonly to?: string;
   /** Restore to just before this statement ran. Only `drop table NAME` is supported. */
   readonly before?: string;
@@ -36,15 +36,18 @@ export interface RestoreCommandOptions extends TargetOptions {
   readonly dryRun?: boolean;
 }
 
-/** Restores the earlier data into a staging directory while the cluster keeps running, shows what would be undone, asks for confirmation, and only then swaps the data in. */
+/**
+ * Restores the earlier data into a staging directory while the cluster keeps running, shows what would be undone, asks
+ * for confirmation, and only then swaps the data in.
+ */
 export async function run(context: CommandContext, options: RestoreCommandOptions): Promise<ExitCode> {
   let cluster = await findLocalCluster(context, options, 'restore');
   const { paths } = cluster;
-  protectAdoptedServer(paths, 'restore');
+  requireNoAdoptedServer(paths, 'restore');
   const { to, before } = options;
   if ((to === undefined) === (before === undefined)) throw badOption('--to', 'use either --to or --before');
   if (to !== undefined && options.dryRun) {
-    const plan = await planRestore(paths, parseTargetOption(to, '--to', 'restore'));
+    const plan = await planRestore(paths, parseRecoveryTargetOption(to, '--to', 'restore'));
     return printPlan(context, options, { allowed: true, member: null, steps: describeSteps(plan), refusal: null });
   }
   if (!options.yes && !options.dryRun && !options.json && context.confirm === null)
@@ -54,22 +57,22 @@ export async function run(context: CommandContext, options: RestoreCommandOption
       path: paths.root,
     });
   if (!existsSync(paths.marker)) throw new UnderstudyError('no-cluster', { path: paths.root });
-  const lock = lockRestore(paths);
+  const lock = acquireRestoreLock(paths);
   const signal = context.trapInterrupts();
   try {
-    const result = await stage(context, options, { paths, signal });
+    const prepared = await prepareRestore(context, options, { paths, signal });
     if (options.dryRun)
       return printPlan(context, options, {
         allowed: true,
         member: null,
-        steps: [result.description, ...describeSteps(result.plan)],
+        steps: [prepared.description, ...describeSteps(prepared.plan)],
         refusal: null,
       });
-    await confirmRestore(context, options, result);
+    await confirmRestore(context, options, prepared);
     signal.throwIfAborted();
     // The cluster may have been stopped or started in the meantime.
     cluster = inspectLocalCluster(paths.root);
-    await swapData(cluster, result, context, options);
+    await swapData(cluster, prepared, context, options);
   } catch (error) {
     throw signal.aborted
       ? new UnderstudyError('interrupted', { what: '`understudy restore`' }, { cause: error })
@@ -82,11 +85,11 @@ export async function run(context: CommandContext, options: RestoreCommandOption
   return await waitForRestart(cluster, context, options.json ?? false, signal);
 }
 
-async function stage(
+async function prepareRestore(
   context: CommandContext,
   { to, before, json }: RestoreCommandOptions,
   { paths, signal }: { readonly paths: ClusterPaths; readonly signal: AbortSignal },
-): Promise<Staged> {
+): Promise<PreparedRestore> {
   const { settings } = loadSettings({
     flags: {},
     env: context.env,
@@ -98,8 +101,11 @@ async function stage(
   const stageOptions = { settings, signal, progress: (event: ProgressEvent) => (json ? undefined : view.show(event)) };
   try {
     return to === undefined
-      ? await stageBeforeStatement(paths, before!, stageOptions)
-      : await stageToTarget(await planRestore(paths, parseTargetOption(to, '--to', 'restore')), stageOptions);
+      ? await prepareRestoreBeforeDrop(paths, before!, stageOptions)
+      : await prepareRestoreToTarget(
+          await planRestore(paths, parseRecoveryTargetOption(to, '--to', 'restore')),
+          stageOptions,
+        );
   } finally {
     view.end();
   }
@@ -109,7 +115,7 @@ async function stage(
 async function confirmRestore(
   context: CommandContext,
   { yes, json }: RestoreCommandOptions,
-  { description, plan, staged }: Staged,
+  { description, plan, staged }: PreparedRestore,
 ): Promise<void> {
   if (!json) context.terminal.err(`${description}\n`);
   if (!yes && !json && !(await context.confirm!(formatConfirmation(plan, staged))))
@@ -119,31 +125,33 @@ async function confirmRestore(
 /** Stops the cluster and swaps in the staged data. If any step fails, the cluster restarts with its previous data. */
 async function swapData(
   cluster: LocalCluster,
-  { plan, staged }: Staged,
+  { plan, staged }: PreparedRestore,
   { terminal }: CommandContext,
   { json }: RestoreCommandOptions,
 ): Promise<void> {
   const print = (text: string): void => (json ? undefined : terminal.err(`${text}\n`));
-  await preflightSwap(plan, staged);
-  await stopForRestore(cluster, print);
-  const kept = await swapInRestore(plan, staged);
+  await preflightDataSwap(plan, staged);
+  await stopClusterForRestore(cluster, print);
+  const previousDataDirectory = await swapInRestoredData(plan, staged);
   print(
     `The cluster is as it was at ${describeRecoveryTarget(plan.origin.target)}: ${describeRecoveredData(staged.recovered)}.`,
   );
-  print(`The data from before the restore is in ${kept}. Delete that directory when you no longer need it.`);
+  print(
+    `The data from before the restore is in ${previousDataDirectory}. Delete that directory when you no longer need it.`,
+  );
 }
 
 const badOption = (option: string, why: string): UnderstudyError =>
   new UnderstudyError('bad-option', { option, why, command: 'restore' });
 
-interface Staged {
+interface PreparedRestore {
   readonly plan: RestorePlan;
   readonly staged: StagedRestore;
   /** One sentence that describes the recovery target. */
   readonly description: string;
 }
 
-async function stageToTarget(plan: RestorePlan, stageOptions: StageRestoreOptions): Promise<Staged> {
+async function prepareRestoreToTarget(plan: RestorePlan, stageOptions: StageRestoreOptions): Promise<PreparedRestore> {
   return {
     plan,
     staged: await stageRestore(plan, stageOptions),
@@ -151,25 +159,28 @@ async function stageToTarget(plan: RestorePlan, stageOptions: StageRestoreOption
   };
 }
 
-/** Stages the data from just before a table was dropped. The drop may have just happened, so a running cluster is first given time to archive its newest commits. */
-async function stageBeforeStatement(
+/**
+ * Stages the data from just before a table was dropped. The drop may have just happened, so a running cluster is first
+ * given time to archive its newest commits.
+ */
+async function prepareRestoreBeforeDrop(
   paths: ClusterPaths,
   statement: string,
   stageOptions: StageRestoreOptions,
-): Promise<Staged> {
+): Promise<PreparedRestore> {
   const table = parseDropTable(statement);
   if (table === null)
     throw badOption(
       '--before',
       'only works with `drop table NAME`; use `understudy fork --at TIME` to look at any other moment',
     );
-  const now = await planRestoreToLatest(paths);
-  const { plan, staged, removal } = await stageRestoreBeforeDrop(now, table, stageOptions);
-  const when = new Date(removal.atMs).toISOString().replace('T', ' ').replace('Z', ' UTC');
+  const latestPlan = await planRestoreToLatest(paths);
+  const { plan, staged, relationDrop } = await stageRestoreBeforeDrop(latestPlan, table, stageOptions);
+  const droppedAt = new Date(relationDrop.atMs).toISOString().replace('T', ' ').replace('Z', ' UTC');
   return {
     plan,
     staged,
-    description: `Transaction ${removal.transaction} dropped ${table.name} at ${when}. The data of the moment before it is ready.`,
+    description: `Transaction ${relationDrop.xid} dropped ${table.name} at ${droppedAt}. The data of the moment before it is ready.`,
   };
 }
 
@@ -183,15 +194,15 @@ function describeSteps({ origin, paths }: RestorePlan): readonly string[] {
   ];
 }
 
-function formatConfirmation({ origin, paths }: RestorePlan, { recovered, undoneBytes }: StagedRestore): string {
+function formatConfirmation({ origin, paths }: RestorePlan, { recovered, discardedWalBytes }: StagedRestore): string {
   const { stoppedBefore } = recovered;
-  const first =
+  const firstUndoneNote =
     stoppedBefore === null
       ? ''
       : `, starting with transaction ${stoppedBefore.transaction} of ${stoppedBefore.committed}`;
   return [
     `The cluster in ${paths.root} will go back to ${describeRecoveryTarget(origin.target)}.`,
-    `Everything committed after that will be undone${first}: ${formatBytes(undoneBytes)} of changes so far.`,
+    `Everything committed after that will be undone${firstUndoneNote}: ${formatBytes(discardedWalBytes)} of changes so far.`,
     'The cluster stops for a moment, and its current data is kept. Continue?',
   ].join('\n');
 }

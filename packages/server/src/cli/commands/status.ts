@@ -5,12 +5,12 @@ import type { ResourceWarning, StatusDocument } from '../../api/types.ts';
 import { sleep } from '../../waiting.ts';
 import type { ApiClient } from '../client/api-client.ts';
 import { connectToApi } from '../client/target.ts';
-import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { rewriteCommandHints } from '../context/command-hints.ts';
 import type { Terminal } from '../context/terminal.ts';
-import { renderStatus, verdictExitCode } from '../output/status-view.ts';
+import { exitCodeForHealth, renderStatus } from '../output/status-view.ts';
 
-export interface StatusOptions extends TargetOptions {
+export interface StatusOptions extends CommonCliOptions {
   readonly watch?: boolean;
 }
 
@@ -19,14 +19,14 @@ const WATCH_INTERVAL_MS = 1000;
 export async function run(context: CommandContext, options: StatusOptions): Promise<ExitCode> {
   const client = await connectToApi(context, options, 'status');
   if (options.watch) return await watch(client, context, options.json ?? false);
-  const [status, load] = await Promise.all([client.status(), client.load()]);
-  const warnings = load?.warnings ?? [];
+  const [status, resourceUsage] = await Promise.all([client.status(), client.resourceUsage()]);
+  const warnings = resourceUsage?.warnings ?? [];
   context.terminal.out(
     options.json
       ? `${JSON.stringify({ ...status, warnings }, null, 2)}\n`
-      : rewriteCommandHints(context.caller, render(status, context.terminal, warnings)),
+      : rewriteCommandHints(context.invocation, render(status, context.terminal, warnings)),
   );
-  return verdictExitCode(status.verdict);
+  return exitCodeForHealth(status.verdict);
 }
 
 function render(status: StatusDocument, terminal: Terminal, warnings: readonly ResourceWarning[] = []): string {
@@ -43,23 +43,23 @@ function render(status: StatusDocument, terminal: Terminal, warnings: readonly R
  */
 async function watch(client: ApiClient, context: CommandContext, json: boolean): Promise<ExitCode> {
   const { terminal } = context;
-  const stop = context.trapInterrupts();
-  const live = terminal.outIsTty && !json;
-  let last = '';
-  if (live) terminal.out(ENTER_ALTERNATE_SCREEN);
+  const interruptSignal = context.trapInterrupts();
+  const redrawsInPlace = terminal.outIsTty && !json;
+  let previousText = '';
+  if (redrawsInPlace) terminal.out(ENTER_ALTERNATE_SCREEN);
   try {
-    while (!stop.aborted) {
+    while (!interruptSignal.aborted) {
       const text = await fetchFrame(client, terminal, json);
-      if (live)
+      if (redrawsInPlace)
         terminal.out(
           `${CURSOR_HOME}${text.replaceAll('\n', `${CLEAR_LINE_END}\n`)}\n${terminal.outColors.dim('Ctrl-C ends')}${CLEAR_BELOW}`,
         );
-      else if (text !== last) terminal.out(text);
-      last = text;
-      await sleep(WATCH_INTERVAL_MS, stop);
+      else if (text !== previousText) terminal.out(text);
+      previousText = text;
+      await sleep(WATCH_INTERVAL_MS, interruptSignal);
     }
   } finally {
-    if (live) terminal.out(LEAVE_ALTERNATE_SCREEN);
+    if (redrawsInPlace) terminal.out(LEAVE_ALTERNATE_SCREEN);
   }
   return EXIT_CODES.ok;
 }

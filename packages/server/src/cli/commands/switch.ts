@@ -1,16 +1,17 @@
-// `understudy switch`: the cutover of an import started with `up --from … --follow`. The new cluster stops replicating from the source server and starts accepting writes.
+// `understudy switch`: the cutover of an import started with `up --from … --follow`. The new cluster stops replicating
+// from the source server and starts accepting writes.
 
 import { existsSync } from 'node:fs';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import { readFollowFile, requestSwitch } from '../../cluster-dir/follow-file.ts';
+import { readFollowFile, requestImportSwitch } from '../../cluster-dir/follow-file.ts';
 import { poll } from '../../waiting.ts';
 import { fetchConnectionInfo, printConnectionInfo } from '../client/connection-info.ts';
 import { printPlan } from '../client/run-operation.ts';
 import { createLocalClient, findLocalCluster, inspectLocalCluster } from '../client/target.ts';
-import type { CommandContext, TargetOptions } from '../context/command-context.ts';
-import { verdictExitCode } from '../output/status-view.ts';
+import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
+import { exitCodeForHealth } from '../output/status-view.ts';
 
-export interface SwitchOptions extends TargetOptions {
+export interface SwitchOptions extends CommonCliOptions {
   readonly dryRun?: boolean;
   readonly acceptDataLoss?: boolean;
 }
@@ -25,17 +26,17 @@ const POLL_MS = 100;
  */
 export async function run(context: CommandContext, options: SwitchOptions): Promise<ExitCode> {
   const { paths, supervisorPid } = await findLocalCluster(context, options, 'switch');
-  if (supervisorPid === null || !existsSync(paths.following))
+  if (supervisorPid === null || !existsSync(paths.followFile))
     throw new UnderstudyError('not-following', { path: paths.root });
-  const title = readFollowFile(paths).server;
+  const sourceServer = readFollowFile(paths).server;
   const steps = [
-    `The cluster waits until it has everything that was written to ${title} by now.`,
+    `The cluster waits until it has everything that was written to ${sourceServer} by now.`,
     'It stops following, and starts.',
   ];
   if (options.dryRun) return printPlan(context, options, { allowed: true, member: null, steps, refusal: null });
-  if (!options.json) context.terminal.err(`Taking over from ${title}…\n`);
-  requestSwitch(paths, options.acceptDataLoss ? 'force-switch' : 'switch');
-  const ready = await poll(
+  if (!options.json) context.terminal.err(`Taking over from ${sourceServer}…\n`);
+  requestImportSwitch(paths, options.acceptDataLoss ? 'force-switch' : 'switch');
+  const connectionInfo = await poll(
     async () => {
       const cluster = inspectLocalCluster(paths.root);
       if (cluster.supervisorPid !== supervisorPid)
@@ -43,7 +44,7 @@ export async function run(context: CommandContext, options: SwitchOptions): Prom
           why: 'it ended before the cluster was ready',
           log: paths.log,
         });
-      if (existsSync(paths.following)) throw new UnderstudyError('switch-refused', readFollowFile(paths));
+      if (existsSync(paths.followFile)) throw new UnderstudyError('switch-refused', readFollowFile(paths));
       if (cluster.runtime === null) return null;
       const info = await fetchConnectionInfo(createLocalClient(cluster), cluster.runtime.token, 'detached');
       return info.status.verdict === 'healthy' ? info : null;
@@ -51,8 +52,8 @@ export async function run(context: CommandContext, options: SwitchOptions): Prom
     HEALTHY_TIMEOUT_MS,
     POLL_MS,
   );
-  if (ready === null)
+  if (connectionInfo === null)
     throw new UnderstudyError('timed-out', { what: 'A healthy cluster', limitMs: HEALTHY_TIMEOUT_MS });
-  printConnectionInfo(ready, context, options.json ?? false);
-  return verdictExitCode(ready.status.verdict);
+  printConnectionInfo(connectionInfo, context, options.json ?? false);
+  return exitCodeForHealth(connectionInfo.status.verdict);
 }

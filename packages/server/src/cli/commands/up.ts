@@ -4,13 +4,13 @@ import { resolve } from 'node:path';
 import { formatRecoveryTarget } from '@understudy/core/archive';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { removeUrlPassword } from '../../api/redact.ts';
-import { hasCluster } from '../../cluster-dir/directory.ts';
+import { hasClusterData } from '../../cluster-dir/directory.ts';
 import { clusterPaths } from '../../cluster-dir/paths.ts';
 import type { DataOrigin } from '../../provision/origin.ts';
 import { inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { resolveClusterDirectory } from '../options/data-dir.ts';
-import { parseTargetOption, resolveArchiveLocation } from '../options/recovery-target.ts';
+import { parseRecoveryTargetOption, resolveArchiveLocation } from '../options/recovery-target.ts';
 import { isServerUrl, parseServerUrl } from '../options/server-url.ts';
 import { loadUpSettings, type UpOptions } from '../options/up.ts';
 
@@ -25,37 +25,49 @@ export async function run(context: CommandContext, options: UpOptions): Promise<
       why: '`up` can only start a cluster on this machine',
       command: 'up',
     });
-  const loaded = loadUpSettings(context, options);
-  const { path, movedBecause } = await resolveClusterDirectory(loaded, context.cwd);
-  if (movedBecause !== null && !options.background)
-    context.terminal.err(`The data goes to ${path}, because ${movedBecause}.\n`);
+  const loadedSettings = loadUpSettings(context, options);
+  const { path, fallbackReason } = await resolveClusterDirectory(loadedSettings, context.cwd);
+  if (fallbackReason !== null && !options.background)
+    context.terminal.err(`The data goes to ${path}, because ${fallbackReason}.\n`);
   const json = options.json ?? false;
   let origin = parseOrigin(context, options);
-  if (origin !== null && hasCluster(clusterPaths(path))) {
+  if (origin !== null && hasClusterData(clusterPaths(path))) {
     if (!options.background) throw new UnderstudyError('restore-into-existing', { path });
-    // This is a detached supervisor that was killed and restarted with its original arguments. Its first run already restored the data, so ignore the restore options.
+    // This is a detached supervisor that was killed and restarted with its original arguments. Its first run already
+    // restored the data, so ignore the restore options.
     origin = null;
   }
   const existing = inspectLocalCluster(path);
   if (existing.supervisorPid !== null && !options.background) {
     if (origin !== null) throw new UnderstudyError('restore-into-existing', { path });
-    return await (await import('../up/already-running.ts')).attachToRunning(path, loaded, context, options);
+    return await (await import('../up/already-running.ts')).attachToRunningCluster(
+      path,
+      loadedSettings,
+      context,
+      options,
+    );
   }
   if (options.detach) {
     const { startDetached } = await import('../up/detached.ts');
     return await startDetached(path, context, json, buildSupervisorArgs(options, origin)).catch(
       async (error: unknown) => {
-        // Another process started the cluster first, so attach to that cluster. This can happen when a killed supervisor is restarted automatically at the same moment.
+        // Another process started the cluster first, so attach to that cluster. This can happen when a killed
+        // supervisor is restarted automatically at the same moment.
         if (!(error instanceof UnderstudyError && error.code === 'already-running')) throw error;
-        return await (await import('../up/already-running.ts')).attachToRunning(path, loaded, context, options);
+        return await (await import('../up/already-running.ts')).attachToRunningCluster(
+          path,
+          loadedSettings,
+          context,
+          options,
+        );
       },
     );
   }
-  await (await import('../up/foreground.ts')).runForeground(loaded, path, context, {
+  await (await import('../up/foreground.ts')).runForeground(loadedSettings, path, context, {
     json,
-    background: options.background ?? false,
+    isDetachedChild: options.background ?? false,
     origin,
-    reload: () => loadUpSettings(context, options),
+    reloadSettings: () => loadUpSettings(context, options),
   });
   return EXIT_CODES.ok;
 }
@@ -68,11 +80,14 @@ function buildSupervisorArgs(options: UpOptions, origin: DataOrigin | null): rea
   const args = movePasswordToEnvironment(process.argv.slice(2), options);
   const { at } = options;
   if (at === undefined || origin?.kind !== 'archive') return args;
-  const exact = formatRecoveryTarget(origin.target);
-  return args.map(each => (each === at ? exact : each === `--at=${at}` ? `--at=${exact}` : each));
+  const absoluteTarget = formatRecoveryTarget(origin.target);
+  return args.map(each => (each === at ? absoluteTarget : each === `--at=${at}` ? `--at=${absoluteTarget}` : each));
 }
 
-/** Moves the password from the --from URL to PGPASSWORD, because every account on the machine can read the arguments of the long-running supervisor. */
+/**
+ * Moves the password from the --from URL to PGPASSWORD, because every account on the machine can read the arguments of
+ * the long-running supervisor.
+ */
 function movePasswordToEnvironment(args: readonly string[], { from }: UpOptions): readonly string[] {
   if (from === undefined || !isServerUrl(from)) return args;
   const { password } = parseServerUrl(from, process.env['PGPASSWORD']);
@@ -82,21 +97,22 @@ function movePasswordToEnvironment(args: readonly string[], { from }: UpOptions)
 
 /** Returns the source of a new cluster's initial data, or null for an empty cluster. Throws `bad-option`. */
 function parseOrigin({ cwd, env }: CommandContext, { fromBackup, from, at, follow }: UpOptions): DataOrigin | null {
-  const refuse = (option: string, why: string): UnderstudyError =>
+  const badOptionError = (option: string, why: string): UnderstudyError =>
     new UnderstudyError('bad-option', { option, why, command: 'up' });
-  if (follow && !isServerUrl(from ?? '')) throw refuse('--follow', 'needs --from with the URL of a running server');
+  if (follow && !isServerUrl(from ?? ''))
+    throw badOptionError('--follow', 'needs --from with the URL of a running server');
   if (from === undefined) {
-    if (at !== undefined) throw refuse('--at', 'needs --from, which names the archive');
+    if (at !== undefined) throw badOptionError('--at', 'needs --from, which names the archive');
     return fromBackup === undefined ? null : { kind: 'backup', directory: resolve(cwd, fromBackup) };
   }
-  if (fromBackup !== undefined) throw refuse('--from-backup', 'cannot be used with --from');
+  if (fromBackup !== undefined) throw badOptionError('--from-backup', 'cannot be used with --from');
   if (isServerUrl(from)) {
-    if (at !== undefined) throw refuse('--at', 'needs an archive: a server can only be copied as it is now');
-    return { kind: 'server', endpoint: parseServerUrl(from, env['PGPASSWORD'], cwd), isFollowed: follow ?? false };
+    if (at !== undefined) throw badOptionError('--at', 'needs an archive: a server can only be copied as it is now');
+    return { kind: 'server', endpoint: parseServerUrl(from, env['PGPASSWORD'], cwd), followsSource: follow ?? false };
   }
   return {
     kind: 'archive',
     from: resolveArchiveLocation(from, cwd),
-    target: parseTargetOption(at ?? 'latest', '--at', 'up'),
+    target: parseRecoveryTargetOption(at ?? 'latest', '--at', 'up'),
   };
 }

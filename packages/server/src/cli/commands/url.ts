@@ -1,16 +1,19 @@
 // `understudy url`: prints the connection string of the router or of a member.
 
 import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
-import type { UrlRole } from '../client/api-client.ts';
+import type { ConnectionTarget } from '../client/api-client.ts';
 import { connectToApi } from '../client/target.ts';
-import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 
-/** Printed when a DBA has changed the superuser's password, so that the URL cannot include it. Understudy does not know the new password, and does not need it, because it logs in with its own role. */
+/**
+ * Printed when a DBA has changed the superuser's password, so that the URL cannot include it. Understudy does not know
+ * the new password, and does not need it, because it logs in with its own role.
+ */
 export const PASSWORD_CHANGED_NOTICE =
   'The password of this role was changed. Put the new one into the URL, PGPASSWORD or ~/.pgpass.\n';
 
-export interface UrlOptions extends TargetOptions {
-  readonly role: UrlRole;
+export interface UrlOptions extends CommonCliOptions {
+  readonly role: ConnectionTarget;
 }
 
 export async function run(context: CommandContext, options: UrlOptions): Promise<ExitCode> {

@@ -1,6 +1,6 @@
 // The environment that every command receives, so that commands use no process globals and tests can supply their own.
 
-import type { Invocation } from './command-hints.ts';
+import type { CliInvocation } from './command-hints.ts';
 import type { Terminal } from './terminal.ts';
 
 /** The inputs of a command other than its flags. */
@@ -8,20 +8,20 @@ export interface CommandContext {
   readonly terminal: Terminal;
   readonly env: Readonly<Record<string, string | undefined>>;
   readonly cwd: string;
-  readonly caller: Invocation;
+  readonly invocation: CliInvocation;
   /** Asks the user a yes/no question. Null if the session is not interactive. */
   readonly confirm: ((question: string) => Promise<boolean>) | null;
   /**
    * Prompts the user for a line, and resolves to null on Ctrl-C or end of input. The field is null if the session is
    * not interactive.
    */
-  readonly ask: ((question: string) => Promise<string | null>) | null;
+  readonly prompt: ((question: string) => Promise<string | null>) | null;
   /** After this call, SIGINT and SIGTERM abort the returned signal instead of terminating the process. */
   trapInterrupts(): AbortSignal;
 }
 
 /** Flags common to all commands: which cluster to address, and the output format. */
-export interface TargetOptions {
+export interface CommonCliOptions {
   readonly data?: string;
   readonly url?: string;
   readonly ca?: string;

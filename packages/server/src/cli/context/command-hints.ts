@@ -4,17 +4,19 @@
 import { sep } from 'node:path';
 
 /** How the user invoked this program. */
-export interface Invocation {
+export interface CliInvocation {
   /** `understudy`, or the npx command that runs it. */
   readonly program: string;
   /** The value of --data, or null if it was not given. */
-  readonly data: string | null;
+  readonly dataDirectory: string | null;
 }
 
 /**
- * Returns the command by which the user can run this program again, derived from the script path and the working directory.
+ * Returns the command by which the user can run this program again, derived from the script path and the working
+ * directory.
  *
- * If npx downloaded the package for a single run, `understudy` is not on PATH, and `npx understudy` would download an unrelated package of that name. That case returns `npx pg-understudy`.
+ * If npx downloaded the package for a single run, `understudy` is not on PATH, and `npx understudy` would download an
+ * unrelated package of that name. That case returns `npx pg-understudy`.
  */
 export function detectProgramName(path: string, cwd: string): string {
   if (/[/\\]_npx[/\\]/.test(path)) return 'npx pg-understudy';
@@ -26,11 +28,11 @@ export function detectProgramName(path: string, cwd: string): string {
 /** Returns the value of --data in a command line, or null. */
 export function findDataFlag(argv: readonly string[]): string | null {
   const end = argv.indexOf('--');
-  const ownArgs = end === -1 ? argv : argv.slice(0, end);
-  const at = ownArgs.indexOf('--data');
+  const understudyArgs = end === -1 ? argv : argv.slice(0, end);
+  const flagIndex = understudyArgs.indexOf('--data');
   return (
-    ownArgs.find(each => each.startsWith('--data='))?.slice('--data='.length) ??
-    (at === -1 ? null : (ownArgs[at + 1] ?? null))
+    understudyArgs.find(each => each.startsWith('--data='))?.slice('--data='.length) ??
+    (flagIndex === -1 ? null : (understudyArgs[flagIndex + 1] ?? null))
   );
 }
 
@@ -40,15 +42,18 @@ const COMMANDS_WITHOUT_DATA = /^(init|member|proxy|machine|config|completion|bac
 /**
  * Formats a command as the user would type it: `status --watch` becomes `npx understudy status --data ./west --watch`.
  */
-export function formatCommand({ program, data }: Invocation, command: string): string {
-  if (data === null || COMMANDS_WITHOUT_DATA.test(command) || /--(data|url|help)\b/.test(command))
+export function formatCommand({ program, dataDirectory }: CliInvocation, command: string): string {
+  if (dataDirectory === null || COMMANDS_WITHOUT_DATA.test(command) || /--(data|url|help)\b/.test(command))
     return `${program} ${command}`;
   const [, name = '', rest = ''] = /^((?:[a-z]+(?: |$))+)(.*)$/s.exec(command) ?? [];
-  const quoted = /^[\w./~:@%+-]+$/.test(data) ? data : `'${data.replaceAll("'", `'\\''`)}'`;
+  const quoted = /^[\w./~:@%+-]+$/.test(dataDirectory) ? dataDirectory : `'${dataDirectory.replaceAll("'", `'\\''`)}'`;
   return `${program} ${[name.trim(), `--data ${quoted}`, rest].filter(part => part !== '').join(' ')}`;
 }
 
 /** Applies `formatCommand` to every `understudy …` command that appears in backticks in the text. */
-export function rewriteCommandHints(caller: Invocation, text: string): string {
-  return text.replace(/`understudy ([a-z][^`]*)`/g, (_, command: string) => `\`${formatCommand(caller, command)}\``);
+export function rewriteCommandHints(invocation: CliInvocation, text: string): string {
+  return text.replace(
+    /`understudy ([a-z][^`]*)`/g,
+    (_, command: string) => `\`${formatCommand(invocation, command)}\``,
+  );
 }

@@ -1,15 +1,18 @@
 // Wraps a terminal so that the commands suggested in messages match how the user invoked the program.
 
 import type { CommandContext } from './command-context.ts';
-import { type Invocation, rewriteCommandHints } from './command-hints.ts';
+import { type CliInvocation, rewriteCommandHints } from './command-hints.ts';
 import type { Terminal } from './terminal.ts';
 
-/** Returns a terminal that rewrites the suggested commands in messages written to stderr. Stdout may carry data, so it is not changed. */
-export function withCommandHints(terminal: Terminal, caller: Invocation): Terminal {
+/**
+ * Returns a terminal that rewrites the suggested commands in messages written to stderr. Stdout may carry data, so it
+ * is not changed.
+ */
+export function withCommandHints(terminal: Terminal, invocation: CliInvocation): Terminal {
   const { outIsTty, errIsTty, outColors, errColors } = terminal;
   return {
     out: text => terminal.out(text),
-    err: text => terminal.err(rewriteCommandHints(caller, text)),
+    err: text => terminal.err(rewriteCommandHints(invocation, text)),
     columns: () => terminal.columns(),
     outIsTty,
     errIsTty,
@@ -18,8 +21,11 @@ export function withCommandHints(terminal: Terminal, caller: Invocation): Termin
   };
 }
 
-/** Returns a context whose suggested commands address the cluster in `directory`. `fork` needs this: otherwise a hint such as `understudy destroy` would address the original cluster instead of the copy. */
-export function contextForCluster(context: CommandContext, directory: string): CommandContext {
-  const caller = { ...context.caller, data: directory };
-  return { ...context, caller, terminal: withCommandHints(context.terminal, caller) };
+/**
+ * Returns a context whose suggested commands address the cluster in `directory`. `fork` needs this: otherwise a hint
+ * such as `understudy destroy` would address the original cluster instead of the copy.
+ */
+export function withHintsForCluster(context: CommandContext, directory: string): CommandContext {
+  const invocation = { ...context.invocation, dataDirectory: directory };
+  return { ...context, invocation, terminal: withCommandHints(context.terminal, invocation) };
 }

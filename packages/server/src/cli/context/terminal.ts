@@ -21,7 +21,7 @@ export interface Terminal {
 const COLUMNS_DEFAULT = 100;
 
 /** Returns the Terminal for this process's stdout and stderr, which may be files or pipes. */
-export function processTerminal(): Terminal {
+export function createProcessTerminal(): Terminal {
   const { stdout, stderr, env } = process;
   const colors = (stream: NodeJS.WriteStream): Colors =>
     pc.createColors(stream.isTTY && !env['NO_COLOR'] && env['TERM'] !== 'dumb');

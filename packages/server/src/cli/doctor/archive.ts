@@ -4,26 +4,27 @@ import { randomBytes } from 'node:crypto';
 import { existsSync } from 'node:fs';
 import { openArchiveStorage } from '../../archive/storage/open.ts';
 import { EmbeddedStore } from '../../store/embedded.ts';
-import { type DoctorCheck, failed, passed } from './check.ts';
+import { type DoctorCheck, failedResult, passedResult } from './check.ts';
 
 /**
  * Writes a test object to the archive and removes it, which reveals a full disk, missing bucket permissions or a wrong
  * address.
  */
-export const checkArchive: DoctorCheck = async ({ loaded, cluster }) => {
+export const checkArchive: DoctorCheck = async ({ loadedSettings, cluster }) => {
   const storedLocation = existsSync(cluster.paths.state)
     ? EmbeddedStore.open(cluster.paths.state).current.state.archive?.to
     : null;
-  const to = loaded.settings.backups.to ?? storedLocation ?? null;
-  if (to === null || to === 'none') return passed('archive', 'none; with --backups-to you can go back to any moment');
+  const archiveLocation = loadedSettings.settings.backups.to ?? storedLocation ?? null;
+  if (archiveLocation === null || archiveLocation === 'none')
+    return passedResult('archive', 'none; with --backups-to you can go back to any moment');
   try {
-    const storage = await openArchiveStorage(to);
+    const storage = await openArchiveStorage(archiveLocation);
     const name = `check/${randomBytes(8).toString('hex')}`;
     await storage.create(name, randomBytes(1024));
     await storage.remove(name);
-    return passed('archive', `${storage.displayName} can be written to`);
+    return passedResult('archive', `${storage.displayName} can be written to`);
   } catch (error) {
-    return failed(
+    return failedResult(
       'archive',
       (error as Error).message,
       'Free some space, or correct the address or the permissions. Until then, the servers keep the WAL.',

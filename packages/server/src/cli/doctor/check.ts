@@ -14,20 +14,20 @@ export interface DoctorResult {
 
 /** The settings and the cluster that the checks examine. */
 export interface DoctorContext {
-  readonly loaded: LoadedSettings;
+  readonly loadedSettings: LoadedSettings;
   readonly cluster: LocalCluster;
 }
 
 export type DoctorCheck = (context: DoctorContext) => Promise<DoctorResult> | DoctorResult;
 
-export function passed(name: string, message: string): DoctorResult {
+export function passedResult(name: string, message: string): DoctorResult {
   return { name, result: 'ok', message, action: null };
 }
 
-export function warning(name: string, message: string, action: string): DoctorResult {
+export function warningResult(name: string, message: string, action: string): DoctorResult {
   return { name, result: 'warn', message, action };
 }
 
-export function failed(name: string, message: string, action: string): DoctorResult {
+export function failedResult(name: string, message: string, action: string): DoctorResult {
   return { name, result: 'fail', message, action };
 }

@@ -3,7 +3,7 @@
 import { existsSync, readdirSync, statfsSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { formatBytes } from '@understudy/core/cluster';
-import { type DoctorCheck, failed, passed, warning } from './check.ts';
+import { type DoctorCheck, failedResult, passedResult, warningResult } from './check.ts';
 
 const MEGABYTE = 1024 ** 2;
 /** PostgreSQL keeps the shared memory of parallel queries in /dev/shm. Containers get 64 MB by default. */
@@ -16,7 +16,7 @@ const OPEN_FILES_MIN = 4096;
 const CLOCK_TOLERANCE_MS = 60_000;
 
 export const checkNodeVersion: DoctorCheck = () =>
-  passed('node', `Node.js ${process.versions.node} on ${process.platform}-${process.arch}`);
+  passedResult('node', `Node.js ${process.versions.node} on ${process.platform}-${process.arch}`);
 
 interface ProcessReport {
   readonly header: { readonly glibcVersionRuntime?: string };
@@ -24,24 +24,25 @@ interface ProcessReport {
 }
 
 /** The embedded and conda-forge binaries are linked against glibc, which Alpine lacks. */
-export const checkLibc: DoctorCheck = ({ loaded }) => {
+export const checkLibc: DoctorCheck = ({ loadedSettings }) => {
   const { glibcVersionRuntime } = (process.report.getReport() as unknown as ProcessReport).header;
-  if (process.platform !== 'linux') return passed('libc', 'not Linux: nothing to check');
-  if (glibcVersionRuntime) return passed('libc', `glibc ${glibcVersionRuntime}`);
+  if (process.platform !== 'linux') return passedResult('libc', 'not Linux: nothing to check');
+  if (glibcVersionRuntime) return passedResult('libc', `glibc ${glibcVersionRuntime}`);
   const action = 'Install PostgreSQL 14 to 19 and use --provider system, or use an image with glibc (Debian).';
-  return loaded.settings.provider === 'system'
-    ? passed('libc', 'no glibc, but it is not needed')
-    : failed(
+  return loadedSettings.settings.provider === 'system'
+    ? passedResult('libc', 'no glibc, but it is not needed')
+    : failedResult(
         'libc',
-        `no glibc (musl?): PostgreSQL of the provider ${loaded.settings.provider} cannot run here`,
+        `no glibc (musl?): PostgreSQL of the provider ${loadedSettings.settings.provider} cannot run here`,
         action,
       );
 };
 
 export const checkOpenFiles: DoctorCheck = () => {
   const soft = (process.report.getReport() as unknown as ProcessReport).userLimits?.open_files?.soft;
-  if (typeof soft !== 'number' || soft >= OPEN_FILES_MIN) return passed('open files', `limit ${soft ?? 'unknown'}`);
-  return warning(
+  if (typeof soft !== 'number' || soft >= OPEN_FILES_MIN)
+    return passedResult('open files', `limit ${soft ?? 'unknown'}`);
+  return warningResult(
     'open files',
     `only ${soft} can be open at the same time`,
     'Raise the limit (ulimit -n 65536) to serve more than a few hundred clients.',
@@ -49,10 +50,10 @@ export const checkOpenFiles: DoctorCheck = () => {
 };
 
 export const checkSharedMemory: DoctorCheck = () => {
-  if (!existsSync('/dev/shm')) return passed('shared memory', 'no /dev/shm: PostgreSQL uses another type');
+  if (!existsSync('/dev/shm')) return passedResult('shared memory', 'no /dev/shm: PostgreSQL uses another type');
   const free = freeBytesAt('/dev/shm');
-  if (free >= SHARED_MEMORY_MIN_BYTES) return passed('shared memory', `${formatBytes(free)} free in /dev/shm`);
-  return warning(
+  if (free >= SHARED_MEMORY_MIN_BYTES) return passedResult('shared memory', `${formatBytes(free)} free in /dev/shm`);
+  return warningResult(
     'shared memory',
     `only ${formatBytes(free)} free in /dev/shm`,
     'Parallel queries may fail; in Docker use --shm-size=256m.',
@@ -77,8 +78,8 @@ export const checkDiskSpace: DoctorCheck = ({ cluster }) => {
     free: freeBytesAt(path),
   }));
   const { path, free } = volumes.reduce((least, volume) => (volume.free < least.free ? volume : least));
-  if (free >= DISK_MIN_BYTES) return passed('disk', `${formatBytes(free)} free at ${path}`);
-  return failed(
+  if (free >= DISK_MIN_BYTES) return passedResult('disk', `${formatBytes(free)} free at ${path}`);
+  return failedResult(
     'disk',
     `only ${formatBytes(free)} free at ${path}`,
     volumes.length > 1
@@ -90,11 +91,11 @@ export const checkDiskSpace: DoctorCheck = ({ cluster }) => {
 /** Only warns: safety does not depend on the clock, but timestamps in data and logs do. */
 export const checkClock: DoctorCheck = ({ cluster }) => {
   const { state } = cluster.paths;
-  const aheadMs = existsSync(state) ? statSync(state).mtimeMs - Date.now() : 0;
-  if (aheadMs <= CLOCK_TOLERANCE_MS) return passed('clock', new Date().toISOString());
-  return warning(
+  const mtimeAheadMs = existsSync(state) ? statSync(state).mtimeMs - Date.now() : 0;
+  if (mtimeAheadMs <= CLOCK_TOLERANCE_MS) return passedResult('clock', new Date().toISOString());
+  return warningResult(
     'clock',
-    `the state file is ${Math.round(aheadMs / 1000)} s in the future`,
+    `the state file is ${Math.round(mtimeAheadMs / 1000)} s in the future`,
     'The clock was set back. Correct it (timedatectl). No data is at risk, but the times in logs are wrong.',
   );
 };

@@ -2,24 +2,31 @@
 
 import { existsSync } from 'node:fs';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
-import { inspectDirectory } from '../../cluster-dir/directory.ts';
+import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import { formatHostPort, isPortFree } from '../../cluster-dir/ports.ts';
 import { chooseAccount } from '../../postgres/index.ts';
-import { findInstallation, findMissingCondaInstall, withClusterBinaries } from '../../provision/binaries.ts';
+import { findMissingCondaInstall, findPostgresInstallation, withRecordedBinaries } from '../../provision/binaries.ts';
 import { errorMessage } from '../output/failure.ts';
-import { type DoctorCheck, type DoctorContext, type DoctorResult, failed, passed, warning } from './check.ts';
+import {
+  type DoctorCheck,
+  type DoctorContext,
+  type DoctorResult,
+  failedResult,
+  passedResult,
+  warningResult,
+} from './check.ts';
 
 const INSTALL_HINT = 'Install PostgreSQL 14 to 19 and use --provider system.';
 
-export const checkAccount: DoctorCheck = async () => {
+export const checkOsAccount: DoctorCheck = async () => {
   try {
-    const chosen = await chooseAccount();
-    return passed(
+    const account = await chooseAccount();
+    return passedResult(
       'account',
-      chosen ? `PostgreSQL runs as ${chosen.name}, because you are root` : 'PostgreSQL runs as this user',
+      account ? `PostgreSQL runs as ${account.name}, because you are root` : 'PostgreSQL runs as this user',
     );
   } catch (error) {
-    return failed(
+    return failedResult(
       'account',
       errorMessage(error),
       'Create one (adduser --system postgres), or run as an ordinary user.',
@@ -31,48 +38,51 @@ export const checkAccount: DoctorCheck = async () => {
  * Runs `postgres --version` as PostgreSQL's account, which verifies the files, their symbolic links, the shared
  * libraries and the account's permissions.
  */
-export const checkBinaries: DoctorCheck = async context => {
+export const checkPostgresBinaries: DoctorCheck = async context => {
   const settings = effectiveSettings(context);
   try {
     const missing = findMissingCondaInstall(settings, await chooseAccount());
     if (missing?.installer === null)
-      return failed(
+      return failedResult(
         'programs',
         'micromamba, which installs PostgreSQL from conda-forge, is missing',
         `Install it. Or: ${INSTALL_HINT}`,
       );
     if (missing)
-      return passed('programs', `${missing.installer} will install PostgreSQL ${missing.major} from conda-forge`);
-    const { provider } = await findInstallation(settings);
-    return passed('programs', `PostgreSQL ${provider.version.text} in ${provider.binDirectory}`);
+      return passedResult('programs', `${missing.installer} will install PostgreSQL ${missing.major} from conda-forge`);
+    const { provider } = await findPostgresInstallation(settings);
+    return passedResult('programs', `PostgreSQL ${provider.version.text} in ${provider.binDirectory}`);
   } catch (error) {
-    if (error instanceof UnderstudyError) return failed('programs', error.message, error.action);
-    return failed('programs', errorMessage(error), INSTALL_HINT);
+    if (error instanceof UnderstudyError) return failedResult('programs', error.message, error.action);
+    return failedResult('programs', errorMessage(error), INSTALL_HINT);
   }
 };
 
-/** Returns the settings, changed to select the PostgreSQL binaries that the existing cluster uses, if there is a cluster. Errors are ignored here, because `checkDataDirectory` reports them. */
-function effectiveSettings({ loaded, cluster }: DoctorContext): Settings {
+/**
+ * Returns the settings, changed to select the PostgreSQL binaries that the existing cluster uses, if there is a
+ * cluster. Errors are ignored here, because `checkDataDirectory` reports them.
+ */
+function effectiveSettings({ loadedSettings, cluster }: DoctorContext): Settings {
   try {
-    const content = inspectDirectory(cluster.paths);
-    return content.kind === 'ours' ? withClusterBinaries(loaded, content.marker) : loaded.settings;
+    const content = inspectClusterDirectory(cluster.paths);
+    return content.kind === 'ours' ? withRecordedBinaries(loadedSettings, content.marker) : loadedSettings.settings;
   } catch {
-    return loaded.settings;
+    return loadedSettings.settings;
   }
 }
 
-export const checkDirectory: DoctorCheck = ({ cluster }) => {
+export const checkDataDirectory: DoctorCheck = ({ cluster }) => {
   const { paths, supervisorPid } = cluster;
   try {
-    const { kind } = inspectDirectory(paths);
-    if (kind === 'new') return passed('data', `${paths.root} is empty or new`);
-    return passed(
+    const { kind } = inspectClusterDirectory(paths);
+    if (kind === 'new') return passedResult('data', `${paths.root} is empty or new`);
+    return passedResult(
       'data',
       `${paths.root} contains a cluster, ${supervisorPid === null ? 'which is not running' : `run by process ${supervisorPid}`}`,
     );
   } catch (error) {
     if (!(error instanceof UnderstudyError)) throw error;
-    return failed('data', error.message, error.action);
+    return failedResult('data', error.message, error.action);
   }
 };
 
@@ -87,14 +97,14 @@ interface Listener {
 }
 
 export const checkRouterPort: DoctorCheck = async context => {
-  const { loaded, cluster } = context;
-  const { host, port } = cluster.runtime?.router ?? { host: loaded.settings.host, port: null };
+  const { loadedSettings, cluster } = context;
+  const { host, port } = cluster.runtime?.router ?? { host: loadedSettings.settings.host, port: null };
   return await checkListener(context, { name: 'port', key: 'port', flag: '--port', host, boundPort: port });
 };
 
 export const checkHttpPort: DoctorCheck = async context => {
-  const { loaded, cluster } = context;
-  const { host, port } = cluster.runtime?.http ?? { host: loaded.settings.httpHost, port: null };
+  const { loadedSettings, cluster } = context;
+  const { host, port } = cluster.runtime?.http ?? { host: loadedSettings.settings.httpHost, port: null };
   return await checkListener(context, {
     name: 'http port',
     key: 'httpPort',
@@ -110,30 +120,33 @@ async function checkListener(
 ): Promise<DoctorResult> {
   if (boundPort !== null) {
     if (!(await isPortFree(host, boundPort)))
-      return passed(name, `this cluster listens on ${formatHostPort(host, boundPort)}`);
-    return failed(
+      return passedResult(name, `this cluster listens on ${formatHostPort(host, boundPort)}`);
+    return failedResult(
       name,
       `nothing listens on ${formatHostPort(host, boundPort)}, where this cluster should`,
       'Read the newest lines in its log directory.',
     );
   }
-  const port = lastPort(context, key);
-  if (await isPortFree(host, port)) return passed(name, `${port} on ${host} is free`);
-  return warning(
+  const port = preferredPort(context, key);
+  if (await isPortFree(host, port)) return passedResult(name, `${port} on ${host} is free`);
+  return warningResult(
     name,
     `${port} on ${host} is in use`,
     `\`up\` takes the next free port. Use ${flag} to choose one yourself.`,
   );
 }
 
-/** Returns the port that `up` would try first: the configured port, or else the port that the cluster used last time, or else the default. */
-function lastPort({ loaded, cluster }: DoctorContext, key: 'port' | 'httpPort'): number {
-  if (loaded.sources.has(key)) return loaded.settings[key];
+/**
+ * Returns the port that `up` would try first: the configured port, or else the port that the cluster used last time, or
+ * else the default.
+ */
+function preferredPort({ loadedSettings, cluster }: DoctorContext, key: 'port' | 'httpPort'): number {
+  if (loadedSettings.sources.has(key)) return loadedSettings.settings[key];
   try {
-    const content = inspectDirectory(cluster.paths);
-    return content.kind === 'ours' ? content.marker[key] : loaded.settings[key];
+    const content = inspectClusterDirectory(cluster.paths);
+    return content.kind === 'ours' ? content.marker[key] : loadedSettings.settings[key];
   } catch {
-    return loaded.settings[key];
+    return loadedSettings.settings[key];
   }
 }
 
@@ -142,8 +155,8 @@ export const checkPsql: DoctorCheck = () => {
     existsSync,
   );
   return found
-    ? passed('psql', found)
-    : warning(
+    ? passedResult('psql', found)
+    : warningResult(
         'psql',
         'not found',
         'Without it, `understudy psql` can only run -c STATEMENT. To install it: apt install postgresql-client.',

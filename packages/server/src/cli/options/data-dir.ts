@@ -8,12 +8,16 @@ import { PostgresError } from '../../postgres/os/errors.ts';
 import type { LoadedSettings } from '../../settings/load.ts';
 
 /** Returns the directory of an existing cluster. An explicitly configured directory is used without an access check. */
-export async function findClusterDirectory(loaded: LoadedSettings, cwd: string): Promise<string> {
-  if (loaded.sources.has('data')) return resolve(cwd, loaded.settings.data);
-  return (await resolveClusterDirectory(loaded, cwd)).path;
+export async function findClusterDirectory(loadedSettings: LoadedSettings, cwd: string): Promise<string> {
+  if (loadedSettings.sources.has('data')) return resolve(cwd, loadedSettings.settings.data);
+  return (await resolveClusterDirectory(loadedSettings, cwd)).path;
 }
 
-/** Chooses the directory in which `up` creates the cluster. If the OS account that runs PostgreSQL cannot access the default directory, /var/lib/understudy is used instead. Throws `data-unreachable` if that account cannot access an explicitly configured directory. */
+/**
+ * Chooses the directory in which `up` creates the cluster. If the OS account that runs PostgreSQL cannot access the
+ * default directory, /var/lib/understudy is used instead. Throws `data-unreachable` if that account cannot access an
+ * explicitly configured directory.
+ */
 export async function resolveClusterDirectory(
   { settings, sources }: LoadedSettings,
   cwd: string,
@@ -24,7 +28,7 @@ export async function resolveClusterDirectory(
   });
   try {
     return await chooseClusterDirectory({
-      explicit: sources.has('data') ? path : null,
+      explicitDirectory: sources.has('data') ? path : null,
       defaultDirectory: path,
       cluster: settings.cluster,
       account,

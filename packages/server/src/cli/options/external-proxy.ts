@@ -1,9 +1,10 @@
-// Parses the flags of `understudy proxy` for external servers, which are PostgreSQL servers that Understudy does not manage (--servers, --patroni).
+// Parses the flags of `understudy proxy` for external servers, which are PostgreSQL servers that Understudy does not
+// manage (--servers, --patroni).
 
 import { resolve } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { PATRONI_PORT, parseAddresses } from '@understudy/core/routing';
-import type { ServerSource } from '@understudy/router';
+import type { ServerDiscoveryConfig } from '@understudy/router';
 import { type ExternalProxyConfig } from '../../node/external-proxy.ts';
 import { ROUTER_ROLE } from '../../postgres/client/credentials.ts';
 import { type LoadedSettings, loadSettings } from '../../settings/load.ts';
@@ -32,7 +33,10 @@ export interface ProxyCommandOptions extends ServiceOptions {
  * Returns the external servers named by the flags or the environment, or null if there are none. Throws `bad-option` or
  * `bad-usage`.
  */
-export function parseServerSource({ env }: CommandContext, options: ProxyCommandOptions): ServerSource | null {
+export function parseExternalServers(
+  { env }: CommandContext,
+  options: ProxyCommandOptions,
+): ServerDiscoveryConfig | null {
   const { servers, patroni, config } = options;
   if (servers !== undefined && patroni !== undefined)
     throw new UnderstudyError('bad-usage', {
@@ -41,9 +45,10 @@ export function parseServerSource({ env }: CommandContext, options: ProxyCommand
     });
   if (patroni !== undefined) return { kind: 'patroni', apis: addresses('--patroni', patroni, PATRONI_PORT) };
   if (servers !== undefined) return { kind: 'addresses', addresses: addresses('--servers', servers) };
-  // UNDERSTUDY_SERVERS is ignored if --config is given, because that file may configure the proxy for a cluster that Understudy manages.
-  const fromEnv = config === undefined ? env['UNDERSTUDY_SERVERS'] : undefined;
-  return fromEnv ? { kind: 'addresses', addresses: addresses('UNDERSTUDY_SERVERS', fromEnv) } : null;
+  // UNDERSTUDY_SERVERS is ignored if --config is given, because that file may configure the proxy for a cluster that
+  // Understudy manages.
+  const serversFromEnv = config === undefined ? env['UNDERSTUDY_SERVERS'] : undefined;
+  return serversFromEnv ? { kind: 'addresses', addresses: addresses('UNDERSTUDY_SERVERS', serversFromEnv) } : null;
 }
 
 function addresses(option: string, text: string, defaultPort?: number): ReturnType<typeof parseAddresses> {
@@ -65,10 +70,10 @@ function addresses(option: string, text: string, defaultPort?: number): ReturnTy
 export function loadExternalProxyConfig(
   context: CommandContext,
   options: ProxyCommandOptions,
-  source: ServerSource,
-): { readonly config: ExternalProxyConfig; readonly loaded: LoadedSettings } {
+  source: ServerDiscoveryConfig,
+): { readonly config: ExternalProxyConfig; readonly loadedSettings: LoadedSettings } {
   const { port, host, consistency, tlsMode, tlsCert, tlsKey, tlsClientCa } = options;
-  const loaded = loadSettings({
+  const loadedSettings = loadSettings({
     flags: {
       port,
       host,
@@ -92,9 +97,9 @@ export function loadExternalProxyConfig(
     source,
     router: { user: options.routerUser ?? ROUTER_ROLE, password, database: options.routerDatabase ?? 'postgres' },
     passwords: options.users === undefined ? null : readUsersFile(resolve(context.cwd, options.users)),
-    settings: { ...loaded.settings, data: resolve(context.cwd, loaded.settings.data) },
+    settings: { ...loadedSettings.settings, data: resolve(context.cwd, loadedSettings.settings.data) },
     listenFd: null,
-    file: loaded.configPath,
+    file: loadedSettings.configPath,
   };
-  return { config, loaded };
+  return { config, loadedSettings };
 }

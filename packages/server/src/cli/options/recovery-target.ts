@@ -5,10 +5,10 @@ import { parseRecoveryTarget, type RecoveryTarget } from '@understudy/core/archi
 import { UnderstudyError } from '@understudy/core/cluster';
 
 /** Parses a recovery target such as `10m-ago`, using this machine's clock and time zone. Throws `bad-option`. */
-export function parseTargetOption(text: string, option: string, command: string): RecoveryTarget {
+export function parseRecoveryTargetOption(text: string, option: string, command: string): RecoveryTarget {
   const result = parseRecoveryTarget(text, Date.now(), atMs => -new Date(atMs).getTimezoneOffset() * 60_000);
   if (!result.ok)
-    throw new UnderstudyError('bad-option', { option, why: `${JSON.stringify(text)} ${result.why}`, command });
+    throw new UnderstudyError('bad-option', { option, why: `${JSON.stringify(text)} ${result.reason}`, command });
   return result.target;
 }
 

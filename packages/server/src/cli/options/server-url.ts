@@ -16,19 +16,19 @@ export function isServerUrl(text: string): boolean {
  * has none. Certificate paths are resolved against `cwd`. Throws `bad-option`.
  */
 export function parseServerUrl(url: string, password: string = '', cwd: string = process.cwd()): Endpoint {
-  const refuse = (why: string): UnderstudyError =>
+  const badOptionError = (why: string): UnderstudyError =>
     new UnderstudyError('bad-option', { option: '--from', why, command: 'up' });
   const parsed = URL.canParse(url) ? new URL(url) : null;
   if (parsed === null || /^$|,/.test(parsed.hostname))
-    throw refuse('must name one server, as in postgres://postgres@127.0.0.1:5432/postgres');
+    throw badOptionError('must name one server, as in postgres://postgres@127.0.0.1:5432/postgres');
   const { hostname, pathname, port, searchParams, username } = parsed;
   const sslmode = searchParams.get('sslmode');
   const mode = TLS_MODES.find(each => each === sslmode);
   if (sslmode !== null && mode === undefined)
-    throw refuse(`may set sslmode to ${TLS_MODES.join(', ')}, not to ${sslmode}`);
+    throw badOptionError(`may set sslmode to ${TLS_MODES.join(', ')}, not to ${sslmode}`);
   if (mode?.startsWith('verify') && !searchParams.has('sslrootcert'))
-    throw refuse(`needs sslrootcert=FILE for sslmode=${mode}`);
-  const file = (name: string): string | null => {
+    throw badOptionError(`needs sslrootcert=FILE for sslmode=${mode}`);
+  const resolveFileParameter = (name: string): string | null => {
     const path = searchParams.get(name);
     return path === null ? null : resolve(cwd, path);
   };
@@ -44,9 +44,9 @@ export function parseServerUrl(url: string, password: string = '', cwd: string =
         ? null
         : {
             mode,
-            rootCert: file('sslrootcert'),
-            cert: file('sslcert'),
-            key: file('sslkey'),
+            rootCert: resolveFileParameter('sslrootcert'),
+            cert: resolveFileParameter('sslcert'),
+            key: resolveFileParameter('sslkey'),
           },
   };
 }

@@ -3,11 +3,11 @@
 import { UnderstudyError } from '@understudy/core/cluster';
 import { type ServiceContext } from '../../node/member-service.ts';
 import { loadServiceSettings, type ServiceSettings } from '../../settings/service.ts';
-import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { createTerminalLog } from '../output/terminal-log.ts';
 import { packageVersion } from '../package-version.ts';
 
-export interface ServiceOptions extends TargetOptions {
+export interface ServiceOptions extends CommonCliOptions {
   readonly config?: string;
 }
 
@@ -37,5 +37,5 @@ export function createServiceContext(
     format: settings.logFormat,
     name: `${role} ${name}`,
   });
-  return { version: packageVersion(), stop: context.trapInterrupts(), log, info: message => log.info(message) };
+  return { version: packageVersion(), stopSignal: context.trapInterrupts(), log, info: message => log.info(message) };
 }

@@ -1,9 +1,9 @@
 // The flags of `understudy up`, and their mapping to settings.
 
 import { type LoadedSettings, loadSettings } from '../../settings/load.ts';
-import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 
-export interface UpOptions extends TargetOptions {
+export interface UpOptions extends CommonCliOptions {
   readonly port?: string;
   readonly httpPort?: string;
   readonly host?: string;

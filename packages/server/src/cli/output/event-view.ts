@@ -1,6 +1,6 @@
 // Formats cluster events for the terminal and as JSON.
 
-import { type ClusterEvent, EVENT_KINDS, type EventDraft, type EventKind } from '@understudy/core/cluster';
+import { type ClusterEvent, EVENT_KINDS, type EventKind, type UnsavedEvent } from '@understudy/core/cluster';
 import type { Colors } from '../context/terminal.ts';
 
 const PROBLEM_KINDS: ReadonlySet<EventKind> = new Set([
@@ -29,15 +29,15 @@ const KIND_WIDTH = Math.max(...Object.keys(EVENT_KINDS).map(kind => kind.length)
  * Formats an event as one line, without a line break, in local time. `zoneOffsetMinutes` is the value of
  * Date.getTimezoneOffset().
  */
-export function formatEventLine(event: EventDraft, colors: Colors, zoneOffsetMinutes: number): string {
+export function formatEventLine(event: UnsavedEvent, colors: Colors, zoneOffsetMinutes: number): string {
   const time = new Date(event.atMs - zoneOffsetMinutes * 60_000).toISOString().slice(11, 23);
-  const paint = PROBLEM_KINDS.has(event.kind)
+  const colorize = PROBLEM_KINDS.has(event.kind)
     ? colors.red
     : SUCCESS_KINDS.has(event.kind)
       ? colors.green
       : (text: string) => text;
   const origin = `${(event.member ?? '-').padEnd(3)} ${event.term === null ? ' -' : `t${event.term}`}`.padEnd(7);
-  return `${colors.dim(time)}  ${origin} ${paint(event.kind.padEnd(KIND_WIDTH))}  ${event.message}`;
+  return `${colors.dim(time)}  ${origin} ${colorize(event.kind.padEnd(KIND_WIDTH))}  ${event.message}`;
 }
 
 /** Formats an event as one line of JSON. */

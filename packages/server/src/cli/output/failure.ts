@@ -6,17 +6,18 @@ import type { Terminal } from '../context/terminal.ts';
 
 /** Prints an error to stderr, as one JSON line or as a message with a suggested action. Returns the exit code. */
 export function reportFailure(error: unknown, terminal: Terminal, json: boolean): ExitCode {
-  const known =
+  const understudyError =
     error instanceof UnderstudyError
       ? error
       : new UnderstudyError('internal-error', { why: errorMessage(error) }, { cause: error });
-  if (json) terminal.err(`${JSON.stringify(toErrorResponse(known))}\n`);
+  if (json) terminal.err(`${JSON.stringify(toErrorResponse(understudyError))}\n`);
   else {
     const { red, dim } = terminal.errColors;
-    terminal.err(`${red('error:')} ${known.message}\n${dim('what to do:')} ${known.action}\n`);
-    if (known.code === 'internal-error' && error instanceof Error && error.stack) terminal.err(`${dim(error.stack)}\n`);
+    terminal.err(`${red('error:')} ${understudyError.message}\n${dim('what to do:')} ${understudyError.action}\n`);
+    if (understudyError.code === 'internal-error' && error instanceof Error && error.stack)
+      terminal.err(`${dim(error.stack)}\n`);
   }
-  return known.exit;
+  return understudyError.exitCode;
 }
 
 export function errorMessage(error: unknown): string {

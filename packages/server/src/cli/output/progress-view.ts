@@ -4,8 +4,8 @@ import { formatBytes } from '@understudy/core/cluster';
 import type { ProgressEvent } from '../../cluster-dir/progress.ts';
 import type { Terminal } from '../context/terminal.ts';
 
-const FRAMES = ['⠋', '⠙', '⠹', '⠸', '⠼', '⠴', '⠦', '⠧', '⠇', '⠏'];
-const FRAME_MS = 80;
+const SPINNER_FRAMES = ['⠋', '⠙', '⠹', '⠸', '⠼', '⠴', '⠦', '⠧', '⠇', '⠏'];
+const SPINNER_FRAME_MS = 80;
 const BAR_WIDTH = 20;
 /** Minimum interval between progress lines when stderr is not a terminal, to keep logs short. */
 const PLAIN_INTERVAL_MS = 10_000;
@@ -52,7 +52,7 @@ class PlainProgress implements ProgressView {
 /** Redraws running steps at the bottom of the terminal. Finished steps scroll up above them. */
 class LiveProgress implements ProgressView {
   readonly #terminal: Terminal;
-  readonly #running = new Map<string, ProgressEvent>();
+  readonly #runningSteps = new Map<string, ProgressEvent>();
   #timer: NodeJS.Timeout | null = null;
   #frame = 0;
   #drawnLines = 0;
@@ -63,21 +63,21 @@ class LiveProgress implements ProgressView {
 
   show(event: ProgressEvent): void {
     const key = `${event.member ?? ''}/${event.step}`;
-    if (event.state === 'begin' || event.state === 'progress') this.#running.set(key, event);
+    if (event.state === 'begin' || event.state === 'progress') this.#runningSteps.set(key, event);
     else {
-      this.#running.delete(key);
+      this.#runningSteps.delete(key);
       this.#erase();
       this.#terminal.err(`${finishedLine(event, this.#terminal)}\n`);
     }
     this.#draw();
-    if (this.#running.size > 0) this.#timer ??= setInterval(() => this.#draw(), FRAME_MS);
+    if (this.#runningSteps.size > 0) this.#timer ??= setInterval(() => this.#draw(), SPINNER_FRAME_MS);
     else this.#stopTimer();
   }
 
   end(): void {
     this.#stopTimer();
     this.#erase();
-    this.#running.clear();
+    this.#runningSteps.clear();
   }
 
   #stopTimer(): void {
@@ -92,13 +92,13 @@ class LiveProgress implements ProgressView {
 
   #draw(): void {
     this.#erase();
-    this.#frame = (this.#frame + 1) % FRAMES.length;
+    this.#frame = (this.#frame + 1) % SPINNER_FRAMES.length;
     const width = this.#terminal.columns() - 1;
     const { cyan } = this.#terminal.errColors;
-    for (const event of this.#running.values()) {
+    for (const event of this.#runningSteps.values()) {
       // Truncate, because a wrapped line would not be erased completely.
-      const text = formatStep(event).slice(0, width - 2);
-      this.#terminal.err(`${cyan(FRAMES[this.#frame]!)} ${text}\n`);
+      const text = formatProgressStep(event).slice(0, width - 2);
+      this.#terminal.err(`${cyan(SPINNER_FRAMES[this.#frame]!)} ${text}\n`);
       this.#drawnLines += 1;
     }
   }
@@ -109,11 +109,11 @@ function finishedLine(event: ProgressEvent, { errColors }: Terminal): string {
 }
 
 /** Formats a running step, with a progress bar if its total size is known. */
-export function formatStep({ message, bytesDone, bytesTotal }: ProgressEvent): string {
+export function formatProgressStep({ message, bytesDone, bytesTotal }: ProgressEvent): string {
   if (bytesDone === undefined) return message;
   if (!bytesTotal) return `${message}  ${formatBytes(bytesDone)}`;
-  const share = Math.min(1, bytesDone / bytesTotal);
-  const filled = Math.round(share * BAR_WIDTH);
+  const fraction = Math.min(1, bytesDone / bytesTotal);
+  const filled = Math.round(fraction * BAR_WIDTH);
   const bar = '█'.repeat(filled) + '░'.repeat(BAR_WIDTH - filled);
   return `${message}  ${bar} ${formatBytes(bytesDone)} of ${formatBytes(bytesTotal)}`;
 }

@@ -14,7 +14,7 @@ export interface StatusViewOptions {
 }
 
 /** Returns the exit code of `status` for the cluster's overall health (the `verdict` field). */
-export function verdictExitCode(verdict: StatusDocument['verdict']): ExitCode {
+export function exitCodeForHealth(verdict: StatusDocument['verdict']): ExitCode {
   switch (verdict) {
     case 'healthy':
       return EXIT_CODES.ok;
@@ -39,7 +39,7 @@ export function renderStatus(status: StatusDocument, { columns, colors, warnings
       (line, i) => `${i === 0 ? label : ' '.repeat(label.length)}${line}`,
     );
   const lines = [
-    ...verdictLines(status, { columns, colors }),
+    ...healthLines(status, { columns, colors }),
     ...restartLines(status, columns).map(line => colors.yellow(line)),
     ...status.alarms.flatMap(alarm => withLabel('  alarm ', alarm)).map(line => colors.red(line)),
     ...warnings.flatMap(warning => withLabel('  warning ', warning)).map(line => colors.yellow(line)),
@@ -47,17 +47,17 @@ export function renderStatus(status: StatusDocument, { columns, colors, warnings
     colors.dim(titles),
     ...rows,
     '',
-    ...factLines(status, columns),
+    ...summaryLines(status, columns),
     ...locationRows(status).map(([name, location]) => `${colors.dim(name.padEnd(10))}${location}`),
   ];
   return `${lines.join('\n')}\n`;
 }
 
-function verdictLines(status: StatusDocument, { columns, colors }: StatusViewOptions): readonly string[] {
-  const word = status.verdict === 'no-primary' ? 'NO PRIMARY' : status.verdict.toUpperCase();
-  const paint = { healthy: colors.green, degraded: colors.yellow, 'no-primary': colors.red }[status.verdict];
-  const [first = '', ...more] = wrapText(`${status.cluster} ${word} ${status.summary}`, columns);
-  return [first.replace(word, colors.bold(paint(word))), ...more];
+function healthLines(status: StatusDocument, { columns, colors }: StatusViewOptions): readonly string[] {
+  const healthLabel = status.verdict === 'no-primary' ? 'NO PRIMARY' : status.verdict.toUpperCase();
+  const colorize = { healthy: colors.green, degraded: colors.yellow, 'no-primary': colors.red }[status.verdict];
+  const [first = '', ...otherLines] = wrapText(`${status.cluster} ${healthLabel} ${status.summary}`, columns);
+  return [first.replace(healthLabel, colors.bold(colorize(healthLabel))), ...otherLines];
 }
 
 /** Lists the pending changes that need `understudy restart` or `understudy upgrade`. */
@@ -99,12 +99,15 @@ function rowsBelow(parent: string, members: readonly MemberStatus[], indent: str
       (indent === '' && findUpstreamReplica(member, members) === null),
   );
   return children.flatMap((member, i) => {
-    const [branch, more] = i === children.length - 1 ? ['└─ ', '   '] : ['├─ ', '│  '];
-    return [{ member, branch: indent + branch }, ...rowsBelow(member.id, members, indent + more)];
+    const [branch, childIndent] = i === children.length - 1 ? ['└─ ', '   '] : ['├─ ', '│  '];
+    return [{ member, branch: indent + branch }, ...rowsBelow(member.id, members, indent + childIndent)];
   });
 }
 
-/** Returns the replica that the member streams from, or null if it streams from the primary or not at all. Members report at different times, so their upstreams can appear to form a cycle; that also returns null. */
+/**
+ * Returns the replica that the member streams from, or null if it streams from the primary or not at all. Members
+ * report at different times, so their upstreams can appear to form a cycle; that also returns null.
+ */
 function findUpstreamReplica(member: MemberStatus, members: readonly MemberStatus[]): string | null {
   const upstreamId = (id: string | null | undefined): string | null =>
     members.find(each => each.id === id)?.cascade?.from ?? null;
@@ -118,35 +121,35 @@ function findUpstreamReplica(member: MemberStatus, members: readonly MemberStatu
 }
 
 function memberColumns(status: StatusDocument, colors: Colors): readonly TableColumn<TreeRow>[] {
-  const allReads = Object.values(status.router.reads).reduce((sum, count) => sum + count, 0);
-  const share = (id: string): string =>
-    allReads === 0 ? '-' : `${Math.round(((status.router.reads[id] ?? 0) / allReads) * 100)} %`;
+  const totalReads = Object.values(status.router.reads).reduce((sum, count) => sum + count, 0);
+  const readShare = (id: string): string =>
+    totalReads === 0 ? '-' : `${Math.round(((status.router.reads[id] ?? 0) / totalReads) * 100)} %`;
   const column = (
     title: string,
     align: 'left' | 'right',
-    rank: number,
+    dropPriority: number,
     cell: (member: MemberStatus) => string,
   ): TableColumn<TreeRow> => ({
     title,
     align,
-    rank,
+    dropPriority,
     cell: ({ member }) => cell(member),
   });
   return [
     {
       title: 'MEMBER',
       align: 'left',
-      rank: 0,
+      dropPriority: 0,
       cell: ({ member, branch }) => branch + member.id,
-      paint: (_, text) => colors.bold(text),
+      colorize: (_, text) => colors.bold(text),
     },
     {
       ...column('ROLE', 'left', 0, member =>
         member.standbyLeader ? 'standby leader' : member.role === 'none' ? '-' : member.role,
       ),
-      paint: ({ member }, text) => (member.role === 'primary' || member.standbyLeader ? colors.cyan(text) : text),
+      colorize: ({ member }, text) => (member.role === 'primary' || member.standbyLeader ? colors.cyan(text) : text),
     },
-    { ...column('STATE', 'left', 0, stateText), paint: ({ member }, text) => paintState(member, colors)(text) },
+    { ...column('STATE', 'left', 0, stateText), colorize: ({ member }, text) => stateColor(member, colors)(text) },
     column('ADDRESS', 'left', 6, member => `${member.host}:${member.port}`),
     ...(status.members.some(({ zone }) => zone !== undefined)
       ? [column('ZONE', 'left', 2, member => member.zone ?? '-')]
@@ -158,7 +161,7 @@ function memberColumns(status: StatusDocument, colors: Colors): readonly TableCo
     column('LAG', 'right', 0, member => lagText(status, member, member.lagBytes, formatBytes)),
     column('LAG MS', 'right', 0, member => lagText(status, member, member.lagMs, ms => String(Math.round(ms)))),
     column('ACKS', 'left', 2, member => (member.inCohort ? 'yes' : member.id === status.primary ? '-' : 'no')),
-    column('READS', 'right', 1, member => share(member.id)),
+    column('READS', 'right', 1, member => readShare(member.id)),
   ];
 }
 
@@ -177,14 +180,14 @@ function stateText({ state, detail, applyDelayMs, cascade }: MemberStatus): stri
     cascade?.from != null && cascade.from !== cascade.upstream
       ? `, from ${cascade.from} instead of ${cascade.upstream}`
       : '';
-  return `${plainState(state, detail)}${delay}${upstreamNote}`;
+  return `${stateWithDetail(state, detail)}${delay}${upstreamNote}`;
 }
 
-function plainState(state: string, detail: string | null): string {
+function stateWithDetail(state: string, detail: string | null): string {
   return detail === null || detail === state ? state : detail.startsWith(state) ? detail : `${state} (${detail})`;
 }
 
-function paintState(member: MemberStatus, colors: Colors): (text: string) => string {
+function stateColor(member: MemberStatus, colors: Colors): (text: string) => string {
   switch (member.state) {
     case 'running':
       return colors.green;
@@ -202,12 +205,15 @@ function paintState(member: MemberStatus, colors: Colors): (text: string) => str
 }
 
 /** Formats the term, the durability and the router's counters on one line, which wraps only between items. */
-function factLines({ router, durability, paused, term, standby }: StatusDocument, columns: number): readonly string[] {
+function summaryLines(
+  { router, durability, paused, term, standby }: StatusDocument,
+  columns: number,
+): readonly string[] {
   const reads = Object.values(router.reads).reduce((sum, count) => sum + count, 0);
-  const parts = [
+  const items = [
     `term ${term}`,
     ...(standby
-      ? standbyFacts(standby)
+      ? standbySummaryItems(standby)
       : [formatDurability(durability), durability.protected ? 'protected' : 'NOT PROTECTED']),
     ...(paused ? ['PAUSED'] : []),
     `${router.clients} clients`,
@@ -215,11 +221,11 @@ function factLines({ router, durability, paused, term, standby }: StatusDocument
     `${router.writes} writes`,
     `${router.held} held`,
   ];
-  const unbroken = parts.map(part => part.replaceAll(' ', '\u00a0')).join(' · ');
-  return wrapText(unbroken, columns).map(line => line.replaceAll('\u00a0', ' '));
+  const nonBreakingText = items.map(part => part.replaceAll(' ', '\u00a0')).join(' · ');
+  return wrapText(nonBreakingText, columns).map(line => line.replaceAll('\u00a0', ' '));
 }
 
-function standbyFacts({
+function standbySummaryItems({
   source,
   sourceSeenMs,
   lastCommitAtMs,

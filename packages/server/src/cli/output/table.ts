@@ -4,10 +4,10 @@ export interface TableColumn<Row> {
   readonly title: string;
   readonly align: 'left' | 'right';
   /** If the table is too wide, columns with the highest value are dropped first. Columns with 0 are never dropped. */
-  readonly rank: number;
+  readonly dropPriority: number;
   readonly cell: (row: Row) => string;
   /** Colours a padded cell. */
-  readonly paint?: (row: Row, text: string) => string;
+  readonly colorize?: (row: Row, text: string) => string;
 }
 
 const GAP = '  ';
@@ -18,31 +18,31 @@ export function formatTable<Row>(
   columns: readonly TableColumn<Row>[],
   width: number,
 ): readonly string[] {
-  let shown = columns.map(column => ({
+  let visibleColumns = columns.map(column => ({
     column,
     width: Math.max(column.title.length, ...rows.map(row => column.cell(row).length)),
   }));
-  while (lineWidth(shown) > width) {
-    const highest = Math.max(...shown.map(({ column }) => column.rank));
+  while (lineWidth(visibleColumns) > width) {
+    const highest = Math.max(...visibleColumns.map(({ column }) => column.dropPriority));
     if (highest === 0) break;
-    shown = shown.filter(({ column }) => column.rank !== highest);
+    visibleColumns = visibleColumns.filter(({ column }) => column.dropPriority !== highest);
   }
-  const pad = (text: string, { column, width }: (typeof shown)[number]): string =>
+  const pad = (text: string, { column, width }: (typeof visibleColumns)[number]): string =>
     column.align === 'left' ? text.padEnd(width) : text.padStart(width);
-  const titles = shown.map(each => pad(each.column.title, each)).join(GAP);
+  const titles = visibleColumns.map(each => pad(each.column.title, each)).join(GAP);
   const lines = rows.map(row =>
-    shown
+    visibleColumns
       .map(each => {
         const text = pad(each.column.cell(row), each);
-        return each.column.paint ? each.column.paint(row, text) : text;
+        return each.column.colorize ? each.column.colorize(row, text) : text;
       })
       .join(GAP),
   );
   return [titles.trimEnd(), ...lines.map(line => line.trimEnd())];
 }
 
-function lineWidth(shown: readonly { readonly width: number }[]): number {
-  return shown.reduce((sum, { width }) => sum + width, 0) + GAP.length * (shown.length - 1);
+function lineWidth(visibleColumns: readonly { readonly width: number }[]): number {
+  return visibleColumns.reduce((sum, { width }) => sum + width, 0) + GAP.length * (visibleColumns.length - 1);
 }
 
 /** Wraps text at spaces into lines of at most `width` characters. A longer word gets a line of its own. */

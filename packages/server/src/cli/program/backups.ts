@@ -7,16 +7,18 @@ export function addBackupCommands(program: Command, define: DefineCommand): void
   const backup = program
     .command('backup')
     .description('Create, list and verify backups. `up --from-backup` creates a cluster from one.');
-  const into = ['--into <dir>', 'directory that holds the backups (default: ./understudy-backups)'] as const;
+  const intoOption = ['--into <dir>', 'directory that holds the backups (default: ./understudy-backups)'] as const;
   define(
     backup,
     'create',
     'Copy the running primary, with the WAL that the copy needs, and check every file.',
     () => import('../commands/backup/create.ts'),
   )
-    .option(...into)
+    .option(...intoOption)
     .option(...DRY_RUN_OPTION);
-  define(backup, 'list', 'Show the backups, oldest first.', () => import('../commands/backup/list.ts')).option(...into);
+  define(backup, 'list', 'Show the backups, oldest first.', () => import('../commands/backup/list.ts')).option(
+    ...intoOption,
+  );
   define(
     backup,
     'verify',

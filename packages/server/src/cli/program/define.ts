@@ -2,7 +2,7 @@
 
 import type { ExitCode } from '@understudy/core/cluster';
 import type { Command, Option } from 'commander';
-import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 
 /** Loads a command's module when the command runs, so that `--help` and short commands start quickly. */
 export type CommandLoader<O> = () => Promise<{
@@ -10,7 +10,7 @@ export type CommandLoader<O> = () => Promise<{
 }>;
 
 /** Adds a subcommand to `parent`, with the flags that select the target cluster. */
-export type DefineCommand = <O extends TargetOptions>(
+export type DefineCommand = <O extends CommonCliOptions>(
   parent: Command,
   name: string,
   description: string,

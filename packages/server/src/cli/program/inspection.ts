@@ -67,14 +67,14 @@ export function addHelperCommands(program: Command, define: DefineCommand): void
     .argument('<shell>', 'bash, zsh or fish')
     .action(async (shell: string) => {
       const { SHELLS, completionScript } = await import('../commands/completion.ts');
-      const known = SHELLS.find((name: string) => name === shell);
-      if (!known) {
+      const supportedShell = SHELLS.find((name: string) => name === shell);
+      if (!supportedShell) {
         throw new UnderstudyError('bad-usage', {
           why: `${shell} is not one of ${SHELLS.join(', ')}.${didYouMean(shell, SHELLS)}`,
           help: 'understudy completion --help',
         });
       }
-      program.configureOutput().writeOut?.(completionScript(known, program));
+      program.configureOutput().writeOut?.(completionScript(supportedShell, program));
     });
 }
 

@@ -1,6 +1,6 @@
 // Defines the commands for a cluster in a local directory: starting, stopping, destroying and point-in-time restore.
 
-import { CONSISTENCY_LEVELS, REPLICAS_MAX, REPLICAS_MIN, TLS_MODES } from '@understudy/core/cluster';
+import { CONSISTENCY_LEVELS, MAX_REPLICAS, MIN_REPLICAS, TLS_MODES } from '@understudy/core/cluster';
 import { type Command, Option } from 'commander';
 import { type DefineCommand, DRY_RUN_OPTION, hideRemoteOptions } from './define.ts';
 
@@ -12,7 +12,7 @@ export function addLifecycleCommands(program: Command, define: DefineCommand): v
     .option('--http-port <port>', 'port of the HTTP API and the dashboard (default: 8008, or the next free one)')
     .option('--host <address>', 'address on which the router listens (default: 127.0.0.1)')
     .option('--http-host <address>', 'address on which the HTTP API listens (default: 127.0.0.1)')
-    .option('--replicas <count>', `number of replicas, ${REPLICAS_MIN} to ${REPLICAS_MAX} (default: 2)`)
+    .option('--replicas <count>', `number of replicas, ${MIN_REPLICAS} to ${MAX_REPLICAS} (default: 2)`)
     .option('--durability <mode>', 'quorum or async (default: quorum)')
     .option('--consistency <level>', `${CONSISTENCY_LEVELS.join(', ')} (default: strong)`)
     .option('--postgres <major>', 'major version of PostgreSQL, 14 to 19 (default: 18, or the newest of your system)')

@@ -4,7 +4,7 @@
 import { CONSISTENCY_LEVELS, TLS_MODES } from '@understudy/core/cluster';
 import { type Command, Option } from 'commander';
 import type { MachineCommandOptions } from '../commands/machine/steps.ts';
-import type { TargetOptions } from '../context/command-context.ts';
+import type { CommonCliOptions } from '../context/command-context.ts';
 import {
   type CommandLoader,
   type DefineCommand,
@@ -15,7 +15,11 @@ import {
 
 /** Adds `member`, `proxy`, `adopt`, `init`, `machine` and `config`. */
 export function addMultiMachineCommands(program: Command, define: DefineCommand): void {
-  const service = (name: 'member' | 'proxy', description: string, load: CommandLoader<TargetOptions>): Command => {
+  const defineService = (
+    name: 'member' | 'proxy',
+    description: string,
+    load: CommandLoader<CommonCliOptions>,
+  ): Command => {
     const command = define(program, name, description, load).option(
       '--config <file>',
       'its configuration file; see `understudy config example`',
@@ -23,12 +27,12 @@ export function addMultiMachineCommands(program: Command, define: DefineCommand)
     for (const option of command.options) if (option.long !== '--config') option.hidden = true;
     return command;
   };
-  service(
+  defineService(
     'member',
     'Run a member of a cluster on several machines: PostgreSQL with its agent, and the API.',
     () => import('../commands/member.ts'),
   );
-  service(
+  defineService(
     'proxy',
     'Run a proxy for a cluster on several machines, or for PostgreSQL servers that Understudy does not manage.',
     () => import('../commands/proxy.ts'),
@@ -128,7 +132,7 @@ export function addMultiMachineCommands(program: Command, define: DefineCommand)
 /** Adds the `machine` subcommands, which root runs on each machine of the cluster. */
 function addMachineSubcommands(program: Command, define: DefineCommand): void {
   const machine = program.command('machine').description('Add this machine to its cluster, remove it, or check etcd.');
-  const add = (name: string, description: string, load: CommandLoader<MachineCommandOptions>): Command => {
+  const defineSubcommand = (name: string, description: string, load: CommandLoader<MachineCommandOptions>): Command => {
     const command = define(machine, name, description, load).option(
       '--files <dir>',
       'directory with the files that `understudy init` wrote for this machine',
@@ -137,31 +141,31 @@ function addMachineSubcommands(program: Command, define: DefineCommand): void {
     hideTargetOptions(command);
     return command;
   };
-  add(
+  defineSubcommand(
     'join',
     'Add this machine to its cluster: start etcd, the member and the proxy that its files describe. Safe to run again.',
     () => import('../commands/machine/join.ts'),
   ).option(...DRY_RUN_OPTION);
-  add(
+  defineSubcommand(
     'replace',
     'Add this machine in place of a machine with the same names that is permanently gone.',
     () => import('../commands/machine/replace.ts'),
   )
     .option('--yes', 'do not ask')
     .option(...DRY_RUN_OPTION);
-  add(
+  defineSubcommand(
     'leave',
     'Remove this machine from its cluster: its member with the data, its etcd node and its proxy.',
     () => import('../commands/machine/leave.ts'),
   )
     .option('--yes', 'do not ask')
     .option(...DRY_RUN_OPTION);
-  add(
+  defineSubcommand(
     'recover',
     "Write this member's copy of the cluster's state into a new, empty etcd. No data is touched.",
     () => import('../commands/machine/recover.ts'),
   ).option(...DRY_RUN_OPTION);
-  add(
+  defineSubcommand(
     'status',
     'Show the etcd nodes: which one leads, how large the database is, and what is wrong.',
     () => import('../commands/machine/status.ts'),

@@ -5,65 +5,85 @@ import type { CliOperation, OperationOptions } from '../client/run-operation.ts'
 import { type CommandLoader, type DefineCommand, DRY_RUN_OPTION } from './define.ts';
 
 export function addOperationCommands(program: Command, define: DefineCommand): void {
-  const yes = 'do not ask';
+  const yesHelp = 'do not ask';
   const replica = program.command('replica').description('Add or remove a replica.');
-  define(replica, 'add', 'Add a replica. The primary keeps working while it is copied.', operation('addReplica'))
+  define(
+    replica,
+    'add',
+    'Add a replica. The primary keeps working while it is copied.',
+    operation('buildAddReplicaOperation'),
+  )
     .option('--follows <id>', 'make a cascading replica, which streams from this member instead of the primary')
     .option('--delay <time>', 'make a delayed replica, which applies each change this much later, e.g. 1h')
     .option(...DRY_RUN_OPTION);
-  define(replica, 'remove', 'Remove a replica and its data.', operation('removeReplica'))
+  define(replica, 'remove', 'Remove a replica and its data.', operation('buildRemoveReplicaOperation'))
     .argument('<id>', 'the member, e.g. n3')
-    .option('--yes', yes)
+    .option('--yes', yesHelp)
     .option(...DRY_RUN_OPTION);
-  define(program, 'switchover', 'Make another member the primary. Clients wait for a moment.', operation('switchover'))
+  define(
+    program,
+    'switchover',
+    'Make another member the primary. Clients wait for a moment.',
+    operation('buildSwitchoverOperation'),
+  )
     .option('--to <id>', 'the new primary (default: the best replica)')
-    .option('--yes', yes)
+    .option('--yes', yesHelp)
     .option(...DRY_RUN_OPTION);
-  define(program, 'failover', 'Promote a replica now, even if the primary does not respond.', operation('failover'))
+  define(
+    program,
+    'failover',
+    'Promote a replica now, even if the primary does not respond.',
+    operation('buildFailoverOperation'),
+  )
     .option('--to <id>', 'the new primary (default: the replica with the newest data)')
     .option('--accept-data-loss', 'promote even if acknowledged writes would be lost')
-    .option('--yes', yes)
+    .option('--yes', yesHelp)
     .option(...DRY_RUN_OPTION);
   define(
     program,
     'restart',
     'Restart the servers whose settings need it, one at a time. The primary is last, after a switchover.',
-    operation('restart'),
+    operation('buildRestartOperation'),
   )
     .argument('[member]', 'restart only this member, e.g. n2')
     .option('--all', 'restart every server')
-    .option('--yes', yes)
+    .option('--yes', yesHelp)
     .option(...DRY_RUN_OPTION);
   define(
     program,
     'upgrade',
     'Restart the servers one at a time to use the minor version of PostgreSQL that is now installed.',
-    operation('upgrade'),
+    operation('buildUpgradeOperation'),
   )
-    .option('--yes', yes)
+    .option('--yes', yesHelp)
     .option(...DRY_RUN_OPTION);
-  define(program, 'move', 'Replace a member with one on another machine, then remove it.', operation('move'))
+  define(
+    program,
+    'move',
+    'Replace a member with one on another machine, then remove it.',
+    operation('buildMoveMemberOperation'),
+  )
     .argument('<from>', 'the member to replace, e.g. n3')
     .argument('<to>', 'the member that you started on the other machine, e.g. n4')
-    .option('--yes', yes)
+    .option('--yes', yesHelp)
     .option(...DRY_RUN_OPTION);
   define(
     program,
     'release',
     'Stop managing the servers. PostgreSQL keeps running; on one machine, only the adopted server is kept.',
-    operation('release'),
+    operation('buildReleaseServersOperation'),
   )
-    .option('--yes', yes)
+    .option('--yes', yesHelp)
     .option(...DRY_RUN_OPTION);
   define(
     program,
     'promote',
     'Promote a standby cluster, so that it takes writes. Refuses if writes of its source could be missing.',
-    operation('promote'),
+    operation('buildPromoteOperation'),
   )
     .option('--accept-data-loss', 'promote even if the last writes of a lost source may be missing')
     .option('--split', 'promote even while the source takes writes; you then have two different clusters')
-    .option('--yes', yes)
+    .option('--yes', yesHelp)
     .option(...DRY_RUN_OPTION);
   define(
     program,
@@ -72,12 +92,17 @@ export function addOperationCommands(program: Command, define: DefineCommand): v
     () => import('../commands/demote.ts'),
   )
     .option('--standby-of <conninfo>', 'the cluster to follow, e.g. "host=10.1.0.1,10.1.0.2 port=5433"')
-    .option('--yes', yes)
+    .option('--yes', yesHelp)
     .option(...DRY_RUN_OPTION);
-  define(program, 'pause', 'Stop all automatic actions, such as failover and repair.', operation('pause')).option(
+  define(
+    program,
+    'pause',
+    'Stop all automatic actions, such as failover and repair.',
+    operation('buildPauseOperation'),
+  ).option(...DRY_RUN_OPTION);
+  define(program, 'resume', 'Allow automatic actions again.', operation('buildResumeOperation')).option(
     ...DRY_RUN_OPTION,
   );
-  define(program, 'resume', 'Allow automatic actions again.', operation('resume')).option(...DRY_RUN_OPTION);
 }
 
 /** Returns the loader of a command that only sends one request to the cluster's API. */

@@ -2,7 +2,7 @@
 
 import type { ExitCode } from '@understudy/core/cluster';
 import { Command } from 'commander';
-import type { CommandContext, TargetOptions } from '../context/command-context.ts';
+import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { addBackupCommands } from './backups.ts';
 import type { CommandLoader } from './define.ts';
 import { addHelperCommands, addInspectionCommands } from './inspection.ts';
@@ -11,10 +11,10 @@ import { addMultiMachineCommands } from './machines.ts';
 import { addOperationCommands } from './operations.ts';
 
 /** Receives the exit code of the command that ran. */
-export type OnExit = (code: ExitCode) => void;
+export type ExitCodeListener = (code: ExitCode) => void;
 
 /** Creates the command tree. The CLI reference and shell completion are generated from it too. */
-export function createProgram(context: CommandContext, onExit: OnExit, version: string): Command {
+export function createProgram(context: CommandContext, onExit: ExitCodeListener, version: string): Command {
   const program = new Command('understudy')
     .description(
       'Run PostgreSQL as a primary with replicas: one address for your application, reads on the replicas, automatic failover.',
@@ -22,15 +22,15 @@ export function createProgram(context: CommandContext, onExit: OnExit, version: 
     .version(version)
     .enablePositionalOptions(false)
     .helpCommand(true);
-  const define = <O extends TargetOptions>(
+  const define = <O extends CommonCliOptions>(
     parent: Command,
     name: string,
     description: string,
     load: CommandLoader<O>,
   ): Command =>
-    addTargetOptions(parent.command(name).description(description)).action(async (...args: unknown[]) => {
+    addCommonOptions(parent.command(name).description(description)).action(async (...args: unknown[]) => {
       const command = args.at(-1) as Command;
-      onExit(await (await load()).run(context, { ...command.opts(), ...operands(command) } as unknown as O));
+      onExit(await (await load()).run(context, { ...command.opts(), ...positionalArguments(command) } as unknown as O));
     });
   addLifecycleCommands(program, define);
   addRestoreCommands(program, define);
@@ -43,13 +43,13 @@ export function createProgram(context: CommandContext, onExit: OnExit, version: 
 }
 
 /** Returns the positional arguments by name, so that commands receive them like flags. */
-function operands(command: Command): Record<string, unknown> {
+function positionalArguments(command: Command): Record<string, unknown> {
   return Object.fromEntries(
     command.registeredArguments.map((argument, i) => [argument.name(), command.processedArgs[i]]),
   );
 }
 
-function addTargetOptions(command: Command): Command {
+function addCommonOptions(command: Command): Command {
   return command
     .option('--data <dir>', 'directory of the cluster (default: ./understudy-data)')
     .option(

@@ -14,17 +14,23 @@ import { fetchConnectionInfo, printConnectionInfo } from '../client/connection-i
 import { apiUrl, inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import type { UpOptions } from '../options/up.ts';
-import { verdictExitCode } from '../output/status-view.ts';
+import { exitCodeForHealth } from '../output/status-view.ts';
 
-/** How long to wait for the supervisor's API to listen. Another command may have started the supervisor only a moment ago. */
+/**
+ * How long to wait for the supervisor's API to listen. Another command may have started the supervisor only a moment
+ * ago.
+ */
 const LISTEN_TIMEOUT_MS = 120_000;
 const POLL_INTERVAL_MS = 100;
 const ADD_REPLICA_TIMEOUT_MS = 3_600_000;
 
-/** Adds replicas if --replicas asks for more than exist, and prints how to connect. With --detach it first waits for the cluster to be healthy. Throws `needs-restart` or `timed-out`. */
-export async function attachToRunning(
+/**
+ * Adds replicas if --replicas asks for more than exist, and prints how to connect. With --detach it first waits for the
+ * cluster to be healthy. Throws `needs-restart` or `timed-out`.
+ */
+export async function attachToRunningCluster(
   directory: string,
-  loaded: LoadedSettings,
+  loadedSettings: LoadedSettings,
   context: CommandContext,
   options: UpOptions,
 ): Promise<ExitCode> {
@@ -36,13 +42,14 @@ export async function attachToRunning(
     });
   const client = new ApiClient(apiUrl(runtime), runtime.token);
   context.terminal.err(`This cluster is already running (supervisor process ${runtime.pid}).\n`);
-  requireNoRestartNeeded(loaded, directory, runtime);
-  warnAboutIgnoredPorts(loaded, runtime, context);
-  if (loaded.sources.get('replicas') === 'flag') await addMissingReplicas(client, loaded.settings.replicas, context);
+  requireNoRestartNeeded(loadedSettings, directory, runtime);
+  warnAboutIgnoredPorts(loadedSettings, runtime, context);
+  if (loadedSettings.sources.get('replicas') === 'flag')
+    await addMissingReplicas(client, loadedSettings.settings.replicas, context);
   if (options.detach) await waitUntilHealthyOrStalled(client);
   const info = await fetchConnectionInfo(client, runtime.token, 'detached');
   printConnectionInfo(info, context, options.json ?? false);
-  return options.detach ? verdictExitCode(info.status.verdict) : EXIT_CODES.ok;
+  return options.detach ? exitCodeForHealth(info.status.verdict) : EXIT_CODES.ok;
 }
 
 /** Waits until the cluster is healthy or stops making progress. The caller prints the status in either case. */
@@ -55,7 +62,10 @@ async function waitUntilHealthyOrStalled(client: ApiClient): Promise<void> {
   }
 }
 
-/** Throws `needs-restart` if a flag changes a setting that a running cluster cannot apply. Otherwise the flag would be silently ignored. */
+/**
+ * Throws `needs-restart` if a flag changes a setting that a running cluster cannot apply. Otherwise the flag would be
+ * silently ignored.
+ */
 function requireNoRestartNeeded(
   { settings, sources }: LoadedSettings,
   directory: string,
@@ -66,12 +76,12 @@ function requireNoRestartNeeded(
     {
       option: '--backups-to',
       key: 'backups.to',
-      isSame: (resolveArchiveSpec(archive, settings)?.to ?? null) === (archive?.to ?? null),
+      isUnchanged: (resolveArchiveSpec(archive, settings)?.to ?? null) === (archive?.to ?? null),
     },
     { option: '--durability', key: 'durability', isSame: durabilityFromSettings(settings).mode === durability.mode },
     { option: '--host', key: 'host', isSame: settings.host === router.host },
   ];
-  const changed = options.find(({ key, isSame }) => sources.get(key) === 'flag' && !isSame);
+  const changed = options.find(({ key, isUnchanged }) => sources.get(key) === 'flag' && !isUnchanged);
   if (changed) throw new UnderstudyError('needs-restart', { path: directory, option: changed.option });
 }
 
@@ -80,22 +90,22 @@ function warnAboutIgnoredPorts(
   runtime: RuntimeInfo,
   context: CommandContext,
 ): void {
-  const differs = (key: 'port' | 'httpPort', now: number): boolean =>
-    sources.get(key) === 'flag' && settings[key] !== now;
-  if (differs('port', runtime.router.port) || differs('httpPort', runtime.http.port)) {
+  const flagDiffers = (key: 'port' | 'httpPort', currentPort: number): boolean =>
+    sources.get(key) === 'flag' && settings[key] !== currentPort;
+  if (flagDiffers('port', runtime.router.port) || flagDiffers('httpPort', runtime.http.port)) {
     context.terminal.err(
       `It keeps its ports ${runtime.router.port} and ${runtime.http.port}. To change them, stop the cluster first.\n`,
     );
   }
 }
 
-async function addMissingReplicas(client: ApiClient, wanted: number, context: CommandContext): Promise<void> {
-  const existing = (await client.status()).members.length - 1;
-  if (wanted < existing) {
-    context.terminal.err(`It keeps its ${existing} replicas. To remove one, use \`understudy replica remove\`.\n`);
+async function addMissingReplicas(client: ApiClient, requestedCount: number, context: CommandContext): Promise<void> {
+  const existingCount = (await client.status()).members.length - 1;
+  if (requestedCount < existingCount) {
+    context.terminal.err(`It keeps its ${existingCount} replicas. To remove one, use \`understudy replica remove\`.\n`);
   }
-  for (let i = existing; i < wanted; i++) {
-    context.terminal.err(`Adding replica ${i + 1} of ${wanted}…\n`);
-    await client.operate('POST', '/replicas', {}, ADD_REPLICA_TIMEOUT_MS);
+  for (let i = existingCount; i < requestedCount; i++) {
+    context.terminal.err(`Adding replica ${i + 1} of ${requestedCount}…\n`);
+    await client.performOperation('POST', '/replicas', {}, ADD_REPLICA_TIMEOUT_MS);
   }
 }

@@ -5,7 +5,7 @@ import { type ChildProcess, fork, spawn } from 'node:child_process';
 import { closeSync, existsSync, openSync, readdirSync, readFileSync, rmdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { EXIT_CODES, type ExitCode, formatDuration, UnderstudyError } from '@understudy/core/cluster';
-import { ensureDirectory, inspectDirectory } from '../../cluster-dir/directory.ts';
+import { ensureDirectory, inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import { type ClusterPaths, clusterPaths } from '../../cluster-dir/paths.ts';
 import { fetchConnectionInfo, printConnectionInfo } from '../client/connection-info.ts';
 import { createLocalClient, inspectLocalCluster } from '../client/target.ts';
@@ -13,7 +13,10 @@ import type { CommandContext } from '../context/command-context.ts';
 import { createProgressView, type ProgressView } from '../output/progress-view.ts';
 import { type BackgroundMessage, deserializeError } from './background-messages.ts';
 
-/** How long the supervisor may go without sending any message. This is not a limit on the whole start: a working supervisor keeps reporting progress, and applies its own timeout. */
+/**
+ * How long the supervisor may go without sending any message. This is not a limit on the whole start: a working
+ * supervisor keeps reporting progress, and applies its own timeout.
+ */
 const INACTIVITY_TIMEOUT_MS = 180_000;
 /** Number of log lines shown when the supervisor dies. */
 const LOG_TAIL_LINES = 15;
@@ -29,7 +32,7 @@ export async function startDetached(
   args: readonly string[] = process.argv.slice(2),
 ): Promise<ExitCode> {
   const paths = clusterPaths(directory);
-  inspectDirectory(paths);
+  inspectClusterDirectory(paths);
   ensureDirectory(paths.log);
   const logFile = join(paths.log, 'supervisor.log');
   const view = createProgressView(context.terminal);
@@ -51,9 +54,12 @@ export async function startDetached(
 }
 
 /**
- * A shell loop that runs the supervisor and restarts it after it was killed, for example by the OOM killer. A supervisor that exits by itself or on request (SIGINT, SIGTERM) is not restarted. After a kill, up to five starts are attempted, because resources of the old process, such as a port, may still be in use.
+ * A shell loop that runs the supervisor and restarts it after it was killed, for example by the OOM killer. A
+ * supervisor that exits by itself or on request (SIGINT, SIGTERM) is not restarted. After a kill, up to five starts are
+ * attempted, because resources of the old process, such as a port, may still be in use.
  *
- * A shell is used because it needs almost no memory and is unlikely to be killed too. Restarted supervisors have no IPC channel to the original command.
+ * A shell is used because it needs almost no memory and is unlikely to be killed too. Restarted supervisors have no IPC
+ * channel to the original command.
  */
 const RESTART_SCRIPT = `"$@"; code=$?; tries=0
 while :; do
@@ -95,10 +101,10 @@ function waitUntilHealthy(child: ChildProcess, view: ProgressView, logFile: stri
         ),
       INACTIVITY_TIMEOUT_MS,
     );
-    const settle = (settled: () => void): void => {
+    const settle = (resolveOrReject: () => void): void => {
       clearTimeout(timer);
       child.removeAllListeners();
-      settled();
+      resolveOrReject();
     };
     child.on('message', (message: BackgroundMessage) => {
       switch (message.kind) {
@@ -114,20 +120,21 @@ function waitUntilHealthy(child: ChildProcess, view: ProgressView, logFile: stri
       }
     });
     child.once('exit', (code, signal) => {
-      const died = (): void => settle(() => reject(createExitError(code, signal, logFile)));
-      // The child's last message, which may carry the real error, can still be in the IPC channel. Wait for the channel to close before reporting the exit.
-      if (child.connected) child.once('disconnect', died);
-      else died();
+      const rejectWithExitError = (): void => settle(() => reject(createExitError(code, signal, logFile)));
+      // The child's last message, which may carry the real error, can still be in the IPC channel. Wait for the channel
+      // to close before reporting the exit.
+      if (child.connected) child.once('disconnect', rejectWithExitError);
+      else rejectWithExitError();
     });
     child.once('error', error => settle(() => reject(error)));
   });
 }
 
 function createExitError(code: number | null, signal: string | null, logFile: string): UnderstudyError {
-  const how = signal === null ? `it exited with code ${code}` : `it was killed by ${signal}`;
+  const exitDescription = signal === null ? `it exited with code ${code}` : `it was killed by ${signal}`;
   const tail = readLogTail(logFile);
   return new UnderstudyError('supervisor-failed', {
-    why: tail === '' ? how : `${how}; its last messages were:\n${tail}\n`,
+    why: tail === '' ? exitDescription : `${exitDescription}; its last messages were:\n${tail}\n`,
     log: logFile,
   });
 }

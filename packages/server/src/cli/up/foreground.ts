@@ -23,29 +23,29 @@ export interface ForegroundOptions {
   /**
    * True if started by `up --detach`. Progress and the result are then sent over IPC, and other output goes to the log.
    */
-  readonly background: boolean;
+  readonly isDetachedChild: boolean;
   /** The source of a new cluster's initial data; null for an empty cluster. */
   readonly origin: DataOrigin | null;
   /** Reads the settings again. */
-  readonly reload: () => LoadedSettings;
+  readonly reloadSettings: () => LoadedSettings;
 }
 
 /** Runs the cluster until it is stopped, and restarts it after a restore. Throws if it cannot start. */
 export async function runForeground(
-  loaded: LoadedSettings,
+  loadedSettings: LoadedSettings,
   directory: string,
   context: CommandContext,
   options: ForegroundOptions,
 ): Promise<void> {
-  const stop = context.trapInterrupts();
-  await runOnce({ loaded, directory, context, options, stop });
-  while (await waitForRequestedRestart(clusterPaths(directory), stop))
-    await runOnce({
-      loaded: reloadOrKeep(loaded, options),
+  const interruptSignal = context.trapInterrupts();
+  await runSupervisorOnce({ loadedSettings, directory, context, options, interruptSignal });
+  while (await waitForRequestedRestart(clusterPaths(directory), interruptSignal))
+    await runSupervisorOnce({
+      loadedSettings: tryReloadSettings(loadedSettings, options),
       directory,
       context,
       options: { ...options, origin: null },
-      stop,
+      interruptSignal,
     });
 }
 
@@ -53,60 +53,66 @@ export async function runForeground(
  * Reloads the settings. If the file has become unreadable, the previous settings are used so that the cluster still
  * restarts.
  */
-function reloadOrKeep(before: LoadedSettings, { reload }: ForegroundOptions): LoadedSettings {
+function tryReloadSettings(previousSettings: LoadedSettings, { reloadSettings }: ForegroundOptions): LoadedSettings {
   try {
-    return reload();
+    return reloadSettings();
   } catch {
-    return before;
+    return previousSettings;
   }
 }
 
 interface RunContext {
-  readonly loaded: LoadedSettings;
+  readonly loadedSettings: LoadedSettings;
   readonly directory: string;
   readonly context: CommandContext;
   readonly options: ForegroundOptions;
-  readonly stop: AbortSignal;
+  readonly interruptSignal: AbortSignal;
 }
 
-async function runOnce({ loaded, directory, context, options, stop }: RunContext): Promise<void> {
+async function runSupervisorOnce({
+  loadedSettings,
+  directory,
+  context,
+  options,
+  interruptSignal,
+}: RunContext): Promise<void> {
   const { terminal } = context;
   const view = createProgressView(terminal);
   const progress: ProgressListener = event =>
-    options.background ? void sendToParent({ kind: 'progress', event }) : view.show(event);
-  const ended = new AbortController();
+    options.isDetachedChild ? void sendToParent({ kind: 'progress', event }) : view.show(event);
+  const runEnded = new AbortController();
   try {
-    const startOptions = { progress, origin: options.origin, signal: stop };
-    const supervisor = await startSupervisor(loaded, directory, packageVersion(), startOptions).catch(
+    const startOptions = { progress, origin: options.origin, signal: interruptSignal };
+    const supervisor = await startSupervisor(loadedSettings, directory, packageVersion(), startOptions).catch(
       (error: unknown) => {
-        if (stop.aborted) return null;
+        if (interruptSignal.aborted) return null;
         throw error;
       },
     );
     if (supervisor === null) return terminal.err('Stopped before the cluster was ready.\n');
-    const stopping = (): void => {
+    const stopSupervisor = (): void => {
       if (!options.json) terminal.err('Stopping…\n');
       void supervisor.stop();
     };
-    if (stop.aborted) stopping();
-    else stop.addEventListener('abort', stopping, { once: true, signal: ended.signal });
-    const endTraces = await startTracing(supervisor, loaded.settings, context);
+    if (interruptSignal.aborted) stopSupervisor();
+    else interruptSignal.addEventListener('abort', stopSupervisor, { once: true, signal: runEnded.signal });
+    const stopTracing = await startTracing(supervisor, loadedSettings.settings, context);
     watchForReload(
-      loaded.configPath,
-      ended.signal,
-      cause => void supervisor.reload(() => options.reload().settings, cause),
+      loadedSettings.configPath,
+      runEnded.signal,
+      cause => void supervisor.reload(() => options.reloadSettings().settings, cause),
     );
     await Promise.race([
-      announceWhenHealthy(supervisor, loaded.settings, context, options, () => view.end()),
+      announceWhenHealthy(supervisor, loadedSettings.settings, context, options, () => view.end()),
       supervisor.whenStopped,
     ]);
     await supervisor.whenStopped;
-    await endTraces();
+    await stopTracing();
   } catch (error) {
-    if (options.background) await sendToParent({ kind: 'failed', error });
+    if (options.isDetachedChild) await sendToParent({ kind: 'failed', error });
     throw error;
   } finally {
-    ended.abort();
+    runEnded.abort();
     view.end();
   }
 }
@@ -116,7 +122,7 @@ async function runOnce({ loaded, directory, context, options, stop }: RunContext
  * function that stops tracing.
  */
 async function startTracing(
-  { facade }: Supervisor,
+  { operator }: Supervisor,
   { logLevel, logFormat }: Settings,
   { env, terminal }: CommandContext,
 ): Promise<() => Promise<void>> {
@@ -124,7 +130,12 @@ async function startTracing(
   if (settings === null) return async () => undefined;
   const log = createTerminalLog(terminal, { level: logLevel, format: logFormat, name: 'supervisor' });
   const { startTracing: startTraces } = await import('../../telemetry/traces.ts');
-  return startTraces(facade, { settings, version: packageVersion(), member: null, warn: message => log.warn(message) });
+  return startTraces(operator, {
+    settings,
+    version: packageVersion(),
+    member: null,
+    warn: message => log.warn(message),
+  });
 }
 
 /** Waits until the cluster is healthy, reports that, and then logs the cluster's events. */
@@ -135,36 +146,37 @@ async function announceWhenHealthy(
   options: ForegroundOptions,
   endProgress: () => void,
 ): Promise<void> {
-  const { facade } = supervisor;
+  const { operator } = supervisor;
   const { terminal } = context;
   let healthy = true;
   try {
     await supervisor.whenHealthy();
   } catch (error) {
-    if (options.background) await sendToParent({ kind: 'failed', error });
+    if (options.isDetachedChild) await sendToParent({ kind: 'failed', error });
     healthy = false;
   }
   endProgress();
-  const document = facade.status();
+  const document = operator.status();
   const status = {
     ...document,
     endpoints: { ...document.endpoints, router: removeUrlPassword(document.endpoints.router) },
   };
-  if (options.background) {
+  if (options.isDetachedChild) {
     if (healthy) await sendToParent({ kind: 'healthy', status });
   } else
     printConnectionInfo(
-      { status, url: facade.url('router'), token: facade.token, mode: 'foreground' },
+      { status, url: operator.url('router'), token: operator.token, mode: 'foreground' },
       context,
       options.json,
     );
   if (options.json) return;
-  // In the foreground, `auto` selects the human-readable format even if stderr is a pipe, because a person is probably reading the log.
+  // In the foreground, `auto` selects the human-readable format even if stderr is a pipe, because a person is probably
+  // reading the log.
   const { logLevel: level, logFormat } = settings;
   const log = createTerminalLog(terminal, {
     level,
-    format: logFormat === 'auto' && !options.background ? 'pretty' : logFormat,
+    format: logFormat === 'auto' && !options.isDetachedChild ? 'pretty' : logFormat,
     name: 'supervisor',
   });
-  facade.subscribe(event => log.event(event));
+  operator.subscribe(event => log.event(event));
 }

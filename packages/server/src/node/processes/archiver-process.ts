@@ -2,14 +2,14 @@
 
 import { join } from 'node:path';
 import type { ArchiveStatus } from '@understudy/core/archive';
-import type { EventDraft, Store } from '@understudy/core/cluster';
+import type { Store, UnsavedEvent } from '@understudy/core/cluster';
 import type {
   ArchiverOptions,
   ArchiverTopology,
   MessageFromArchiver,
   MessageToArchiver,
 } from '../../archive/messages.ts';
-import { markArchiveBegun } from '../../provision/archive-config.ts';
+import { markArchiveNonEmpty } from '../../provision/archive-config.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { SupervisedProcess } from './supervised-process.ts';
 
@@ -19,7 +19,7 @@ const STOP_TIMEOUT_MS = 10_000;
 export interface ArchiverProcessOptions {
   readonly archiver: ArchiverOptions;
   readonly logDirectory: string;
-  readonly onEvent: (event: EventDraft) => void;
+  readonly onEvent: (event: UnsavedEvent) => void;
   readonly store: Store;
 }
 
@@ -32,7 +32,7 @@ export class ArchiverProcess {
   readonly #child: SupervisedProcess;
   #servers: ArchiverTopology = { primary: null, replicas: [] };
   #credentials: ArchiverOptions['credentials'];
-  #control: IpcLink | null = null;
+  #controlChannel: IpcLink | null = null;
   #status: ArchiveStatus | null = null;
 
   constructor(options: ArchiverProcessOptions) {
@@ -40,7 +40,7 @@ export class ArchiverProcess {
     this.#credentials = options.archiver.credentials;
     this.#child = new SupervisedProcess({
       name: 'archiver',
-      entry: 'archive/main',
+      programPath: 'archive/main',
       logFile: join(options.logDirectory, 'archive.log'),
       onStart: link => this.#onStart(link),
       // Nothing to do: the archiver is restarted and resumes. Repeated failures show up in the archive status.
@@ -57,26 +57,29 @@ export class ArchiverProcess {
   setServers(servers: ArchiverTopology): void {
     if (JSON.stringify(servers) === JSON.stringify(this.#servers)) return;
     this.#servers = servers;
-    this.#control?.send({ kind: 'servers', servers } satisfies MessageToArchiver);
+    this.#controlChannel?.send({ kind: 'servers', servers } satisfies MessageToArchiver);
   }
 
-  /** Stops the archiver process if the replication password has changed. The process is then restarted automatically with the new credentials. */
+  /**
+   * Stops the archiver process if the replication password has changed. The process is then restarted automatically
+   * with the new credentials.
+   */
   setCredentials(credentials: ArchiverOptions['credentials']): void {
     if (credentials.replication === this.#credentials.replication) return;
     this.#credentials = credentials;
-    this.#control?.send({ kind: 'stop' } satisfies MessageToArchiver);
+    this.#controlChannel?.send({ kind: 'stop' } satisfies MessageToArchiver);
   }
 
   async stop(): Promise<void> {
-    this.#control?.send({ kind: 'stop' } satisfies MessageToArchiver);
+    this.#controlChannel?.send({ kind: 'stop' } satisfies MessageToArchiver);
     await this.#child.stop(STOP_TIMEOUT_MS);
   }
 
   #onStart(link: IpcLink): void {
     const control = openChannel(link, 'control');
     // The archive no longer counts as new if the process archived something before it was restarted.
-    let isNew = this.#options.archiver.isNew && this.#status?.newestAtMs == null;
-    this.#control = control;
+    let isNewArchive = this.#options.archiver.isNewArchive && this.#status?.newestAtMs == null;
+    this.#controlChannel = control;
     control.onMessage(message => {
       const received = message as MessageFromArchiver;
       if (received.kind === 'event') {
@@ -84,15 +87,15 @@ export class ArchiverProcess {
         return;
       }
       this.#status = received.status;
-      if (!isNew || received.status.newestAtMs === null) return;
-      isNew = false;
-      markArchiveBegun(this.#options.store, received.status).catch(() => {
-        isNew = true;
+      if (!isNewArchive || received.status.newestAtMs === null) return;
+      isNewArchive = false;
+      markArchiveNonEmpty(this.#options.store, received.status).catch(() => {
+        isNewArchive = true;
       });
     });
     control.send({
       kind: 'begin',
-      options: { ...this.#options.archiver, credentials: this.#credentials, isNew },
+      options: { ...this.#options.archiver, credentials: this.#credentials, isNewArchive },
       servers: this.#servers,
     } satisfies MessageToArchiver);
   }

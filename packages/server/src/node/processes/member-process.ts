@@ -2,7 +2,7 @@
 // messages.
 
 import { join } from 'node:path';
-import type { EventDraft, MemberSpec, PostgresSettings, Store } from '@understudy/core/cluster';
+import type { MemberSpec, PostgresSettings, Store, UnsavedEvent } from '@understudy/core/cluster';
 import type { AgentOptions, MessageFromAgent, MessageToAgent } from '../../agent/messages.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { serveStore } from '../../store/serve.ts';
@@ -12,30 +12,33 @@ export interface MemberProcessOptions {
   readonly spec: MemberSpec;
   readonly agent: AgentOptions;
   /** PostgreSQL settings that apply unless the operator overrides them. */
-  readonly inherited?: PostgresSettings | undefined;
+  readonly inheritedSettings?: PostgresSettings | undefined;
   readonly store: Store;
   readonly logDirectory: string;
-  readonly onEvent: (event: EventDraft) => void;
+  readonly onEvent: (event: UnsavedEvent) => void;
   /** Called when the member has been released: Understudy no longer manages its server, which keeps running. */
   readonly onReleased: () => void;
   /** Called when the agent exits unexpectedly. */
   readonly onAgentExit: () => void;
 }
 
-/** The agent process of one member, restarted whenever it dies. PostgreSQL keeps running when the agent dies, and the next agent takes control of it. */
+/**
+ * The agent process of one member, restarted whenever it dies. PostgreSQL keeps running when the agent dies, and the
+ * next agent takes control of it.
+ */
 export class MemberProcess {
   readonly #options: MemberProcessOptions;
   readonly #child: SupervisedProcess;
-  #control: IpcLink | null = null;
-  #agent: AgentOptions;
+  #controlChannel: IpcLink | null = null;
+  #agentOptions: AgentOptions;
 
   constructor(options: MemberProcessOptions) {
     this.#options = options;
-    this.#agent = { ...options.agent, postgres: { ...options.inherited, ...options.agent.postgres } };
+    this.#agentOptions = { ...options.agent, postgres: { ...options.inheritedSettings, ...options.agent.postgres } };
     const { spec, onEvent, onAgentExit } = options;
     this.#child = new SupervisedProcess({
       name: `agent ${spec.id}`,
-      entry: 'agent/main',
+      programPath: 'agent/main',
       logFile: join(options.logDirectory, `${spec.id}.log`),
       onStart: (link, pid) => this.#onStart(link, pid),
       onExit: cause => {
@@ -53,43 +56,44 @@ export class MemberProcess {
 
   /** Notifies the agent that no router has an open transaction on the primary for this switchover. */
   notifyDrained(intentId: string): void {
-    this.#control?.send({ kind: 'drained', intentId } satisfies MessageToAgent);
+    this.#controlChannel?.send({ kind: 'drained', intentId } satisfies MessageToAgent);
   }
 
   /** Applies these PostgreSQL settings to the running agent and to any restarted one. */
   setSettings(settings: PostgresSettings): void {
-    const postgres = { ...this.#options.inherited, ...settings };
-    this.#agent = { ...this.#agent, postgres };
-    this.#control?.send({ kind: 'settings', postgres } satisfies MessageToAgent);
+    const postgres = { ...this.#options.inheritedSettings, ...settings };
+    this.#agentOptions = { ...this.#agentOptions, postgres };
+    this.#controlChannel?.send({ kind: 'settings', postgres } satisfies MessageToAgent);
   }
 
   /** Applies new passwords for Understudy's roles to the running agent and to any restarted one. */
   setCredentials(credentials: AgentOptions['credentials']): void {
-    this.#agent = { ...this.#agent, credentials };
-    this.#control?.send({ kind: 'credentials', credentials } satisfies MessageToAgent);
+    this.#agentOptions = { ...this.#agentOptions, credentials };
+    this.#controlChannel?.send({ kind: 'credentials', credentials } satisfies MessageToAgent);
   }
 
   /** Stops the agent from making further decisions. PostgreSQL keeps running until `stop`. */
-  retire(): void {
-    this.#control?.send({ kind: 'retire' } satisfies MessageToAgent);
+  stopDecisions(): void {
+    this.#controlChannel?.send({ kind: 'retire' } satisfies MessageToAgent);
   }
 
   /** Shuts PostgreSQL down cleanly and stops the agent. */
   async stop(timeoutMs: number): Promise<void> {
-    this.#control?.send({ kind: 'stop', timeoutMs } satisfies MessageToAgent);
-    // When the timeout expires, the agent stops its server by force. The extra time lets the agent do that, so that only a stuck agent is killed.
+    this.#controlChannel?.send({ kind: 'stop', timeoutMs } satisfies MessageToAgent);
+    // When the timeout expires, the agent stops its server by force. The extra time lets the agent do that, so that
+    // only a stuck agent is killed.
     await this.#child.stop(timeoutMs + 5000);
   }
 
   /** Kills the agent and leaves PostgreSQL running. */
-  async abandon(): Promise<void> {
+  async killAgentOnly(): Promise<void> {
     await this.#child.stop(0);
   }
 
   #onStart(link: IpcLink, pid: number): void {
     const { spec, store, onEvent, onReleased } = this.#options;
     const control = openChannel(link, 'control');
-    this.#control = control;
+    this.#controlChannel = control;
     control.onMessage(message => {
       const received = message as MessageFromAgent;
       switch (received.kind) {
@@ -111,12 +115,19 @@ export class MemberProcess {
       }
     });
     serveStore(store, openChannel(link, 'store'));
-    control.send({ kind: 'begin', options: this.#agent } satisfies MessageToAgent);
+    control.send({ kind: 'begin', options: this.#agentOptions } satisfies MessageToAgent);
     onEvent(createEventDraft('agent-started', spec.id, `The agent of ${spec.id} started (process ${pid}).`));
   }
 }
 
-/** Creates an event for the event log, with the current time. Its election term is null and its `inputs` (the data behind a decision) are empty. */
-export function createEventDraft(kind: EventDraft['kind'], member: EventDraft['member'], message: string): EventDraft {
+/**
+ * Creates an event for the event log, with the current time. Its election term is null and its `inputs` (the data
+ * behind a decision) are empty.
+ */
+export function createEventDraft(
+  kind: UnsavedEvent['kind'],
+  member: UnsavedEvent['member'],
+  message: string,
+): UnsavedEvent {
   return { kind, member, message, term: null, atMs: Date.now(), inputs: {} };
 }

@@ -2,7 +2,7 @@
 // statistics.
 
 import { join } from 'node:path';
-import { type EventDraft, type FailoverConfig, type Store, UnderstudyError } from '@understudy/core/cluster';
+import { type FailoverConfig, type Store, UnderstudyError, type UnsavedEvent } from '@understudy/core/cluster';
 import type { StatementSample } from '@understudy/core/routing';
 import type { RouterStatus } from '../../api/types.ts';
 import type { MessageFromProxy, MessageToProxy } from '../../proxy/messages.ts';
@@ -19,15 +19,21 @@ const STOP_TIMEOUT_MS = 5000;
 export interface ProxyProcessOptions {
   readonly proxy: ProxyOptions;
   readonly failover: FailoverConfig;
-  /** How long the router may rely on its copy of the cluster state after the store last confirmed that the copy is current. Null if the store is local and therefore always reachable. */
+  /**
+   * How long the router may rely on its copy of the cluster state after the store last confirmed that the copy is
+   * current. Null if the store is local and therefore always reachable.
+   */
   readonly viewTtlMs: number | null;
   /** The directory of this machine's members, for Unix socket connections. Null to connect by address only. */
   readonly membersDirectory: string | null;
-  /** The descriptor of an already bound socket, which the proxy process inherits each time it starts. Null if the proxy binds the port itself. */
+  /**
+   * The descriptor of an already bound socket, which the proxy process inherits each time it starts. Null if the proxy
+   * binds the port itself.
+   */
   readonly listenFd: number | null;
   readonly store: Store;
   readonly logDirectory: string;
-  readonly onEvent: (event: EventDraft) => void;
+  readonly onEvent: (event: UnsavedEvent) => void;
   readonly onDrained: (intentId: string) => void;
 }
 
@@ -35,28 +41,28 @@ export interface ProxyProcessOptions {
 export class ProxyProcess {
   readonly #options: ProxyProcessOptions;
   readonly #child: SupervisedProcess;
-  #proxy: ProxyOptions;
+  #proxyOptions: ProxyOptions;
   /**
    * Resolves when the proxy first listens. Rejects with `supervisor-failed` if it fails, exits or is stopped before
    * that.
    */
   readonly listening: Promise<void>;
-  #settleListening: { resolve: () => void; reject: (error: Error) => void } | null = null;
-  #control: IpcLink | null = null;
+  #listeningResolvers: { resolve: () => void; reject: (error: Error) => void } | null = null;
+  #controlChannel: IpcLink | null = null;
   #stats: ProxyStats | null = null;
   #isListening = false;
-  readonly #watchers = new Set<(sample: StatementSample) => void>();
+  readonly #statementListeners = new Set<(sample: StatementSample) => void>();
 
   constructor(options: ProxyProcessOptions) {
     this.#options = options;
-    this.#proxy = options.proxy;
+    this.#proxyOptions = options.proxy;
     this.listening = new Promise<void>((resolve, reject) => {
-      this.#settleListening = { resolve, reject };
+      this.#listeningResolvers = { resolve, reject };
     });
     this.listening.catch(() => undefined);
     this.#child = new SupervisedProcess({
       name: 'proxy',
-      entry: 'proxy/main',
+      programPath: 'proxy/main',
       logFile: join(options.logDirectory, 'proxy.log'),
       inheritedFds: options.listenFd === null ? [] : [options.listenFd],
       onStart: link => this.#onStart(link),
@@ -82,27 +88,33 @@ export class ProxyProcess {
   }
 
   /** Notifies the router that its copy of the cluster state was known to be current `ageMs` milliseconds ago. */
-  confirmView(ageMs: number): void {
+  confirmClusterView(ageMs: number): void {
     const atNs = process.hrtime.bigint() - BigInt(Math.round(ageMs * 1e6));
-    this.#control?.send({ kind: 'view-confirmed', atNs } satisfies MessageToProxy);
+    this.#controlChannel?.send({ kind: 'view-confirmed', atNs } satisfies MessageToProxy);
   }
 
-  /** Applies new options to the running proxy and to any restarted one. Changes to the address, the number of workers and the router's login are ignored. */
+  /**
+   * Applies new options to the running proxy and to any restarted one. Changes to the address, the number of workers
+   * and the router's login are ignored.
+   */
   reload(options: ProxyOptions): void {
-    this.#proxy = {
+    this.#proxyOptions = {
       ...options,
-      host: this.#proxy.host,
-      port: this.#proxy.port,
-      workers: this.#proxy.workers,
-      router: this.#proxy.router,
+      host: this.#proxyOptions.host,
+      port: this.#proxyOptions.port,
+      workers: this.#proxyOptions.workers,
+      router: this.#proxyOptions.router,
     };
-    this.#control?.send({ kind: 'reload', options: this.#proxy } satisfies MessageToProxy);
+    this.#controlChannel?.send({ kind: 'reload', options: this.#proxyOptions } satisfies MessageToProxy);
   }
 
-  /** Sets the password of the router's role. During a rotation a server may expect an older or newer password, so the router also tries `otherPasswords`. */
+  /**
+   * Sets the password of the router's role. During a rotation a server may expect an older or newer password, so the
+   * router also tries `otherPasswords`.
+   */
   setPasswords(password: string, otherPasswords: readonly string[]): void {
-    this.#proxy = { ...this.#proxy, router: { ...this.#proxy.router, password, otherPasswords } };
-    this.reload(this.#proxy);
+    this.#proxyOptions = { ...this.#proxyOptions, router: { ...this.#proxyOptions.router, password, otherPasswords } };
+    this.reload(this.#proxyOptions);
   }
 
   /**
@@ -110,18 +122,19 @@ export class ProxyProcess {
    * while there is a listener.
    */
   watchStatements(listener: (sample: StatementSample) => void): () => void {
-    this.#watchers.add(listener);
-    if (this.#watchers.size === 1) this.#control?.send({ kind: 'watch', active: true } satisfies MessageToProxy);
+    this.#statementListeners.add(listener);
+    if (this.#statementListeners.size === 1)
+      this.#controlChannel?.send({ kind: 'watch', active: true } satisfies MessageToProxy);
     return () => {
-      if (this.#watchers.delete(listener) && this.#watchers.size === 0)
-        this.#control?.send({ kind: 'watch', active: false } satisfies MessageToProxy);
+      if (this.#statementListeners.delete(listener) && this.#statementListeners.size === 0)
+        this.#controlChannel?.send({ kind: 'watch', active: false } satisfies MessageToProxy);
     };
   }
 
   /** Stops the proxy, giving clients `drainMs` to finish their work. */
   async stop(drainMs = 0): Promise<void> {
     this.#rejectListening('the router was stopped');
-    this.#control?.send({ kind: 'stop', drainMs } satisfies MessageToProxy);
+    this.#controlChannel?.send({ kind: 'stop', drainMs } satisfies MessageToProxy);
     await this.#child.stop(drainMs + STOP_TIMEOUT_MS);
   }
 
@@ -129,23 +142,25 @@ export class ProxyProcess {
     const { failover, viewTtlMs, membersDirectory, store } = this.#options;
     const listenFd = this.#options.listenFd === null ? null : FIRST_INHERITED_FD;
     const control = openChannel(link, 'control');
-    this.#control = control;
+    this.#controlChannel = control;
     control.onMessage(message => this.#onMessage(message as MessageFromProxy));
     // This must be the first message, because the proxy cannot process any other message without its options.
     control.send({
       kind: 'begin',
-      options: this.#proxy,
+      options: this.#proxyOptions,
       listenFd,
       failover,
       viewTtlMs,
       membersDirectory,
     } satisfies MessageToProxy);
     serveStore(store, openChannel(link, 'store'));
-    if (this.#watchers.size > 0) control.send({ kind: 'watch', active: true } satisfies MessageToProxy);
+    if (this.#statementListeners.size > 0) control.send({ kind: 'watch', active: true } satisfies MessageToProxy);
   }
 
-  #rejectListening(why: string): void {
-    this.#settleListening?.reject(new UnderstudyError('supervisor-failed', { why, log: this.#options.logDirectory }));
+  #rejectListening(reason: string): void {
+    this.#listeningResolvers?.reject(
+      new UnderstudyError('supervisor-failed', { why: reason, log: this.#options.logDirectory }),
+    );
   }
 
   #onMessage(message: MessageFromProxy): void {
@@ -153,13 +168,13 @@ export class ProxyProcess {
     switch (message.kind) {
       case 'listening':
         this.#isListening = true;
-        this.#settleListening?.resolve();
+        this.#listeningResolvers?.resolve();
         return;
       case 'stats':
         this.#stats = message.stats;
         return;
       case 'statements':
-        notifyListeners(this.#watchers, watcher => watcher(message.sample));
+        notifyListeners(this.#statementListeners, watcher => watcher(message.sample));
         return;
       case 'event':
         onEvent(message.event);

@@ -21,7 +21,7 @@ export const FIRST_INHERITED_FD = 4;
 export interface SupervisedProcessOptions {
   readonly name: string;
   /** The program's path relative to the source root, without extension, such as `agent/main`. */
-  readonly entry: string;
+  readonly programPath: string;
   readonly logFile: string;
   /** Descriptors that the child inherits each time it starts, numbered from {@link FIRST_INHERITED_FD}. */
   readonly inheritedFds?: readonly number[];
@@ -36,7 +36,7 @@ export class SupervisedProcess {
   readonly #options: SupervisedProcessOptions;
   #process: ChildProcess | null = null;
   #backoffMs = MIN_BACKOFF_MS;
-  #timer: NodeJS.Timeout | null = null;
+  #restartTimer: NodeJS.Timeout | null = null;
   #shouldRestart = true;
 
   constructor(options: SupervisedProcessOptions) {
@@ -54,29 +54,29 @@ export class SupervisedProcess {
    */
   async stop(timeoutMs: number): Promise<void> {
     this.#shouldRestart = false;
-    if (this.#timer) clearTimeout(this.#timer);
+    if (this.#restartTimer) clearTimeout(this.#restartTimer);
     const child = this.#process;
     if (!child) return;
-    const ended = new Promise<void>(resolve => child.once('exit', () => resolve()));
+    const exited = new Promise<void>(resolve => child.once('exit', () => resolve()));
     const killTimer = setTimeout(() => child.kill('SIGKILL'), timeoutMs);
-    await ended;
+    await exited;
     clearTimeout(killTimer);
   }
 
   #start(): void {
     const startedAt = performance.now();
-    const end = (cause: string): void => {
+    const handleExit = (cause: string): void => {
       this.#process = null;
       if (performance.now() - startedAt > STABLE_AFTER_MS) this.#backoffMs = MIN_BACKOFF_MS;
       if (!this.#shouldRestart) return;
-      this.#timer = setTimeout(() => this.#start(), this.#backoffMs);
+      this.#restartTimer = setTimeout(() => this.#start(), this.#backoffMs);
       this.#backoffMs = Math.min(this.#backoffMs * 2, MAX_BACKOFF_MS);
       this.#options.onExit(cause);
     };
-    const child = this.#fork(end);
+    const child = this.#fork(handleExit);
     if (!child) return;
     this.#process = child;
-    child.once('exit', (code, signal) => end(signal ? `killed by ${signal}` : `exit code ${code}`));
+    child.once('exit', (code, signal) => handleExit(signal ? `killed by ${signal}` : `exit code ${code}`));
     this.#options.onStart(linkToChild(child), child.pid!);
   }
 
@@ -85,8 +85,8 @@ export class SupervisedProcess {
    * synchronously or later.
    */
   #fork(onFailure: (cause: string) => void): ChildProcess | null {
-    const { entry, inheritedFds = [] } = this.#options;
-    const { path, execArgv } = entryPoint(entry);
+    const { programPath, inheritedFds = [] } = this.#options;
+    const { path, execArgv } = resolveProgram(programPath);
     try {
       const stdio: StdioOptions = ['ignore', 'pipe', 'pipe', 'ipc', ...inheritedFds];
       const child = fork(path, [], { serialization: 'advanced', stdio, execArgv, detached: true });
@@ -128,9 +128,13 @@ function openLog(path: string): WriteStream {
   return createWriteStream(path, { flags: 'a', mode: 0o600 });
 }
 
-/** Returns the path and the Node.js arguments of the compiled program or, when this process runs from source (in tests), of its source with tsx. Source maps are not enabled, because reading them takes a fifth of a process's startup time. Stack traces therefore show positions in the compiled code, though with the original function names. */
-function entryPoint(entry: string): { path: string; execArgv: string[] } {
+/**
+ * Returns the path and the Node.js arguments of the compiled program or, when this process runs from source (in tests),
+ * of its source with tsx. Source maps are not enabled, because reading them takes a fifth of a process's startup time.
+ * Stack traces therefore show positions in the compiled code, though with the original function names.
+ */
+function resolveProgram(programPath: string): { path: string; execArgv: string[] } {
   const fromSource = import.meta.url.endsWith('.ts');
-  const path = fileURLToPath(programUrl(entry));
+  const path = fileURLToPath(programUrl(programPath));
   return { path, execArgv: fromSource ? ['--import', 'tsx', '--conditions=source'] : [] };
 }

@@ -2,10 +2,14 @@
 
 import type { Connection } from '../client/connection.ts';
 import type { Credentials } from '../client/credentials.ts';
-import { createScramVerifier, ManagedObjects } from '../instance/managed-roles.ts';
+import { createScramVerifier, ManagedObjectReconciler } from '../instance/managed-roles.ts';
 
-/** Creates the roles and the database that agents and routers need, and leaves correct ones untouched. The superuser that people log in as is created if it is missing, and is given a password only if it has none. Needs a superuser connection to a primary. */
-export async function ensureRoles(connection: Connection, credentials: Credentials): Promise<void> {
+/**
+ * Creates the roles and the database that agents and routers need, and leaves correct ones untouched. The superuser
+ * that people log in as is created if it is missing, and is given a password only if it has none. Needs a superuser
+ * connection to a primary.
+ */
+export async function ensureManagedRoles(connection: Connection, credentials: Credentials): Promise<void> {
   const { superuserRole: name, superuser: password } = credentials;
   const [rows] = await connection.query(`SELECT rolpassword FROM pg_catalog.pg_authid WHERE rolname = '${name}'`);
   const role = rows?.[0];
@@ -13,5 +17,5 @@ export async function ensureRoles(connection: Connection, credentials: Credentia
     await connection.query(
       `${role ? 'ALTER' : 'CREATE'} ROLE ${name} SUPERUSER LOGIN PASSWORD '${createScramVerifier(password)}'`,
     );
-  await new ManagedObjects(credentials).reconcile(connection);
+  await new ManagedObjectReconciler(credentials).reconcile(connection);
 }

@@ -25,8 +25,8 @@ export async function buildAdoptionRecord({
   replication,
   autoStartFile,
 }: InspectedServer): Promise<AdoptionRecord> {
-  const configFile = await resolveParentLinks(settings['config_file'] ?? join(dataDirectory, 'postgresql.conf'));
-  const hbaFile = await resolveParentLinks(settings['hba_file'] ?? join(dataDirectory, 'pg_hba.conf'));
+  const configFile = await resolveParentSymlinks(settings['config_file'] ?? join(dataDirectory, 'postgresql.conf'));
+  const hbaFile = await resolveParentSymlinks(settings['hba_file'] ?? join(dataDirectory, 'pg_hba.conf'));
   const [config, hba, auto] = await Promise.all([
     readFile(configFile, 'utf8'),
     readFile(hbaFile, 'utf8'),
@@ -53,7 +53,7 @@ export async function buildAdoptionRecord({
 /**
  * Resolves symbolic links in the parent directory, so that the path can be compared with the resolved data directory.
  */
-async function resolveParentLinks(path: string): Promise<string> {
+async function resolveParentSymlinks(path: string): Promise<string> {
   return join(await realpath(dirname(path)), basename(path));
 }
 
@@ -90,16 +90,16 @@ export async function takeOverConfigFiles(
     readIfExists(join(paths.dataDirectory, 'postgresql.auto.conf')),
   ]);
   await writeReplicationSettings(spec, replication);
-  const include = (name: string): string => `include = ${quoteSetting(includePath(record, name))}`;
+  const includeLine = (name: string): string => `include = ${quoteSetting(includePath(record, name))}`;
   const description = 'settings that failover rests on; `understudy release` takes these lines out';
-  const lines = ['understudy-defaults.conf', 'understudy.conf'].map(include);
+  const lines = ['understudy-defaults.conf', 'understudy.conf'].map(includeLine);
   await rewriteFile(record.configFile, withManagedBlock(config, 'end', description, lines));
   await rewriteFile(record.hbaFile, withManagedHbaRules(hba, spec));
-  const faults = await findConfigErrors(connection);
-  if (faults.length > 0) {
+  const configErrors = await findConfigErrors(connection);
+  if (configErrors.length > 0) {
     await restoreFiles(record, { config, hba, auto });
     throw new UnderstudyError('adoption-failed', {
-      why: `PostgreSQL rejected its files, which were put back: ${faults.join('; ')}`,
+      why: `PostgreSQL rejected its files, which were put back: ${configErrors.join('; ')}`,
     });
   }
   const reload = (): Promise<unknown> => connection.query('SELECT pg_catalog.pg_reload_conf()');
@@ -120,7 +120,10 @@ async function restoreFiles(
   if (await exists(autoFile)) await rewriteFile(autoFile, auto);
 }
 
-/** Returns the path to write in an include line. The path is relative if postgresql.conf is in the data directory, so that a clone on another machine includes the file in its own data directory. */
+/**
+ * Returns the path to write in an include line. The path is relative if postgresql.conf is in the data directory, so
+ * that a clone on another machine includes the file in its own data directory.
+ */
 function includePath({ configFile, dataDirectory }: AdoptionRecord, name: string): string {
   return dirname(configFile) === dataDirectory ? name : join(dataDirectory, name);
 }

@@ -4,20 +4,31 @@
 import { monotonicMs } from '../os/wait.ts';
 import { type Connection, type Endpoint, type OpenedConnection, openConnection } from './connection.ts';
 
-/** `fresh` opens a new connection, which also shows that the server accepts connections. The server has to start a process for it, which takes 30 ms on systems where mapping memory is slow. `cached` reuses a cached connection, and costs one round trip. */
-export type ConnectionReuse = 'fresh' | 'kept';
+/**
+ * `fresh` opens a new connection, which also shows that the server accepts connections. The server has to start a
+ * process for it, which takes 30 ms on systems where mapping memory is slow. `cached` reuses a cached connection, and
+ * costs one round trip.
+ */
+export type ConnectionCacheMode = 'fresh' | 'cached';
 
-/** Occasionally two periodic queries run at the same time. Three or more at once are so rare that the extra ones can open a new connection. */
-const MAX_IDLE = 2;
-/** How long a caller that finds no idle connection waits for a busy one. Waiting is usually faster than connecting. Also, a new login to a replica can block on a catalog lock that was replayed from the primary. If that primary has failed, the lock stays until the replica is promoted. */
+/**
+ * Occasionally two periodic queries run at the same time. Three or more at once are so rare that the extra ones can
+ * open a new connection.
+ */
+const MAX_IDLE_CONNECTIONS = 2;
+/**
+ * How long a caller that finds no idle connection waits for a busy one. Waiting is usually faster than connecting.
+ * Also, a new login to a replica can block on a catalog lock that was replayed from the primary. If that primary has
+ * failed, the lock stays until the replica is promoted.
+ */
 const RELEASE_WAIT_MS = 100;
 
 /** Keeps connections to one server open between uses. Concurrent uses get one connection each. */
 export class ConnectionCache {
   /** The most recently used connection is last. */
   readonly #idle: OpenedConnection[] = [];
-  #inUse = 0;
-  readonly #waiting = new Set<() => void>();
+  #inUseCount = 0;
+  readonly #waiters = new Set<() => void>();
 
   /**
    * Runs `use` on a connection within the timeout, and caches the connection unless the use failed. Throws the same
@@ -26,65 +37,66 @@ export class ConnectionCache {
    */
   async use<T>(
     endpoint: Endpoint,
-    reuse: ConnectionReuse,
+    cacheMode: ConnectionCacheMode,
     timeoutMs: number,
     use: (connection: Connection) => Promise<T>,
   ): Promise<T> {
-    const end = monotonicMs() + timeoutMs;
-    const cached = reuse === 'kept' ? (this.#take() ?? (await this.#waitForRelease())) : null;
+    const deadlineMs = monotonicMs() + timeoutMs;
+    const cached = cacheMode === 'cached' ? (this.#takeIdle() ?? (await this.#waitForRelease())) : null;
     const connection = cached ?? (await openConnection(endpoint, { timeoutMs }));
-    this.#inUse += 1;
+    this.#inUseCount += 1;
     try {
-      const result = await connection.runWithTimeout({ timeoutMs: Math.max(1, end - monotonicMs()) }, () =>
+      const result = await connection.runWithTimeout({ timeoutMs: Math.max(1, deadlineMs - monotonicMs()) }, () =>
         use(connection),
       );
-      this.#release(connection);
+      this.#returnToCache(connection);
       return result;
     } catch (error) {
       connection.close();
-      // The cause of this failure has probably broken the idle connections too. Close them, or each would make one later call fail.
-      this.closeAll();
+      // The cause of this failure has probably broken the idle connections too. Close them, or each would make one
+      // later call fail.
+      this.closeIdle();
       throw error;
     } finally {
-      this.#inUse -= 1;
-      for (const wake of this.#waiting) wake();
+      this.#inUseCount -= 1;
+      for (const wake of this.#waiters) wake();
     }
   }
 
   async #waitForRelease(): Promise<OpenedConnection | null> {
-    if (this.#inUse === 0) return null;
+    if (this.#inUseCount === 0) return null;
     await new Promise<void>(resolve => {
       const timer = setTimeout(() => wake(), RELEASE_WAIT_MS);
       const wake = (): void => {
         clearTimeout(timer);
-        this.#waiting.delete(wake);
+        this.#waiters.delete(wake);
         resolve();
       };
-      this.#waiting.add(wake);
+      this.#waiters.add(wake);
     });
-    return this.#take();
+    return this.#takeIdle();
   }
 
   /** True if an idle connection appears to be open. */
-  get isOpen(): boolean {
+  get hasOpenConnection(): boolean {
     return this.#idle.some(connection => !connection.isClosed);
   }
 
   /** Closes the idle connections. Call it when the server exits or restarts. */
-  closeAll(): void {
+  closeIdle(): void {
     for (const connection of this.#idle.splice(0)) connection.close();
   }
 
-  #take(): OpenedConnection | null {
+  #takeIdle(): OpenedConnection | null {
     for (;;) {
       const connection = this.#idle.pop();
       if (!connection?.isClosed) return connection ?? null;
     }
   }
 
-  #release(connection: OpenedConnection): void {
+  #returnToCache(connection: OpenedConnection): void {
     if (connection.isClosed) return;
     this.#idle.push(connection);
-    if (this.#idle.length > MAX_IDLE) this.#idle.shift()?.close();
+    if (this.#idle.length > MAX_IDLE_CONNECTIONS) this.#idle.shift()?.close();
   }
 }

@@ -3,15 +3,15 @@
 
 import { readFileSync } from 'node:fs';
 import type { Socket } from 'node:net';
-import type { ConnectionOptions as ConnectionOptionsOfTls } from 'node:tls';
-import type { SourceTls } from '@understudy/core/cluster';
+import type { ConnectionOptions as TlsConnectionOptions } from 'node:tls';
+import type { SourceTlsSettings } from '@understudy/core/cluster';
 import pg from 'pg';
 import type { Account } from '../os/account.ts';
 import { errnoOf, PostgresError } from '../os/errors.ts';
 import { monotonicMs } from '../os/wait.ts';
-import { AGENT_DATABASE, type Login, SUPERUSER } from './credentials.ts';
+import { AGENT_DATABASE, DEFAULT_SUPERUSER, type Login } from './credentials.ts';
 import type { TlsFilePaths } from './tls-files.ts';
-import { createSocketAsAccount } from './unix-socket.ts';
+import { createPeerAuthSocket } from './unix-socket.ts';
 
 /** The address and login for an administrative connection to a server. */
 export interface Endpoint {
@@ -23,18 +23,21 @@ export interface Endpoint {
   /** The database to connect to. If absent, the agent database is tried first, then `postgres` and `template1`. */
   readonly database?: string;
   /** Other logins or addresses, tried in order if the server rejects this one. */
-  readonly fallbacks?: readonly (Login & Partial<Pick<Endpoint, 'host' | 'as'>>)[];
+  readonly fallbacks?: readonly (Login & Partial<Pick<Endpoint, 'host' | 'peerAccount'>>)[];
   /** True if the role is a superuser, so that the session can also override superuser-only settings. */
   readonly isSuperuser?: boolean;
-  /** Restricts the connection to SQL or to replication commands, for which a server may have different HBA rules. If absent, the connection accepts both. */
+  /**
+   * Restricts the connection to SQL or to replication commands, for which a server may have different HBA rules. If
+   * absent, the connection accepts both.
+   */
   readonly protocol?: 'sql' | 'replication';
   /**
    * The operating-system account to connect as, for `peer` authentication on a Unix socket. `host` is then the socket
    * directory.
    */
-  readonly as?: Account | null;
+  readonly peerAccount?: Account | null;
   /** The TLS files for connecting to a server on another machine. Null means no encryption. */
-  readonly tls?: TlsFilePaths | SourceTls | null;
+  readonly tls?: TlsFilePaths | SourceTlsSettings | null;
 }
 
 export type { OpenedConnection };
@@ -43,7 +46,7 @@ export interface ConnectionLogin extends Login {
   readonly database: string;
 }
 
-export type Row = Readonly<Record<string, string | null>>;
+export type QueryRow = Readonly<Record<string, string | null>>;
 
 /**
  * A connection to one server. By default it is a walsender connection to the agent database. Walsenders have their own
@@ -54,7 +57,7 @@ export interface Connection {
   /** The role and database that the login succeeded with. */
   readonly login: ConnectionLogin;
   /** Runs one or more statements with the simple query protocol, and returns the rows of each. */
-  query(text: string): Promise<readonly (readonly Row[])[]>;
+  query(text: string): Promise<readonly (readonly QueryRow[])[]>;
   readonly client: pg.Client;
   readonly socket: Socket;
   /** The stream that carries the protocol: the socket itself, or the TLS layer on top of it. */
@@ -62,7 +65,10 @@ export interface Connection {
 }
 
 export interface ConnectionOptions {
-  /** Limits the whole operation, from the TCP connect to the last response. With null there is no timeout, and only `signal` can abort the operation. */
+  /**
+   * Limits the whole operation, from the TCP connect to the last response. With null there is no timeout, and only
+   * `signal` can abort the operation.
+   */
   readonly timeoutMs: number | null;
   readonly applicationName?: string;
   readonly signal?: AbortSignal;
@@ -71,7 +77,7 @@ export interface ConnectionOptions {
 export const OBSERVER_APPLICATION_NAME = 'understudy_observer';
 
 /** Disables type parsing. Callers parse LSNs, 64-bit numbers and times themselves. */
-const AS_TEXT: pg.CustomTypesConfig = { getTypeParser: () => (value: unknown) => value };
+const RAW_TEXT_TYPES: pg.CustomTypesConfig = { getTypeParser: () => (value: unknown) => value };
 
 /**
  * Opens a new connection, runs `use`, and closes it. At the timeout the socket is destroyed, whatever the server is
@@ -83,11 +89,11 @@ export async function withConnection<T>(
   options: ConnectionOptions,
   use: (connection: Connection) => Promise<T>,
 ): Promise<T> {
-  const end = options.timeoutMs === null ? null : monotonicMs() + options.timeoutMs;
+  const deadlineMs = options.timeoutMs === null ? null : monotonicMs() + options.timeoutMs;
   const opened = await openConnection(endpoint, options);
   try {
     return await opened.runWithTimeout(
-      { ...options, timeoutMs: end === null ? null : Math.max(1, end - monotonicMs()) },
+      { ...options, timeoutMs: deadlineMs === null ? null : Math.max(1, deadlineMs - monotonicMs()) },
       () => use(opened),
     );
   } finally {
@@ -95,19 +101,24 @@ export async function withConnection<T>(
   }
 }
 
-/** Databases to try, in order, so that the agent can still connect if one of them is dropped or disallows connections. */
+/**
+ * Databases to try, in order, so that the agent can still connect if one of them is dropped or disallows connections.
+ */
 const LOGIN_DATABASES: readonly string[] = [AGENT_DATABASE, 'postgres', 'template1'];
 
-/** Connects with the first login and database that the server accepts. Throws the same errors as withConnection. If the server rejects all attempts, throws the error of the first one, because that is the preferred login. */
+/**
+ * Connects with the first login and database that the server accepts. Throws the same errors as withConnection. If the
+ * server rejects all attempts, throws the error of the first one, because that is the preferred login.
+ */
 export async function openConnection(endpoint: Endpoint, options: ConnectionOptions): Promise<OpenedConnection> {
-  const end = options.timeoutMs === null ? null : monotonicMs() + options.timeoutMs;
+  const deadlineMs = options.timeoutMs === null ? null : monotonicMs() + options.timeoutMs;
   let firstError: unknown = null;
-  const { fallbacks = [], ...first } = endpoint;
+  const { fallbacks = [], ...preferred } = endpoint;
   const databases = endpoint.database === undefined ? LOGIN_DATABASES : [endpoint.database];
-  for (const candidate of [first, ...fallbacks.map(other => ({ ...first, isSuperuser: false, ...other }))]) {
+  for (const candidate of [preferred, ...fallbacks.map(other => ({ ...preferred, isSuperuser: false, ...other }))]) {
     for (const database of databases) {
       const opened = new OpenedConnection(candidate, database, options.applicationName);
-      const timeoutMs = end === null ? null : Math.max(1, end - monotonicMs());
+      const timeoutMs = deadlineMs === null ? null : Math.max(1, deadlineMs - monotonicMs());
       try {
         await opened.runWithTimeout({ ...options, timeoutMs }, () => opened.client.connect());
         return opened;
@@ -142,8 +153,8 @@ class OpenedConnection implements Connection {
 
   constructor(endpoint: Endpoint, database: string, applicationName: string = OBSERVER_APPLICATION_NAME) {
     this.#endpoint = endpoint;
-    this.login = { user: endpoint.user ?? SUPERUSER, password: endpoint.password, database };
-    this.socket = createSocketAsAccount(endpoint.as ?? null);
+    this.login = { user: endpoint.user ?? DEFAULT_SUPERUSER, password: endpoint.password, database };
+    this.socket = createPeerAuthSocket(endpoint.peerAccount ?? null);
     this.client = newClient(endpoint, database, applicationName, this.socket);
     // The error needs no further handling here, because the query in progress, if any, rejects with it.
     this.client.on('error', () => {
@@ -156,18 +167,21 @@ class OpenedConnection implements Connection {
     return this.#isBroken || this.socket.destroyed || this.socket.readableEnded || this.socket.writableEnded;
   }
 
-  /** Runs `use` with a timeout for this call alone. On timeout or abort the connection is destroyed. Throws the same errors as withConnection. */
+  /**
+   * Runs `use` with a timeout for this call alone. On timeout or abort the connection is destroyed. Throws the same
+   * errors as withConnection.
+   */
   async runWithTimeout<T>(
     { timeoutMs, signal }: Omit<ConnectionOptions, 'applicationName'>,
     use: () => Promise<T>,
   ): Promise<T> {
-    const stop = (reason: unknown): void => {
+    const abort = (reason: unknown): void => {
       this.#abortReason ??= reason;
       this.socket.destroy();
     };
-    const onAbort = (): void => stop(signal?.reason);
+    const onAbort = (): void => abort(signal?.reason);
     const timer =
-      timeoutMs === null ? null : setTimeout(() => stop(unresponsiveError(this.#endpoint, timeoutMs)), timeoutMs);
+      timeoutMs === null ? null : setTimeout(() => abort(unresponsiveError(this.#endpoint, timeoutMs)), timeoutMs);
     signal?.addEventListener('abort', onAbort, { once: true });
     try {
       signal?.throwIfAborted();
@@ -184,8 +198,8 @@ class OpenedConnection implements Connection {
     return this.client.connection.stream as Socket;
   }
 
-  async query(text: string): Promise<readonly (readonly Row[])[]> {
-    const result = (await this.client.query(text)) as pg.QueryResult<Row> | pg.QueryResult<Row>[];
+  async query(text: string): Promise<readonly (readonly QueryRow[])[]> {
+    const result = (await this.client.query(text)) as pg.QueryResult<QueryRow> | pg.QueryResult<QueryRow>[];
     return (Array.isArray(result) ? result : [result]).map(({ rows }) => rows);
   }
 
@@ -225,7 +239,7 @@ function newClient(endpoint: Endpoint, database: string, applicationName: string
   const config: pg.ClientConfig & { replication: string } = {
     host: endpoint.host,
     port: endpoint.port,
-    user: endpoint.user ?? SUPERUSER,
+    user: endpoint.user ?? DEFAULT_SUPERUSER,
     password: endpoint.password,
     database,
     ssl: endpoint.tls
@@ -238,7 +252,7 @@ function newClient(endpoint: Endpoint, database: string, applicationName: string
       .map(setting => `-c ${setting}`)
       .join(' '),
     replication: { sql: '', replication: 'true', both: 'database' }[endpoint.protocol ?? 'both'],
-    types: AS_TEXT,
+    types: RAW_TEXT_TYPES,
     stream: () => socket,
   };
   return new pg.Client(config);
@@ -248,7 +262,7 @@ function newClient(endpoint: Endpoint, database: string, applicationName: string
  * Mirrors the TLS settings of replication (see memberTlsConninfo): any certificate signed by the cluster's CA
  * identifies a machine of the cluster, so the host name is not checked.
  */
-function memberTlsOptions({ ca, cert, key }: TlsFilePaths): ConnectionOptionsOfTls {
+function memberTlsOptions({ ca, cert, key }: TlsFilePaths): TlsConnectionOptions {
   return {
     ca: readFileSync(ca, 'utf8'),
     cert: readFileSync(cert, 'utf8'),
@@ -259,7 +273,7 @@ function memberTlsOptions({ ca, cert, key }: TlsFilePaths): ConnectionOptionsOfT
 }
 
 /** Behaves as libpq does for the same sslmode. */
-function sourceTlsOptions({ mode, rootCert, cert, key }: SourceTls): ConnectionOptionsOfTls | false {
+function sourceTlsOptions({ mode, rootCert, cert, key }: SourceTlsSettings): TlsConnectionOptions | false {
   if (mode === 'disable') return false;
   return {
     ...(rootCert === null ? {} : { ca: readFileSync(rootCert, 'utf8') }),
@@ -287,28 +301,32 @@ const NETWORK_ERRORS: ReadonlySet<string> = new Set([
 
 function translateError({ host, port }: Endpoint, error: unknown): unknown {
   if (error instanceof PostgresError) return error;
-  const at = `${host}:${port}`;
+  const address = `${host}:${port}`;
   const message = error instanceof Error ? error.message : String(error);
   if (error instanceof pg.DatabaseError) {
     // cannot_connect_now, admin_shutdown and crash_shutdown: the server is starting, stopping or not yet consistent.
     if (error.code === '57P03' || error.code === '57P01' || error.code === '57P02')
-      return new PostgresError('server-not-accepting', `${at}: ${message}`, { cause: error });
+      return new PostgresError('server-not-accepting', `${address}: ${message}`, { cause: error });
     if (error.code?.startsWith('28'))
-      return new PostgresError('authentication-failed', `${at}: ${message}`, { cause: error });
-    return new PostgresError('query-failed', `${at}: ${message}`, {
+      return new PostgresError('authentication-failed', `${address}: ${message}`, { cause: error });
+    return new PostgresError('query-failed', `${address}: ${message}`, {
       cause: error,
       ...(error.detail ? { detail: error.detail } : {}),
     });
   }
   // The message that `pg` uses for an empty password.
   if (message.startsWith('SASL') && message.includes('client password must be'))
-    return new PostgresError('authentication-failed', `${at}: the server asks for a password, and none was given`, {
-      cause: error,
-    });
+    return new PostgresError(
+      'authentication-failed',
+      `${address}: the server asks for a password, and none was given`,
+      {
+        cause: error,
+      },
+    );
   if (NETWORK_ERRORS.has(errnoOf(error) ?? ''))
-    return new PostgresError('connection-refused', `${at}: ${message}`, { cause: error });
+    return new PostgresError('connection-refused', `${address}: ${message}`, { cause: error });
   // The messages that `pg` uses for a connection that closed during or before a query.
   if (message.startsWith('Connection terminated') || message.includes('is not queryable'))
-    return new PostgresError('server-not-accepting', `${at}: ${message}`, { cause: error });
+    return new PostgresError('server-not-accepting', `${address}: ${message}`, { cause: error });
   return error;
 }

@@ -18,14 +18,20 @@ export interface Credentials {
    * `understudy_replication`.
    */
   readonly source?: string;
-  /** The agent role's passwords from before or after a password rotation. They are tried too, because a replica may not have replayed the rotation yet. */
+  /**
+   * The agent role's passwords from before or after a password rotation. They are tried too, because a replica may not
+   * have replayed the rotation yet.
+   */
   readonly otherAgentPasswords?: readonly string[];
-  /** The agent role's passwords from before the superuser's password was last rotated. If a server's agent role still has one of them, the password in `superuser` has not been set on that server yet. */
+  /**
+   * The agent role's passwords from before the superuser's password was last rotated. If a server's agent role still
+   * has one of them, the password in `superuser` has not been set on that server yet.
+   */
   readonly agentPasswordsBeforeSuperuser?: readonly string[];
 }
 
 /** The superuser of a cluster that Understudy created. It is meant for people, and Understudy does not depend on it. */
-export const SUPERUSER = 'postgres';
+export const DEFAULT_SUPERUSER = 'postgres';
 export const ROUTER_ROLE = 'understudy_router';
 export { AGENT_ROLE };
 /** The small database that agents connect to, so that changes to user databases cannot affect them. */
@@ -63,6 +69,10 @@ export function agentLogin({ superuser, replication, router }: Credentials): Log
 export function superuserLogin(credentials: Credentials): Login & { readonly fallbacks: readonly Login[] } {
   const agent = agentLogin(credentials);
   const humanSuperuser = { user: credentials.superuserRole, password: credentials.superuser, isSuperuser: true };
-  const others = (credentials.otherAgentPasswords ?? []).map(password => ({ ...agent, password, isSuperuser: true }));
-  return { ...agent, isSuperuser: true, fallbacks: [agent, humanSuperuser, ...others] };
+  const otherGenerationLogins = (credentials.otherAgentPasswords ?? []).map(password => ({
+    ...agent,
+    password,
+    isSuperuser: true,
+  }));
+  return { ...agent, isSuperuser: true, fallbacks: [agent, humanSuperuser, ...otherGenerationLogins] };
 }

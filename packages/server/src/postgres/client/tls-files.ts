@@ -14,7 +14,7 @@ export interface TlsFilePaths {
 }
 
 /** Returns the paths of the files that installTlsFiles writes into `directory`. */
-export function tlsPaths(directory: string): TlsFilePaths {
+export function tlsFilePaths(directory: string): TlsFilePaths {
   return { ca: join(directory, 'ca.crt'), cert: join(directory, 'machine.crt'), key: join(directory, 'machine.key') };
 }
 
@@ -22,15 +22,20 @@ export function tlsPaths(directory: string): TlsFilePaths {
  * Copies the TLS files into a directory that only PostgreSQL's account can read, because PostgreSQL rejects a key with
  * another owner. Returns true if a file changed.
  */
-export async function installTls(account: Account | null, sources: TlsFilePaths, directory: string): Promise<boolean> {
+export async function installTlsFiles(
+  account: Account | null,
+  sources: TlsFilePaths,
+  directory: string,
+): Promise<boolean> {
   await makePrivateDirectory(account, directory);
-  const targets = tlsPaths(directory);
+  const targets = tlsFilePaths(directory);
   let changed = false;
-  // Write the key last. A server that reloads in between finds a certificate and a key that do not match, and keeps using the pair that it has loaded.
-  for (const part of ['ca', 'cert', 'key'] as const) {
-    const text = await readFile(sources[part], 'utf8');
-    if (text === (await readIfExists(targets[part]))) continue;
-    await writeFileAtomically(account, targets[part], text);
+  // Write the key last. A server that reloads in between finds a certificate and a key that do not match, and keeps
+  // using the pair that it has loaded.
+  for (const fileKind of ['ca', 'cert', 'key'] as const) {
+    const text = await readFile(sources[fileKind], 'utf8');
+    if (text === (await readIfExists(targets[fileKind]))) continue;
+    await writeFileAtomically(account, targets[fileKind], text);
     changed = true;
   }
   await restrictMode(targets.key, 0o600);

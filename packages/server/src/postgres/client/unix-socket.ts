@@ -9,7 +9,7 @@ import type { Account } from '../os/account.ts';
  * the time of connect(2), which Node.js calls synchronously. Only root can switch users; otherwise, or with null, the
  * socket connects as the current user.
  */
-export function createSocketAsAccount(account: Account | null): Socket {
+export function createPeerAuthSocket(account: Account | null): Socket {
   const socket = new Socket();
   if (account === null || process.geteuid?.() !== 0) return socket;
   const connect = socket.connect.bind(socket) as (...args: unknown[]) => Socket;
@@ -31,7 +31,7 @@ export function createSocketAsAccount(account: Account | null): Socket {
 const MAX_PATH_BYTES = 103;
 /** PostgreSQL's name for the socket of a port (UNIXSOCK_PATH in src/include/libpq/pqcomm.h). */
 const socketName = (port: number | string): string => `.s.PGSQL.${port}`;
-const LONGEST_NAME = socketName(65_535);
+const LONGEST_SOCKET_NAME = socketName(65_535);
 /** Matches the names of sockets and their lock files. */
 const SOCKET_FILE = /^\.s\.PGSQL\.\d+(\.lock)?$/;
 
@@ -40,7 +40,7 @@ const SOCKET_FILE = /^\.s\.PGSQL\.\d+(\.lock)?$/;
  * enter. Returns null if the path is too long for a socket, or on Windows.
  */
 export function socketDirectory(memberDirectory: string, platform: NodeJS.Platform = process.platform): string | null {
-  const fits = Buffer.byteLength(join(memberDirectory, LONGEST_NAME)) <= MAX_PATH_BYTES;
+  const fits = Buffer.byteLength(join(memberDirectory, LONGEST_SOCKET_NAME)) <= MAX_PATH_BYTES;
   return fits && platform !== 'win32' ? memberDirectory : null;
 }
 

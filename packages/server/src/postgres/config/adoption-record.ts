@@ -1,4 +1,5 @@
-// Reads and writes adopted.json. The file marks a member as an adopted server (an existing server that Understudy took over), and records what `understudy release` needs to hand the server back.
+// Reads and writes adopted.json. The file marks a member as an adopted server (an existing server that Understudy took
+// over), and records what `understudy release` needs to hand the server back.
 
 import { existsSync } from 'node:fs';
 import { readFile, rm } from 'node:fs/promises';

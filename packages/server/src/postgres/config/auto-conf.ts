@@ -1,8 +1,12 @@
-// Builds the postgresql.auto.conf that a server is left with after `understudy release`, when Understudy no longer manages it.
+// Builds the postgresql.auto.conf that a server is left with after `understudy release`, when Understudy no longer
+// manages it.
 
 import { quoteSetting } from './settings.ts';
 
-/** These settings are not restored to their values from before the adoption, because the servers that those values refer to may have changed roles since. `understudy release` computes new values instead. */
+/**
+ * These settings are not restored to their values from before the adoption, because the servers that those values refer
+ * to may have changed roles since. `understudy release` computes new values instead.
+ */
 const REPLICATION_SETTINGS: ReadonlySet<string> = new Set([
   'primary_conninfo',
   'primary_slot_name',
@@ -18,18 +22,22 @@ function parseSettingName(line: string): string | null {
   return SETTING_LINE.exec(line)?.[1]?.toLowerCase() ?? null;
 }
 
-/** Returns the postgresql.auto.conf for a server that Understudy stops managing. It contains the lines of `currentText`, the lines of `originalText` that adoption removed (except replication settings), and `settings`, which override both. Pure. */
-export function renderReleasedAutoConf(
-  current: string,
-  original: string,
+/**
+ * Returns the postgresql.auto.conf for a server that Understudy stops managing. It contains the lines of `currentText`,
+ * the lines of `originalText` that adoption removed (except replication settings), and `settings`, which override both.
+ * Pure.
+ */
+export function renderUnmanagedAutoConf(
+  currentText: string,
+  originalText: string,
   settings: ReadonlyMap<string, string>,
 ): string {
-  const lines = current.split('\n').filter(line => line !== '' && !settings.has(parseSettingName(line) ?? ''));
-  const present = new Set(lines.map(parseSettingName));
-  const restored = original.split('\n').filter(line => {
+  const lines = currentText.split('\n').filter(line => line !== '' && !settings.has(parseSettingName(line) ?? ''));
+  const presentNames = new Set(lines.map(parseSettingName));
+  const restoredLines = originalText.split('\n').filter(line => {
     const name = parseSettingName(line);
-    return name !== null && !present.has(name) && !settings.has(name) && !REPLICATION_SETTINGS.has(name);
+    return name !== null && !presentNames.has(name) && !settings.has(name) && !REPLICATION_SETTINGS.has(name);
   });
-  const added = [...settings].map(([name, value]) => `${name} = ${quoteSetting(value)}`);
-  return `${[...lines, ...restored, ...added].join('\n')}\n`;
+  const addedLines = [...settings].map(([name, value]) => `${name} = ${quoteSetting(value)}`);
+  return `${[...lines, ...restoredLines, ...addedLines].join('\n')}\n`;
 }

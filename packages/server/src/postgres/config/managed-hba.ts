@@ -16,21 +16,26 @@ import type { ServerSpec } from './spec.ts';
 const BLOCK_COMMENT = 'its own roles; `understudy release` takes these lines out';
 const IDENT_MAP = 'understudy';
 
-/** Returns pg_hba.conf with the rules for Understudy's roles at the top, so that the remaining rules affect only other roles. On an adopted server the rules also cover the superuser that people log in as through routers, because the existing file may have no rule that admits it. Pure. */
+/**
+ * Returns pg_hba.conf with the rules for Understudy's roles at the top, so that the remaining rules affect only other
+ * roles. On an adopted server the rules also cover the superuser that people log in as through routers, because the
+ * existing file may have no rule that admits it. Pure.
+ */
 export function withManagedHbaRules(
   hba: string,
   { settings, credentials }: Pick<ServerSpec, 'settings' | 'credentials'>,
 ): string {
   const isAdopted = settings.adopted !== null;
   // A clone of an adopted server inherits that server's rules, so it needs the superuser rule too.
-  const needsSuperuser = isAdopted || hba.includes(`${ROUTER_ROLE},${credentials.superuserRole} `);
-  const streaming = settings.tlsDirectory === null ? 'password' : 'certificate';
+  const needsSuperuserRule = isAdopted || hba.includes(`${ROUTER_ROLE},${credentials.superuserRole} `);
+  const replicationAuth = settings.tlsDirectory === null ? 'password' : 'certificate';
   const rules = [
-    // Peer authentication is safe, because the operating-system account that runs PostgreSQL can read the data files anyway. Adopted servers do not get this rule, because other users can reach their socket directories.
+    // Peer authentication is safe, because the operating-system account that runs PostgreSQL can read the data files
+    // anyway. Adopted servers do not get this rule, because other users can reach their socket directories.
     ...(isAdopted ? [] : [`local  all  ${AGENT_ROLE},${REPLICATION_ROLE}  peer map=${IDENT_MAP}`]),
     ...managedHbaLines({
-      streaming,
-      roles: [REPLICATION_ROLE, AGENT_ROLE, ROUTER_ROLE, ...(needsSuperuser ? [credentials.superuserRole] : [])],
+      replicationAuth,
+      roles: [REPLICATION_ROLE, AGENT_ROLE, ROUTER_ROLE, ...(needsSuperuserRule ? [credentials.superuserRole] : [])],
     }),
   ];
   return withManagedBlock(hba, 'front', BLOCK_COMMENT, rules);
@@ -42,13 +47,13 @@ export function withManagedHbaRules(
  */
 export async function reconcileHbaRules(spec: ServerSpec): Promise<'changed' | 'same'> {
   const { account, paths, settings } = spec;
-  const name = account?.name ?? userInfo().username;
-  const names = [AGENT_ROLE, REPLICATION_ROLE].map(role => `${IDENT_MAP}  ${name}  ${role}`);
+  const osUser = account?.name ?? userInfo().username;
+  const identLines = [AGENT_ROLE, REPLICATION_ROLE].map(role => `${IDENT_MAP}  ${osUser}  ${role}`);
   const changed = [
     await updateFile(account, paths.hbaFile, text => withManagedHbaRules(text, spec)),
     settings.adopted === null &&
       (await updateFile(account, join(paths.dataDirectory, 'pg_ident.conf'), text =>
-        withManagedBlock(text, 'front', BLOCK_COMMENT, names),
+        withManagedBlock(text, 'front', BLOCK_COMMENT, identLines),
       )),
   ];
   return changed.includes(true) ? 'changed' : 'same';
@@ -67,7 +72,7 @@ async function updateFile(
 }
 
 /** Restores the include lines in the postgresql.conf of a server that Understudy created. */
-export async function reconcileIncludes({ paths, settings }: ServerSpec): Promise<void> {
+export async function restoreIncludeLines({ paths, settings }: ServerSpec): Promise<void> {
   if (settings.adopted !== null) return;
   const path = join(paths.dataDirectory, 'postgresql.conf');
   const text = await readFile(path, 'utf8');

@@ -1,20 +1,27 @@
-// Manages the password file that a replica's walreceiver authenticates with. The file is named after the application_name, and is stored outside the data directory.
+// Manages the password file that a replica's walreceiver authenticates with. The file is named after the
+// application_name, and is stored outside the data directory.
 //
-// Deleting the file guarantees that the replica cannot reconnect to its upstream. Clearing primary_conninfo is not enough, because a startup process that has not reloaded yet may launch one more walreceiver. Without the file, that walreceiver cannot authenticate. The next upstream is followed under another application_name, so the deleted file never reappears.
+// Deleting the file guarantees that the replica cannot reconnect to its upstream. Clearing primary_conninfo is not
+// enough, because a startup process that has not reloaded yet may launch one more walreceiver. Without the file, that
+// walreceiver cannot authenticate. The next upstream is followed under another application_name, so the deleted file
+// never reappears.
 
 import { existsSync, lchownSync, mkdirSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Account } from '../os/account.ts';
 import { errnoOf } from '../os/errors.ts';
-import { replaceFile } from '../os/files.ts';
+import { replaceFileWithoutFsync } from '../os/files.ts';
 
 /** Returns the path of the password file for this application_name. */
 export function passfilePath(passfileDirectory: string, applicationName: string): string {
   return join(passfileDirectory, `${applicationName}.pgpass`);
 }
 
-/** Writes the password file for one application_name, and deletes all others. The file is not synced to disk, because it is written again at every server start. */
-export function grantStreaming(
+/**
+ * Writes the password file for one application_name, and deletes all others. The file is not synced to disk, because it
+ * is written again at every server start.
+ */
+export function writePassfile(
   account: Account | null,
   passfileDirectory: string,
   applicationName: string,
@@ -24,13 +31,16 @@ export function grantStreaming(
   if (account) lchownSync(passfileDirectory, account.uid, account.gid);
   const path = passfilePath(passfileDirectory, applicationName);
   removeExcept(passfileDirectory, path);
-  replaceFile(account, path, formatPassfileLine(password));
+  replaceFileWithoutFsync(account, path, formatPassfileLine(password));
 }
 
-/** Updates the password if the file exists. This function and removePassfiles are both synchronous, so the file cannot be deleted between the check and the write, and then be recreated by mistake. */
+/**
+ * Updates the password if the file exists. This function and removePassfiles are both synchronous, so the file cannot
+ * be deleted between the check and the write, and then be recreated by mistake.
+ */
 export function updatePassfile(account: Account | null, path: string, password: string): void {
   if (existsSync(path) && readFileSync(path, 'utf8') !== formatPassfileLine(password))
-    replaceFile(account, path, formatPassfileLine(password));
+    replaceFileWithoutFsync(account, path, formatPassfileLine(password));
 }
 
 function formatPassfileLine(password: string): string {
@@ -38,11 +48,11 @@ function formatPassfileLine(password: string): string {
 }
 
 /** Deletes all password files, so that no walreceiver can authenticate from now on. */
-export function revokeStreaming(passfileDirectory: string): void {
+export function removePassfiles(passfileDirectory: string): void {
   removeExcept(passfileDirectory, null);
 }
 
-function removeExcept(directory: string, kept: string | null): void {
+function removeExcept(directory: string, exceptPath: string | null): void {
   let names: readonly string[];
   try {
     names = readdirSync(directory);
@@ -51,6 +61,6 @@ function removeExcept(directory: string, kept: string | null): void {
     throw error;
   }
   for (const path of names.map(name => join(directory, name))) {
-    if (path !== kept) rmSync(path, { force: true });
+    if (path !== exceptPath) rmSync(path, { force: true });
   }
 }

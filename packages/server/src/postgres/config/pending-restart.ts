@@ -1,37 +1,46 @@
 // Finds the settings of a running server that are waiting for a restart.
 
-import { HOT_STANDBY_SETTINGS, type StandbyLimits } from '@understudy/core/cluster';
+import { HOT_STANDBY_SETTINGS, type HotStandbyLimits } from '@understudy/core/cluster';
 import type { Connection } from '../client/connection.ts';
 
 /** The settings that a restart of a running server would change. */
-export interface PendingSettings {
+export interface PendingRestartSettings {
   readonly pendingRestart: readonly string[];
-  readonly limits: StandbyLimits;
+  readonly limits: HotStandbyLimits;
 }
 
 const HOT_STANDBY_NAMES_SQL = HOT_STANDBY_SETTINGS.map(name => `'${name}'`).join(', ');
-/** Matches settings that the agent passes on the command line. These include limits raised to the primary's values on a replica (see computeStandbyLimitArgs). */
+/**
+ * Matches settings that the agent passes on the command line. These include limits raised to the primary's values on a
+ * replica (see computeStandbyLimitArgs).
+ */
 const SET_BY_AGENT_SQL = `(s.name IN ('unix_socket_directories', 'config_file', 'data_directory') OR (s.source = 'command line' AND s.name IN (${HOT_STANDBY_NAMES_SQL})))`;
 
 /**
- * Selects the settings that await a restart and the hot standby limits, each with its running value and its value after a restart. A setting that is no longer in any file reverts to its built-in default.
+ * Selects the settings that await a restart and the hot standby limits, each with its running value and its value after
+ * a restart. A setting that is no longer in any file reverts to its built-in default.
  *
- * Settings that the agent passes on the command line do not count as pending. They always differ from the files, so every reload flags them, but the agent passes them again at each start. Command-line settings that an adopted server was originally started with do count, because the next start drops them.
+ * Settings that the agent passes on the command line do not count as pending. They always differ from the files, so
+ * every reload flags them, but the agent passes them again at each start. Command-line settings that an adopted server
+ * was originally started with do count, because the next start drops them.
  */
-const PENDING_SQL = `SELECT s.name, s.setting, s.pending_restart AND NOT ${SET_BY_AGENT_SQL} AS pending,
+const PENDING_RESTART_SQL = `SELECT s.name, s.setting, s.pending_restart AND NOT ${SET_BY_AGENT_SQL} AS pending,
   coalesce(f.setting, CASE WHEN s.pending_restart THEN s.boot_val ELSE s.setting END) AS configured
   FROM pg_catalog.pg_settings s LEFT JOIN (SELECT DISTINCT ON (pg_catalog.lower(name)) pg_catalog.lower(name) AS name, setting
     FROM pg_catalog.pg_file_settings ORDER BY pg_catalog.lower(name), seqno DESC) f ON f.name = pg_catalog.lower(s.name)
   WHERE (s.pending_restart AND NOT ${SET_BY_AGENT_SQL}) OR s.name IN (${HOT_STANDBY_NAMES_SQL}) ORDER BY s.name`;
 
-/** Returns the settings that await a restart, and the running and configured values of the limits that must be at least as high on a standby as on its primary (such as max_connections). Throws connection errors. */
-export async function readPending(connection: Connection): Promise<PendingSettings> {
-  const [rows = []] = await connection.query(PENDING_SQL);
+/**
+ * Returns the settings that await a restart, and the running and configured values of the limits that must be at least
+ * as high on a standby as on its primary (such as max_connections). Throws connection errors.
+ */
+export async function readPendingRestartSettings(connection: Connection): Promise<PendingRestartSettings> {
+  const [rows = []] = await connection.query(PENDING_RESTART_SQL);
   const limits = rows.filter(row => (HOT_STANDBY_SETTINGS as readonly string[]).includes(row['name'] ?? ''));
-  const table = (column: 'setting' | 'configured'): Record<string, number> =>
+  const valuesByName = (column: 'setting' | 'configured'): Record<string, number> =>
     Object.fromEntries(limits.map(row => [row['name'], Number(row[column])] as const));
   return {
     pendingRestart: rows.filter(row => row['pending'] === 't').map(row => row['name'] ?? ''),
-    limits: { running: table('setting'), configured: table('configured') },
+    limits: { running: valuesByName('setting'), configured: valuesByName('configured') },
   };
 }

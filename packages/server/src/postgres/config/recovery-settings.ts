@@ -7,7 +7,7 @@ import { HOT_STANDBY_SETTINGS } from '@understudy/core/cluster';
 import type { Connection } from '../client/connection.ts';
 import { readControlFile } from '../formats/control-file.ts';
 import { dataDirectoryArgs } from '../formats/layout.ts';
-import { versionNumber } from '../install/provider.ts';
+import { toServerVersionNum } from '../install/provider.ts';
 import { runCommand } from '../os/command.ts';
 import { HOT_STANDBY_DEFAULTS } from './settings.ts';
 import type { ServerSpec } from './spec.ts';
@@ -21,12 +21,12 @@ const MIN_IN_PLACE_TABLESPACES_VERSION = 140_005;
  * (CheckRequiredParameterValues in xlogrecovery.c). Arguments override every file. The configured values are read with
  * `postgres -C`.
  */
-export async function computeStandbyArgs(spec: ServerSpec): Promise<readonly string[]> {
-  const { requiredSettings } = await readControlFile(spec.paths.dataDirectory);
-  if (requiredSettings === null || (await areDefaultsSufficient(spec, requiredSettings))) return [];
+export async function computeStandbyLimitArgs(spec: ServerSpec): Promise<readonly string[]> {
+  const { requiredStandbySettings } = await readControlFile(spec.paths.dataDirectory);
+  if (requiredStandbySettings === null || (await areDefaultsSufficient(spec, requiredStandbySettings))) return [];
   const args = await Promise.all(
     HOT_STANDBY_SETTINGS.map(async name => {
-      const needed = requiredSettings[name] ?? 0;
+      const needed = requiredStandbySettings[name] ?? 0;
       const configured = await readConfiguredValue(spec, name);
       return configured !== null && configured < needed ? ['-c', `${name}=${needed}`] : [];
     }),
@@ -34,15 +34,22 @@ export async function computeStandbyArgs(spec: ServerSpec): Promise<readonly str
   return args.flat();
 }
 
-/** Returns the command-line arguments that PostgreSQL needs in order to start on this data directory. A directory restored or copied from another server may contain in-place tablespaces, which recovery accepts only if they are allowed (CheckTablespaceDirectory in xlogrecovery.c). It may also contain more prepared transactions than max_prepared_transactions permits. */
-export async function computeDataArgs(spec: ServerSpec): Promise<readonly string[]> {
+/**
+ * Returns the command-line arguments that PostgreSQL needs in order to start on this data directory. A directory
+ * restored or copied from another server may contain in-place tablespaces, which recovery accepts only if they are
+ * allowed (CheckTablespaceDirectory in xlogrecovery.c). It may also contain more prepared transactions than
+ * max_prepared_transactions permits.
+ */
+export async function computeRequiredStartupArgs(spec: ServerSpec): Promise<readonly string[]> {
   const { dataDirectory } = spec.paths;
   const tablespaces = await readdir(join(dataDirectory, 'pg_tblspc'), { withFileTypes: true });
-  const prepared = (await readdir(join(dataDirectory, 'pg_twophase'))).length;
-  const allowed = prepared === 0 ? null : await readConfiguredValue(spec, 'max_prepared_transactions');
+  const preparedCount = (await readdir(join(dataDirectory, 'pg_twophase'))).length;
+  const configuredMax = preparedCount === 0 ? null : await readConfiguredValue(spec, 'max_prepared_transactions');
   return [
     ...(tablespaces.some(entry => entry.isDirectory()) ? ['-c', 'allow_in_place_tablespaces=on'] : []),
-    ...(allowed !== null && allowed < prepared ? ['-c', `max_prepared_transactions=${prepared}`] : []),
+    ...(configuredMax !== null && configuredMax < preparedCount
+      ? ['-c', `max_prepared_transactions=${preparedCount}`]
+      : []),
   ];
 }
 
@@ -57,12 +64,15 @@ export async function computeRecoverySettings(
   { provider }: Pick<ServerSpec, 'provider'>,
   dataDirectory: string,
 ): Promise<readonly string[]> {
-  const { requiredSettings } = await readControlFile(dataDirectory);
+  const { requiredStandbySettings } = await readControlFile(dataDirectory);
   return [
-    ...(versionNumber(provider.version) >= MIN_IN_PLACE_TABLESPACES_VERSION ? ['allow_in_place_tablespaces=on'] : []),
-    // By default, recovery starts by calling fsync on every file in the data directory, and even an empty cluster has about a thousand.
+    ...(toServerVersionNum(provider.version) >= MIN_IN_PLACE_TABLESPACES_VERSION
+      ? ['allow_in_place_tablespaces=on']
+      : []),
+    // By default, recovery starts by calling fsync on every file in the data directory, and even an empty cluster has
+    // about a thousand.
     ...(process.platform === 'linux' ? ['recovery_init_sync_method=syncfs'] : []),
-    `max_prepared_transactions=${Math.max(RECOVERY_PREPARED_TRANSACTIONS, requiredSettings?.['max_prepared_transactions'] ?? 0)}`,
+    `max_prepared_transactions=${Math.max(RECOVERY_PREPARED_TRANSACTIONS, requiredStandbySettings?.['max_prepared_transactions'] ?? 0)}`,
   ];
 }
 
@@ -82,7 +92,7 @@ async function areDefaultsSufficient(
   return HOT_STANDBY_SETTINGS.every(
     name =>
       !new RegExp(`${name}|include`, 'i').test(texts) &&
-      (requiredSettings[name] ?? 0) <= Number(settings.operator[name] ?? HOT_STANDBY_DEFAULTS[name]),
+      (requiredSettings[name] ?? 0) <= Number(settings.operatorSettings[name] ?? HOT_STANDBY_DEFAULTS[name]),
   );
 }
 
@@ -99,14 +109,14 @@ const RUNNING_SETTINGS_SQL = `SELECT name, setting FROM pg_catalog.pg_settings W
  * Describes the settings that are lower on this replica than on its primary, which makes PostgreSQL pause replay. If
  * replay is paused and the list is empty, a user paused it.
  */
-export async function findInsufficientSettings(
+export async function findSettingsBelowPrimary(
   connection: Connection,
   dataDirectory: string,
 ): Promise<readonly string[]> {
   const [rows = []] = await connection.query(RUNNING_SETTINGS_SQL);
-  const { requiredSettings } = await readControlFile(dataDirectory);
+  const { requiredStandbySettings } = await readControlFile(dataDirectory);
   return rows.flatMap(({ name, setting }) => {
-    const needed = requiredSettings?.[name ?? ''] ?? 0;
+    const needed = requiredStandbySettings?.[name ?? ''] ?? 0;
     return Number(setting) < needed ? [`${name} is ${setting}, the primary has ${needed}`] : [];
   });
 }

@@ -6,14 +6,14 @@ import { appendFile, copyFile, readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { type Account, chownToAccount } from '../os/account.ts';
 import { errnoOf, PostgresError } from '../os/errors.ts';
-import { exists, replaceFile, syncDirectory, syncFile, writeFileAtomically } from '../os/files.ts';
+import { exists, replaceFileWithoutFsync, syncDirectory, syncFile, writeFileAtomically } from '../os/files.ts';
 import {
   managedSettingNames,
+  parseReplicationSettings,
   REPLICATION_ROLE,
   type ReplicationSettings,
-  readReplicationSettings,
-  renderConfig,
-  renderDefaults,
+  renderDefaultsConf,
+  renderUnderstudyConf,
   type ServerSettings,
 } from './settings.ts';
 
@@ -31,10 +31,10 @@ include = 'understudy.conf'
 export async function installSettingsFiles(
   account: Account | null,
   dataDirectory: string,
-  streaming: 'password' | 'certificate',
+  replicationAuth: 'password' | 'certificate',
 ): Promise<void> {
   await appendFile(join(dataDirectory, 'postgresql.conf'), CONFIG_INCLUDE_LINES);
-  await writeFileAtomically(account, join(dataDirectory, 'pg_hba.conf'), renderHba(streaming));
+  await writeFileAtomically(account, join(dataDirectory, 'pg_hba.conf'), renderHba(replicationAuth));
   await writeFileAtomically(account, join(dataDirectory, 'user.conf'), USER_CONF);
 }
 
@@ -62,10 +62,10 @@ const USER_CONF = '# Your own PostgreSQL settings. Understudy never touches this
  * Adapts the configuration of a copy of another cluster's data. Adds the include lines if they are missing, and
  * replaces pg_hba.conf, because the other cluster may require certificates that this one does not have.
  */
-export async function adoptSettingsFiles(
+export async function adaptCopiedSettingsFiles(
   account: Account | null,
   dataDirectory: string,
-  streaming: 'password' | 'certificate',
+  replicationAuth: 'password' | 'certificate',
 ): Promise<void> {
   const path = join(dataDirectory, 'postgresql.conf');
   const text = readIfExists(path);
@@ -74,23 +74,23 @@ export async function adoptSettingsFiles(
     await writeFileAtomically(account, path, `${text}${CONFIG_INCLUDE_LINES}`);
     await writeFileAtomically(account, join(dataDirectory, 'user.conf'), USER_CONF);
   }
-  await writeFileAtomically(account, join(dataDirectory, 'pg_hba.conf'), renderHba(streaming));
+  await writeFileAtomically(account, join(dataDirectory, 'pg_hba.conf'), renderHba(replicationAuth));
 }
 
 /**
  * Creates any missing configuration files. A clone lacks them if its source is an adopted server that keeps them
  * outside its data directory.
  */
-export async function completeSettingsFiles(
+export async function createMissingSettingsFiles(
   account: Account | null,
   dataDirectory: string,
-  streaming: 'password' | 'certificate',
+  replicationAuth: 'password' | 'certificate',
 ): Promise<void> {
   const config = join(dataDirectory, 'postgresql.conf');
   if (!(await exists(config))) await writeFileAtomically(account, config, '');
   if (!readIfExists(config).includes("'understudy.conf'")) await appendFile(config, CONFIG_INCLUDE_LINES);
   for (const [name, text] of [
-    ['pg_hba.conf', renderHba(streaming)],
+    ['pg_hba.conf', renderHba(replicationAuth)],
     ['pg_ident.conf', ''],
   ] as const) {
     const path = join(dataDirectory, name);
@@ -102,9 +102,9 @@ export async function completeSettingsFiles(
  * Returns the default pg_hba.conf. With TLS between members, only local connections may be unencrypted, and the
  * replication role must present a cluster certificate as well as its password on every TCP connection.
  */
-export function renderHba(streaming: 'password' | 'certificate'): string {
+export function renderHba(replicationAuth: 'password' | 'certificate'): string {
   const lines =
-    streaming === 'password'
+    replicationAuth === 'password'
       ? ['local    all              all  scram-sha-256', 'host     all,replication  all  all  scram-sha-256']
       : [
           'local    all              all  scram-sha-256',
@@ -130,63 +130,67 @@ export interface ManagedConfigInputs {
 
 /** Returns the HBA rules for Understudy's roles. They go at the top of pg_hba.conf, and match no other role. */
 export function managedHbaLines(options: {
-  readonly streaming: 'password' | 'certificate';
+  readonly replicationAuth: 'password' | 'certificate';
   readonly roles: readonly string[];
 }): readonly string[] {
   const line = (kind: 'host' | 'hostssl', roles: readonly string[], address: string, method: string): string =>
     `${kind}  all,replication  ${roles.join(',')}  ${address}  ${method}`;
   const local = `local  all  ${options.roles.join(',')}  scram-sha-256`;
-  if (options.streaming === 'password') return [local, line('host', options.roles, 'all', 'scram-sha-256')];
-  const others = options.roles.filter(role => role !== REPLICATION_ROLE);
+  if (options.replicationAuth === 'password') return [local, line('host', options.roles, 'all', 'scram-sha-256')];
+  const otherRoles = options.roles.filter(role => role !== REPLICATION_ROLE);
   return [
     local,
     line('hostssl', [REPLICATION_ROLE], 'all', 'scram-sha-256 clientcert=verify-ca'),
     line('host', [REPLICATION_ROLE], 'all', 'reject'),
-    line('host', others, 'samehost', 'scram-sha-256'),
-    line('hostssl', others, 'all', 'scram-sha-256'),
+    line('host', otherRoles, 'samehost', 'scram-sha-256'),
+    line('hostssl', otherRoles, 'all', 'scram-sha-256'),
   ];
 }
 
 /** Durably writes all of Understudy's configuration files. They take effect at the next start or reload. */
-export async function writeSettings(files: ManagedConfigInputs): Promise<void> {
-  const { account, dataDirectory, major, settings } = files;
+export async function writeManagedSettingsFiles(inputs: ManagedConfigInputs): Promise<void> {
+  const { account, dataDirectory, major, settings } = inputs;
   await Promise.all([
-    writeFileAtomically(account, join(dataDirectory, 'understudy-defaults.conf'), renderDefaults(settings)),
-    removeOverrides(account, dataDirectory, major),
-    writeFileAtomically(account, managedConfigPath(dataDirectory), renderManagedConfig(files)),
+    writeFileAtomically(account, join(dataDirectory, 'understudy-defaults.conf'), renderDefaultsConf(settings)),
+    removeAutoConfOverrides(account, dataDirectory, major),
+    writeFileAtomically(account, managedConfigPath(dataDirectory), renderManagedConfig(inputs)),
   ]);
 }
 
 /**
  * Writes the defaults and the operator's settings, if they have changed. They take effect at the next start or reload.
  */
-export async function writeDefaults(
+export async function writeDefaultsFile(
   account: Account | null,
   dataDirectory: string,
   settings: ServerSettings,
 ): Promise<'written' | 'same'> {
   const path = join(dataDirectory, 'understudy-defaults.conf');
-  const text = renderDefaults(settings);
+  const text = renderDefaultsConf(settings);
   if (readIfExists(path) === text) return 'same';
   await writeFileAtomically(account, path, text);
   return 'written';
 }
 
-/** Rewrites understudy.conf for a running server, without fsync (see replaceFileWithoutFsync). Losing the change in a machine crash is normally harmless, because the file is written again at every start. The exception is a primary's synchronous_standby_names, which must survive a crash: call fsyncManagedConfig after changing it. */
-export async function changeSettings(files: ManagedConfigInputs): Promise<void> {
-  const { account, dataDirectory, major } = files;
-  await removeOverrides(account, dataDirectory, major);
-  replaceFile(account, managedConfigPath(dataDirectory), renderManagedConfig(files));
+/**
+ * Rewrites understudy.conf for a running server, without fsync (see replaceFileWithoutFsync). Losing the change in a
+ * machine crash is normally harmless, because the file is written again at every start. The exception is a primary's
+ * synchronous_standby_names, which must survive a crash: call fsyncManagedConfig after changing it.
+ */
+export async function writeManagedConfigUnsynced(inputs: ManagedConfigInputs): Promise<void> {
+  const { account, dataDirectory, major } = inputs;
+  await removeAutoConfOverrides(account, dataDirectory, major);
+  replaceFileWithoutFsync(account, managedConfigPath(dataDirectory), renderManagedConfig(inputs));
 }
 
 /** Makes the changes of writeManagedConfigUnsynced durable. */
-export async function syncSettings(dataDirectory: string): Promise<void> {
+export async function fsyncManagedConfig(dataDirectory: string): Promise<void> {
   await syncFile(managedConfigPath(dataDirectory));
   await syncDirectory(dataDirectory);
 }
 
 function renderManagedConfig({ major, settings, replication, passfile }: ManagedConfigInputs): string {
-  return renderConfig(major, settings, replication, passfile);
+  return renderUnderstudyConf(major, settings, replication, passfile);
 }
 
 function managedConfigPath(dataDirectory: string): string {
@@ -195,7 +199,7 @@ function managedConfigPath(dataDirectory: string): string {
 
 /** Returns the replication settings that were last written to a data directory. Throws `data-directory-corrupt`. */
 export async function loadReplicationSettings(dataDirectory: string): Promise<ReplicationSettings> {
-  const replication = readReplicationSettings(await readFile(managedConfigPath(dataDirectory), 'utf8'));
+  const replication = parseReplicationSettings(await readFile(managedConfigPath(dataDirectory), 'utf8'));
   if (!replication)
     throw new PostgresError(
       'data-directory-corrupt',
@@ -208,7 +212,7 @@ export async function loadReplicationSettings(dataDirectory: string): Promise<Re
  * Removes the settings that failover depends on from postgresql.auto.conf, which ALTER SYSTEM writes and which
  * overrides all other files. Returns the names that were removed.
  */
-export async function removeOverrides(
+export async function removeAutoConfOverrides(
   account: Account | null,
   dataDirectory: string,
   major: number,
@@ -220,7 +224,7 @@ export async function removeOverrides(
     .split('\n')
     .map(parseSettingName)
     .filter(name => managed.has(name));
-  if (names.length > 0) await writeFileAtomically(account, path, withoutSettings(text, managed));
+  if (names.length > 0) await writeFileAtomically(account, path, removeSettingLines(text, managed));
   return names;
 }
 
@@ -234,7 +238,7 @@ function readIfExists(path: string): string {
 }
 
 /** Returns the text of a configuration file without the lines that set one of `names`. */
-export function withoutSettings(config: string, names: ReadonlySet<string>): string {
+export function removeSettingLines(config: string, names: ReadonlySet<string>): string {
   return config
     .split('\n')
     .filter(line => !names.has(parseSettingName(line)))

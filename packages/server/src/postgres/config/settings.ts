@@ -4,28 +4,35 @@
 import {
   type HOT_STANDBY_SETTINGS,
   type PostgresSettings,
-  parseReplicationName,
-  parseStreamName,
+  parseAnyApplicationName,
+  parseReplicaApplicationName,
   REPLICATION_ROLE,
-  type SourceSpec,
-  type SourceTls,
+  type SourceConnectionSpec,
+  type SourceTlsSettings,
 } from '@understudy/core/cluster';
 import { memberSlotName } from '@understudy/core/failover';
 import { formatConninfo } from '../client/conninfo.ts';
 import { AGENT_DATABASE } from '../client/credentials.ts';
-import { type TlsFilePaths, tlsPaths } from '../client/tls-files.ts';
-import { renderSynchronousNames, type SynchronousNames } from './synchronous-names.ts';
+import { type TlsFilePaths, tlsFilePaths } from '../client/tls-files.ts';
+import { renderSynchronousStandbyNames, type SynchronousStandbyNames } from './synchronous-names.ts';
 
 /** The server that a replica streams from. */
 export interface Upstream {
   readonly host: string;
   readonly port: number;
-  /** The replica's application_name: its member ID and the term (the election number), such as n2_t7. The synchronous_standby_names of a primary from an earlier term does not list this name, so the replica cannot acknowledge that primary's commits by accident. */
+  /**
+   * The replica's application_name: its member ID and the term (the election number), such as n2_t7. The
+   * synchronous_standby_names of a primary from an earlier term does not list this name, so the replica cannot
+   * acknowledge that primary's commits by accident.
+   */
   readonly applicationName: string;
   /** Physical slot on the upstream, or null. */
   readonly slotName: string | null;
-  /** Set if this cluster is a standby of another cluster and the upstream belongs to that one. Holds the role and TLS settings to connect with. */
-  readonly source?: SourceSpec;
+  /**
+   * Set if this cluster is a standby of another cluster and the upstream belongs to that one. Holds the role and TLS
+   * settings to connect with.
+   */
+  readonly source?: SourceConnectionSpec;
 }
 
 /**
@@ -33,13 +40,19 @@ export interface Upstream {
  * restarted agent can read them back.
  */
 export interface ReplicationSettings {
-  readonly synchronousNames: SynchronousNames;
+  readonly synchronousNames: SynchronousStandbyNames;
   /** Null if the server streams from no upstream. */
   readonly upstream: Upstream | null;
 }
 
-/** No upstream, and a synchronous_standby_names that no standby matches: the server neither receives WAL nor acknowledges commits. */
-export const ISOLATED_REPLICATION: ReplicationSettings = { synchronousNames: { kind: 'blocked' }, upstream: null };
+/**
+ * No upstream, and a synchronous_standby_names that no standby matches: the server neither receives WAL nor
+ * acknowledges commits.
+ */
+export const ISOLATED_REPLICATION_SETTINGS: ReplicationSettings = {
+  synchronousNames: { kind: 'blocked' },
+  upstream: null,
+};
 
 /** The settings of a server that do not depend on its role. */
 export interface ServerSettings {
@@ -47,7 +60,7 @@ export interface ServerSettings {
   /** listen_addresses. Defaults to `127.0.0.1`. */
   readonly listenAddress: string;
   /** The operator's settings, which override the defaults. */
-  readonly operator: PostgresSettings;
+  readonly operatorSettings: PostgresSettings;
   readonly walLevel: 'replica' | 'logical';
   /** max_wal_size in MiB: how much WAL may accumulate before a checkpoint. */
   readonly maxWalMb: number;
@@ -57,7 +70,10 @@ export interface ServerSettings {
   readonly walKeepMb: number;
   /** recovery_min_apply_delay, in milliseconds: above 0 on a delayed replica. */
   readonly applyDelayMs: number;
-  /** The directory with this machine's certificate, readable by the server's account (see installTlsFiles). Null if members do not use TLS. */
+  /**
+   * The directory with this machine's certificate, readable by the server's account (see installTlsFiles). Null if
+   * members do not use TLS.
+   */
   readonly tlsDirectory: string | null;
   /** The settings that an adopted server retains. Null if Understudy created the server. */
   readonly adopted: AdoptedSettings | null;
@@ -80,7 +96,7 @@ const MIN_REPLICATION_SLOTS = 32;
 
 export const DEFAULT_SETTINGS: Omit<ServerSettings, 'port'> = {
   listenAddress: '127.0.0.1',
-  operator: {},
+  operatorSettings: {},
   walLevel: 'logical',
   maxWalMb: 2048,
   slotWalKeepMb: 4096,
@@ -97,18 +113,18 @@ export const DEFAULT_SETTINGS: Omit<ServerSettings, 'port'> = {
 export function computeWalLimits(
   diskSizeBytes: number,
 ): Pick<ServerSettings, 'maxWalMb' | 'slotWalKeepMb' | 'walKeepMb'> {
-  const share = (fraction: number, minMb: number, maxMb: number): number =>
+  const diskShareMb = (fraction: number, minMb: number, maxMb: number): number =>
     Math.min(maxMb, Math.max(minMb, Math.floor((diskSizeBytes * fraction) / 1024 ** 2)));
   return {
-    maxWalMb: share(0.1, 96, DEFAULT_SETTINGS.maxWalMb),
-    slotWalKeepMb: share(0.25, 96, DEFAULT_SETTINGS.slotWalKeepMb),
-    walKeepMb: share(0.05, 32, DEFAULT_SETTINGS.walKeepMb),
+    maxWalMb: diskShareMb(0.1, 96, DEFAULT_SETTINGS.maxWalMb),
+    slotWalKeepMb: diskShareMb(0.25, 96, DEFAULT_SETTINGS.slotWalKeepMb),
+    walKeepMb: diskShareMb(0.05, 32, DEFAULT_SETTINGS.walKeepMb),
   };
 }
 
 /** Returns the TLS files that this member presents to others, or null if members do not use TLS. */
 export function memberTlsFiles({ tlsDirectory }: ServerSettings): TlsFilePaths | null {
-  return tlsDirectory === null ? null : tlsPaths(tlsDirectory);
+  return tlsDirectory === null ? null : tlsFilePaths(tlsDirectory);
 }
 
 export { REPLICATION_ROLE };
@@ -121,7 +137,10 @@ export function quoteSetting(value: string): string {
   return `'${value.replace(/\\/g, '\\\\').replace(/'/g, "''")}'`;
 }
 
-/** Returns the value of primary_conninfo. The password is in a separate file, so that deleting the file stops the replica from reconnecting (see removePassfiles). */
+/**
+ * Returns the value of primary_conninfo. The password is in a separate file, so that deleting the file stops the
+ * replica from reconnecting (see removePassfiles).
+ */
 export function primaryConninfo(upstream: Upstream, passfile: string, tlsDirectory: string | null): string {
   return formatConninfo({
     host: upstream.host,
@@ -148,15 +167,15 @@ export function primaryConninfo(upstream: Upstream, passfile: string, tlsDirecto
  */
 export function memberTlsConninfo(directory: string | null): Record<string, string> {
   if (directory === null) return { sslmode: 'prefer' };
-  const { ca, cert, key } = tlsPaths(directory);
+  const { ca, cert, key } = tlsFilePaths(directory);
   return { sslmode: 'verify-ca', sslrootcert: ca, sslcert: cert, sslkey: key };
 }
 
 /** Returns the libpq TLS options for connections to the source of a standby cluster or an import. */
-export function sourceTlsConninfo({ mode, rootCert, cert, key }: SourceTls): Record<string, string> {
+export function sourceTlsConninfo({ mode, rootCert, cert, key }: SourceTlsSettings): Record<string, string> {
   const files = { sslrootcert: rootCert, sslcert: cert, sslkey: key };
-  const named = Object.entries(files).filter((entry): entry is [string, string] => entry[1] !== null);
-  return { sslmode: mode, ...Object.fromEntries(named) };
+  const presentFiles = Object.entries(files).filter((entry): entry is [string, string] => entry[1] !== null);
+  return { sslmode: mode, ...Object.fromEntries(presentFiles) };
 }
 
 /** Understudy's defaults for the settings that must be at least as high on a standby as on its primary. */
@@ -168,30 +187,35 @@ export const HOT_STANDBY_DEFAULTS: Readonly<Record<(typeof HOT_STANDBY_SETTINGS)
   max_locks_per_transaction: '64',
 };
 
-/** Renders understudy-defaults.conf, which user.conf may override: Understudy's defaults, followed by the operator's cluster-wide settings. For an adopted server, the file contains only the operator's settings. */
-export function renderDefaults(settings: ServerSettings): string {
+/**
+ * Renders understudy-defaults.conf, which user.conf may override: Understudy's defaults, followed by the operator's
+ * cluster-wide settings. For an adopted server, the file contains only the operator's settings.
+ */
+export function renderDefaultsConf(settings: ServerSettings): string {
   if (settings.adopted !== null)
     return renderLines(
       '`postgres:` of the configuration of Understudy; written anew by it.',
-      Object.entries(settings.operator),
+      Object.entries(settings.operatorSettings),
     );
   return renderLines(
     'Defaults of Understudy, then `postgres:` of its configuration; written anew by it. To change one here alone, set it in user.conf.',
     [
       ['max_connections', HOT_STANDBY_DEFAULTS.max_connections],
       ['shared_buffers', '128MB'],
-      // Queries must not delay replay for long, because promotions and reads that need recent data wait for replay. Routers retry cancelled reads on the primary.
+      // Queries must not delay replay for long, because promotions and reads that need recent data wait for replay.
+      // Routers retry cancelled reads on the primary.
       ['max_standby_streaming_delay', '1s'],
       // A delayed replica would hold back vacuum on the primary by its whole delay.
       ['hot_standby_feedback', settings.applyDelayMs > 0 ? 'off' : 'on'],
-      // A read on a replica may have to wait for WAL records that no commit flushes. The WAL writer flushes those, and with the default delay the read could wait 200 ms.
+      // A read on a replica may have to wait for WAL records that no commit flushes. The WAL writer flushes those, and
+      // with the default delay the read could wait 200 ms.
       ['wal_writer_delay', '10ms'],
       ['checkpoint_timeout', '5min'],
       ['max_wal_size', `${settings.maxWalMb}MB`],
       ['log_line_prefix', '%m [%p] %q%u@%d '],
       ['log_checkpoints', 'off'],
       ['log_min_messages', 'warning'],
-      ...Object.entries(settings.operator),
+      ...Object.entries(settings.operatorSettings),
     ],
   );
 }
@@ -200,7 +224,7 @@ export function renderDefaults(settings: ServerSettings): string {
  * Renders understudy.conf: the settings that failover depends on. It is included last, so that no other included file
  * overrides it. `passfile` is the path of the upstream's password file. Pure.
  */
-export function renderConfig(
+export function renderUnderstudyConf(
   major: number,
   settings: ServerSettings,
   replication: ReplicationSettings,
@@ -229,7 +253,8 @@ export function renderConfig(
     ['max_slot_wal_keep_size', `${settings.slotWalKeepMb}MB`],
     // With the default of 5 s, a restarted primary would wait that long for its replicas.
     ['wal_retrieve_retry_interval', '20ms'],
-    // An idle walreceiver requests a reply from the primary after half this time. A replica therefore always has a recent message from a live primary, and can report it in time to prevent a needless failover.
+    // An idle walreceiver requests a reply from the primary after half this time. A replica therefore always has a
+    // recent message from a live primary, and can report it in time to prevent a needless failover.
     ['wal_receiver_timeout', '2000ms'],
     ['wal_sender_timeout', '2000ms'],
     ['wal_receiver_status_interval', '1s'],
@@ -237,19 +262,20 @@ export function renderConfig(
     ['tcp_keepalives_interval', '1'],
     ['tcp_keepalives_count', '3'],
     ['recovery_target_timeline', 'latest'],
-    // During an election, a replica must stop receiving WAL so that its reported position is final. It must not fetch WAL from an archive either.
+    // During an election, a replica must stop receiving WAL so that its reported position is final. It must not fetch
+    // WAL from an archive either.
     ['restore_command', ''],
     ['recovery_min_apply_delay', `${settings.applyDelayMs}ms`],
     // An automatic restart after a backend crash would reset shared memory, including the received position and the
     // flag that makes commits wait, without the agent noticing. The postmaster exits instead, which the agent sees at
     // once.
     ['restart_after_crash', 'off'],
-    ['synchronous_standby_names', renderSynchronousNames(replication.synchronousNames)],
+    ['synchronous_standby_names', renderSynchronousStandbyNames(replication.synchronousNames)],
     ['primary_conninfo', upstream ? primaryConninfo(upstream, passfile, settings.tlsDirectory) : ''],
     ['primary_slot_name', upstream?.slotName ?? ''],
   ];
   if (settings.tlsDirectory !== null) {
-    const { ca, cert, key } = tlsPaths(settings.tlsDirectory);
+    const { ca, cert, key } = tlsFilePaths(settings.tlsDirectory);
     lines.push(
       ['ssl', 'on'],
       ['ssl_ca_file', ca],
@@ -260,20 +286,28 @@ export function renderConfig(
   }
   if (major >= 17) {
     // Slots can only be synchronized from a primary. With a cascading upstream, PostgreSQL would retry forever.
-    const fromPrimary = upstream?.slotName && parseReplicationName(upstream.applicationName)?.upstream === null;
-    lines.push(['sync_replication_slots', fromPrimary && settings.walLevel === 'logical' ? 'on' : 'off']);
-    lines.push(['synchronized_standby_slots', cohortSlotNames(replication.synchronousNames).join(', ')]);
+    const streamsFromPrimary =
+      upstream?.slotName && parseAnyApplicationName(upstream.applicationName)?.upstream === null;
+    lines.push(['sync_replication_slots', streamsFromPrimary && settings.walLevel === 'logical' ? 'on' : 'off']);
+    lines.push(['synchronized_standby_slots', synchronousStandbySlotNames(replication.synchronousNames).join(', ')]);
   }
-  // The agent advances the WAL archiver's slots with a function call instead of streaming from them, so PostgreSQL always sees them as idle. While the archive is unreachable, a timeout would invalidate them and their WAL would be lost.
+  // The agent advances the WAL archiver's slots with a function call instead of streaming from them, so PostgreSQL
+  // always sees them as idle. While the archive is unreachable, a timeout would invalidate them and their WAL would be
+  // lost.
   if (major >= 18) lines.push(['idle_replication_slot_timeout', '0']);
   const text = renderLines('Owned by Understudy and rewritten by it. Put your own settings into user.conf.', lines);
   return `${STATE_PREFIX}${JSON.stringify(replication)}\n${text}`;
 }
 
-/** Returns the physical slots of the synchronous standbys, for synchronized_standby_slots. A consumer of a logical failover slot then only gets changes that all of these standbys have, so any elected primary has everything that the consumer has seen. Otherwise the consumer could be ahead of the new primary, and would miss what that primary writes at those positions. */
-function cohortSlotNames(names: SynchronousNames): readonly string[] {
+/**
+ * Returns the physical slots of the synchronous standbys, for synchronized_standby_slots. A consumer of a logical
+ * failover slot then only gets changes that all of these standbys have, so any elected primary has everything that the
+ * consumer has seen. Otherwise the consumer could be ahead of the new primary, and would miss what that primary writes
+ * at those positions.
+ */
+function synchronousStandbySlotNames(names: SynchronousStandbyNames): readonly string[] {
   if (names.kind !== 'quorum') return [];
-  return names.names.flatMap(name => parseStreamName(name)?.id ?? []).map(memberSlotName);
+  return names.names.flatMap(name => parseReplicaApplicationName(name)?.id ?? []).map(memberSlotName);
 }
 
 /**
@@ -297,7 +331,7 @@ const RECOVERY_SETTINGS = [
  * recovery.
  */
 export function managedSettingNames(major: number): ReadonlySet<string> {
-  const text = renderConfig(major, { ...DEFAULT_SETTINGS, port: 1 }, ISOLATED_REPLICATION, '');
+  const text = renderUnderstudyConf(major, { ...DEFAULT_SETTINGS, port: 1 }, ISOLATED_REPLICATION_SETTINGS, '');
   return new Set([...[...text.matchAll(/^(\w+) = /gm)].map(match => match[1] as string), ...RECOVERY_SETTINGS]);
 }
 
@@ -307,7 +341,7 @@ const STATE_PREFIX = '# state: ';
  * Parses the replication settings from the first line of understudy.conf. Returns null if Understudy did not write that
  * line.
  */
-export function readReplicationSettings(config: string): ReplicationSettings | null {
+export function parseReplicationSettings(config: string): ReplicationSettings | null {
   const line = config.split('\n', 1)[0] ?? '';
   if (!line.startsWith(STATE_PREFIX)) return null;
   try {

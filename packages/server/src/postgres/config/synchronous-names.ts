@@ -3,9 +3,12 @@
 /**
  * The standbys whose acknowledgement a commit waits for.
  *
- * Every server starts as `blocked`, where commits wait for a standby that never exists, until the cluster's quorum rule (which standbys must acknowledge a commit, and how many) is applied. Starting with an empty list would be unsafe. Commits would not wait at all after a promotion, or between the postmaster's start and the checkpointer's first reading of the configuration (SyncRepWaitForLSN in syncrep.c skips the wait until sync_standbys_defined is set).
+ * Every server starts as `blocked`, where commits wait for a standby that never exists, until the cluster's quorum rule
+ * (which standbys must acknowledge a commit, and how many) is applied. Starting with an empty list would be unsafe.
+ * Commits would not wait at all after a promotion, or between the postmaster's start and the checkpointer's first
+ * reading of the configuration (SyncRepWaitForLSN in syncrep.c skips the wait until sync_standbys_defined is set).
  */
-export type SynchronousNames =
+export type SynchronousStandbyNames =
   | { readonly kind: 'blocked' }
   /** `ANY acks (names)`, where the names are application_names such as n2_t7. */
   | { readonly kind: 'quorum'; readonly acks: number; readonly names: readonly string[] }
@@ -20,7 +23,7 @@ const APPLICATION_NAME = /^[a-z][a-z0-9_]{0,62}$/;
  * Returns the value for synchronous_standby_names. Throws RangeError on a name or count that PostgreSQL could interpret
  * differently.
  */
-export function renderSynchronousNames(names: SynchronousNames): string {
+export function renderSynchronousStandbyNames(names: SynchronousStandbyNames): string {
   switch (names.kind) {
     case 'blocked':
       return `ANY 1 (${NONEXISTENT_STANDBY})`;
@@ -40,7 +43,7 @@ export function renderSynchronousNames(names: SynchronousNames): string {
 }
 
 /** Returns the names in a running server's synchronous_standby_names, or null if Understudy did not write the value. */
-export function parseSynchronousNames(value: string): readonly string[] | null {
+export function parseSynchronousStandbyNames(value: string): readonly string[] | null {
   if (value === '') return [];
   const list = /^ANY \d+ \(([a-z0-9_, ]+)\)$/.exec(value)?.[1];
   return list === undefined ? null : list.split(',').map(name => name.trim());
@@ -53,9 +56,13 @@ export interface WalSenderPriority {
   readonly syncPriority: number;
 }
 
-/** True if every walsender that could release a waiting commit has loaded this value of synchronous_standby_names. Each walsender reloads its configuration separately, and applies the old value until then. Its sync_priority shows which value it has: the priority is above 0 only if that value lists its standby. */
+/**
+ * True if every walsender that could release a waiting commit has loaded this value of synchronous_standby_names. Each
+ * walsender reloads its configuration separately, and applies the old value until then. Its sync_priority shows which
+ * value it has: the priority is above 0 only if that value lists its standby.
+ */
 export function haveWalSendersReloaded(value: string, senders: readonly WalSenderPriority[]): boolean {
-  const names = parseSynchronousNames(value);
+  const names = parseSynchronousStandbyNames(value);
   if (names === null) return false;
   return senders
     .filter(sender => sender.state === 'streaming' || sender.state === 'catchup')

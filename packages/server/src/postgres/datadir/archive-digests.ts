@@ -11,7 +11,7 @@ import { BufferReleaser } from '../os/buffer-release.ts';
  * Consumes the archives of a base backup in order, and computes the digest of each file under the path that the
  * manifest uses.
  */
-export class ArchiveDigests {
+export class TarArchiveHasher {
   readonly #digests: Promise<ReadonlyMap<string, FileDigest>>[] = [];
   readonly #onDrain: () => void;
   #reader: Extract | null = null;
@@ -35,8 +35,9 @@ export class ArchiveDigests {
       this.#isFull = false;
       this.#onDrain();
     });
-    const digests = computeArchiveDigests(reader, tablespace === null ? '' : `${tablespacePath(tablespace.oid)}/`);
-    // end() rethrows a failure. This empty handler keeps Node.js from treating it as an unhandled rejection before then.
+    const digests = hashTarEntries(reader, tablespace === null ? '' : `${tablespacePath(tablespace.oid)}/`);
+    // end() rethrows a failure. This empty handler keeps Node.js from treating it as an unhandled rejection before
+    // then.
     digests.catch(() => undefined);
     this.#reader = reader;
     this.#digests.push(digests);
@@ -52,7 +53,7 @@ export class ArchiveDigests {
     return new Map((await Promise.all(this.#digests)).flatMap(digests => [...digests]));
   }
 
-  abandon(): void {
+  abort(): void {
     this.#reader?.destroy();
   }
 }
@@ -66,18 +67,15 @@ export function tablespacePath(oid: string): string {
 }
 
 /** Returns the digest of each file in a tar stream, keyed by `prefix` plus the file's path. */
-export async function computeArchiveDigests(
-  archive: Extract,
-  prefix: string = '',
-): Promise<ReadonlyMap<string, FileDigest>> {
+export async function hashTarEntries(archive: Extract, prefix: string = ''): Promise<ReadonlyMap<string, FileDigest>> {
   const digests = new Map<string, FileDigest>();
-  const spent = new BufferReleaser();
+  const releaser = new BufferReleaser();
   for await (const entry of archive) {
     const hash = createHash('sha256');
     let size = 0;
     for await (const chunk of entry as AsyncIterable<Buffer>) {
-      spent.advanceTo(chunk);
-      spent.releaseConsumed();
+      releaser.advanceTo(chunk);
+      releaser.releaseConsumed();
       hash.update(chunk);
       size += chunk.length;
     }

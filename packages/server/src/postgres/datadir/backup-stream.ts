@@ -23,7 +23,7 @@ const NONE: BackupStreamEvent = { kind: 'none' };
  */
 export class BackupStreamReader {
   readonly #major: number;
-  readonly #announced: (Tablespace | null)[] = [];
+  readonly #pendingArchives: (Tablespace | null)[] = [];
   #inManifest = false;
 
   constructor(major: number) {
@@ -31,14 +31,14 @@ export class BackupStreamReader {
   }
 
   /** Records a result row that announces an archive. Archives arrive in the order of these rows. */
-  announce(tablespace: Tablespace | null): void {
-    this.#announced.push(tablespace);
+  expectArchive(tablespace: Tablespace | null): void {
+    this.#pendingArchives.push(tablespace);
   }
 
   /** Handles a CopyOutResponse. */
   beginCopy(): BackupStreamEvent {
     if (this.#major >= 15) return NONE;
-    const tablespace = this.#announced.shift();
+    const tablespace = this.#pendingArchives.shift();
     this.#inManifest = tablespace === undefined;
     return tablespace === undefined ? NONE : { kind: 'begin', tablespace };
   }

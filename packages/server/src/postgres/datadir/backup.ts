@@ -16,7 +16,7 @@ import {
 import type { Tablespace } from '../instance/tablespaces.ts';
 import { PostgresError } from '../os/errors.ts';
 import { exists, makePrivateDirectory, syncDirectory, syncTree, writeFileAtomically } from '../os/files.ts';
-import { ArchiveDigests, computeArchiveDigests, tablespacePath } from './archive-digests.ts';
+import { hashTarEntries, TarArchiveHasher, tablespacePath } from './archive-digests.ts';
 import { type BackupSink, streamBaseBackup } from './base-backup.ts';
 
 /**
@@ -123,7 +123,7 @@ export async function verifyBackup(directory: string): Promise<BackupInfo> {
 }
 
 async function digestBackup(directory: string): Promise<ReadonlyMap<string, FileDigest>> {
-  const all = new Map<string, FileDigest>();
+  const allDigests = new Map<string, FileDigest>();
   const tablespaces = (await listBackupTablespaces(directory)).map(oid => ({
     file: `${oid}.tar`,
     prefix: `${tablespacePath(oid)}/`,
@@ -131,12 +131,12 @@ async function digestBackup(directory: string): Promise<ReadonlyMap<string, File
   for (const { file, prefix } of [{ file: BACKUP_FILES.archive, prefix: '' }, ...tablespaces]) {
     const archive = extract();
     const [digests] = await Promise.all([
-      computeArchiveDigests(archive, prefix),
+      hashTarEntries(archive, prefix),
       pipeline(createReadStream(join(directory, file)), archive),
     ]);
-    for (const [name, digest] of digests) all.set(name, digest);
+    for (const [name, digest] of digests) allDigests.set(name, digest);
   }
-  return all;
+  return allDigests;
 }
 
 /** Returns the OIDs of the tablespaces that have an archive in the backup. */
@@ -167,9 +167,9 @@ export function assertManifestMatches(mismatches: readonly string[]): void {
 class FileSink implements BackupSink {
   bytes = 0;
   readonly #directory: string;
-  readonly #digests = new ArchiveDigests(() => this.#resumeIfReady());
+  readonly #digests = new TarArchiveHasher(() => this.#resumeIfReady());
   readonly #files: WriteStream[] = [];
-  readonly #written: Promise<void>[] = [];
+  readonly #closePromises: Promise<void>[] = [];
   readonly #manifest: WriteStream;
   #archive: WriteStream | null = null;
   #manifestBytes = 0;
@@ -212,14 +212,14 @@ class FileSink implements BackupSink {
   async end(): Promise<ReadonlyMap<string, FileDigest>> {
     this.#archive?.end();
     this.#manifest.end();
-    const [digests] = await Promise.all([this.#digests.end(), ...this.#written]);
+    const [digests] = await Promise.all([this.#digests.end(), ...this.#closePromises]);
     return digests;
   }
 
   async abort(): Promise<void> {
-    this.#digests.abandon();
+    this.#digests.abort();
     for (const file of this.#files) file.destroy();
-    await Promise.allSettled(this.#written);
+    await Promise.allSettled(this.#closePromises);
   }
 
   get #hasCapacity(): boolean {
@@ -232,11 +232,12 @@ class FileSink implements BackupSink {
 
   #open(name: string): WriteStream {
     const file = createWriteStream(join(this.#directory, name), { mode: 0o600 });
-    const written = waitForClose(file);
-    // end() rethrows a failure. This empty handler keeps Node.js from treating it as an unhandled rejection before then.
-    written.catch(() => undefined);
+    const closePromise = waitForClose(file);
+    // end() rethrows a failure. This empty handler keeps Node.js from treating it as an unhandled rejection before
+    // then.
+    closePromise.catch(() => undefined);
     this.#files.push(file);
-    this.#written.push(written);
+    this.#closePromises.push(closePromise);
     return file;
   }
 }

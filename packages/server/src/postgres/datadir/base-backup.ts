@@ -3,7 +3,7 @@
 
 import { once } from 'node:events';
 import type { Socket } from 'node:net';
-import { Backend, FrameScanner, HEADER_BYTES } from '@understudy/wire';
+import { BackendMessageType, FRAME_HEADER_BYTES, FrameScanner } from '@understudy/wire';
 import pg from 'pg';
 import type { Connection } from '../client/connection.ts';
 import type { Tablespace } from '../instance/tablespaces.ts';
@@ -35,10 +35,10 @@ const MAX_MESSAGE_BYTES = 16 * 1024 * 1024;
 /**
  * Data is passed to the sink in blocks of this size, because most of a sink's cost is per call rather than per byte.
  */
-const BLOCK_BYTES = 1024 * 1024;
+const BATCH_BYTES = 1024 * 1024;
 
 /** A manifest is uploaded in messages of this size. */
-const UPLOAD_BYTES = 64 * 1024;
+const UPLOAD_CHUNK_BYTES = 64 * 1024;
 
 /**
  * A server that sends nothing for this long is considered dead. The initial checkpoint can take a while on a slow disk.
@@ -59,14 +59,14 @@ export async function streamBaseBackup(
   if (priorManifest) await uploadManifest(connection, priorManifest);
   const { client, stream } = connection;
   const reader = new BackupStreamReader(major);
-  const blocks = new BlockBatcher(sink);
+  const batcher = new BlockBatcher(sink);
   let stopIntercepting = (): void => undefined;
   await new Promise<void>((resolve, reject) => {
     const fail = (error: unknown): void => {
       reject(error);
       stream.destroy();
     };
-    const guarded = (work: () => void): void => {
+    const failOnThrow = (work: () => void): void => {
       try {
         work();
       } catch (error) {
@@ -77,11 +77,11 @@ export async function streamBaseBackup(
     stream.setTimeout(STALL_TIMEOUT_MS, () =>
       fail(new PostgresError('clone-failed', `the source sent nothing for ${STALL_TIMEOUT_MS / 1000} s`)),
     );
-    client.connection.on('copyOutResponse', () => guarded(() => void blocks.push(reader.beginCopy())));
-    const take = (data: Buffer): void => {
-      if (!blocks.push(reader.read(data))) stream.pause();
+    client.connection.on('copyOutResponse', () => failOnThrow(() => void batcher.push(reader.beginCopy())));
+    const onCopyData = (data: Buffer): void => {
+      if (!batcher.push(reader.read(data))) stream.pause();
     };
-    stopIntercepting = interceptCopyData(stream, take, fail);
+    stopIntercepting = interceptCopyData(stream, onCopyData, fail);
     const query = new pg.Query<Record<string, string | null>>(
       baseBackupCommand(major, priorManifest ? 'incremental' : 'full'),
     );
@@ -90,9 +90,9 @@ export async function streamBaseBackup(
       // The second result set has one row per archive. The data directory has a null OID, and sizes are in KiB.
       if (!('spcoid' in row)) return;
       const { spcoid: oid = null, spclocation: location = null } = row;
-      reader.announce(oid === null ? null : { oid, location: location ?? '' });
+      reader.expectArchive(oid === null ? null : { oid, location: location ?? '' });
       bytesTotal += Number(row['size'] ?? 0) * 1024;
-      guarded(() => sink.begin(bytesTotal));
+      failOnThrow(() => sink.begin(bytesTotal));
     });
     query.on('error', fail);
     query.on('end', () => resolve());
@@ -112,8 +112,8 @@ interface CopyIn {
 async function uploadManifest({ client, stream }: Connection, manifest: Buffer): Promise<void> {
   const query = Object.assign(new pg.Query('UPLOAD_MANIFEST'), {
     handleCopyInResponse(copy: CopyIn): void {
-      for (let at = 0; at < manifest.length; at += UPLOAD_BYTES)
-        copy.sendCopyFromChunk(manifest.subarray(at, at + UPLOAD_BYTES));
+      for (let at = 0; at < manifest.length; at += UPLOAD_CHUNK_BYTES)
+        copy.sendCopyFromChunk(manifest.subarray(at, at + UPLOAD_CHUNK_BYTES));
       copy.endCopyFrom();
     },
   });
@@ -122,7 +122,11 @@ async function uploadManifest({ client, stream }: Connection, manifest: Buffer):
   await once(client.query(query), 'end').finally(() => stream.setTimeout(0, abort));
 }
 
-/** Takes CopyData messages off the socket before `pg` parses them. The driver's parser would copy each message several times, which is most of the cost of receiving a backup. All other messages reach the driver unchanged. `onCopyData` must copy any data that it keeps. Returns a function that ends the interception; call it between messages. */
+/**
+ * Takes CopyData messages off the socket before `pg` parses them. The driver's parser would copy each message several
+ * times, which is most of the cost of receiving a backup. All other messages reach the driver unchanged. `onCopyData`
+ * must copy any data that it keeps. Returns a function that ends the interception; call it between messages.
+ */
 function interceptCopyData(
   stream: Socket,
   onCopyData: (data: Buffer) => void,
@@ -131,16 +135,20 @@ function interceptCopyData(
   const driverListeners = stream.listeners('data') as ((chunk: Buffer) => void)[];
   const chunks: Buffer[] = [];
   const onFrame = (type: number, chunk: Buffer, start: number, end: number): void => {
-    if (type === Backend.copyData) onCopyData(chunk.subarray(start + HEADER_BYTES, end));
-    else for (const driver of driverListeners) driver(Buffer.from(chunk.subarray(start, end)));
+    if (type === BackendMessageType.copyData) onCopyData(chunk.subarray(start + FRAME_HEADER_BYTES, end));
+    else for (const listener of driverListeners) listener(Buffer.from(chunk.subarray(start, end)));
     // A message ended in the newest chunk, so the scanner no longer needs the earlier chunks, or the buffer that it
     // assembled from them.
     if (chunk.buffer !== chunks.at(-1)?.buffer) freeBuffer(chunk.buffer);
-    for (const spent of chunks.splice(0, chunks.length - 1))
-      if (spent.length === spent.buffer.byteLength) freeBuffer(spent.buffer);
+    for (const consumedChunk of chunks.splice(0, chunks.length - 1))
+      if (consumedChunk.length === consumedChunk.buffer.byteLength) freeBuffer(consumedChunk.buffer);
   };
-  const scannerOptions = { streamed: new Set<number>(), streamedFromBytes: 0, maxAssembledBytes: MAX_MESSAGE_BYTES };
-  const scanner = new FrameScanner({ onFrame, onPart: () => undefined }, scannerOptions);
+  const scannerOptions = {
+    streamedTypes: new Set<number>(),
+    minStreamedBytes: 0,
+    maxAssembledBytes: MAX_MESSAGE_BYTES,
+  };
+  const scanner = new FrameScanner({ onFrame, onFramePart: () => undefined }, scannerOptions);
   const onData = (chunk: Buffer): void => {
     try {
       chunks.push(chunk);
@@ -149,11 +157,11 @@ function interceptCopyData(
       fail(error);
     }
   };
-  for (const driver of driverListeners) stream.removeListener('data', driver);
+  for (const listener of driverListeners) stream.removeListener('data', listener);
   stream.on('data', onData);
   return () => {
     stream.removeListener('data', onData);
-    for (const driver of driverListeners) stream.on('data', driver);
+    for (const listener of driverListeners) stream.on('data', listener);
   };
 }
 
@@ -163,7 +171,7 @@ function interceptCopyData(
  */
 class BlockBatcher {
   readonly #sink: BackupSink;
-  #block = Buffer.allocUnsafeSlow(BLOCK_BYTES);
+  #block = Buffer.allocUnsafeSlow(BATCH_BYTES);
   #bytes = 0;
 
   constructor(sink: BackupSink) {
@@ -182,18 +190,18 @@ class BlockBatcher {
 
   #append(data: Buffer): boolean {
     let hasCapacity = true;
-    for (let taken = 0; taken < data.length; ) {
-      const copied = data.copy(this.#block, this.#bytes, taken);
-      taken += copied;
+    for (let offset = 0; offset < data.length; ) {
+      const copied = data.copy(this.#block, this.#bytes, offset);
+      offset += copied;
       this.#bytes += copied;
-      if (this.#bytes === BLOCK_BYTES) hasCapacity = this.#flush();
+      if (this.#bytes === BATCH_BYTES) hasCapacity = this.#flush();
     }
     return hasCapacity;
   }
 
   #flush(): boolean {
     const block = this.#block.subarray(0, this.#bytes);
-    this.#block = Buffer.allocUnsafeSlow(BLOCK_BYTES);
+    this.#block = Buffer.allocUnsafeSlow(BATCH_BYTES);
     this.#bytes = 0;
     return this.#sink.writeArchive(block);
   }

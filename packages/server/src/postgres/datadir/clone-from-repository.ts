@@ -4,23 +4,23 @@
 import { randomBytes } from 'node:crypto';
 import { readdir, rename, rm } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
-import { type Lsn, parseLsn, type SourceAddress } from '@understudy/core/cluster';
+import { type Lsn, parseLsn, type SourceServerAddress } from '@understudy/core/cluster';
 import { type Connection, withConnection } from '../client/connection.ts';
 import { superuserLogin } from '../client/credentials.ts';
-import { grantStreaming, passfilePath, revokeStreaming } from '../config/passfile.ts';
+import { passfilePath, removePassfiles, writePassfile } from '../config/passfile.ts';
 import { computeRecoverySettings } from '../config/recovery-settings.ts';
-import { ISOLATED_REPLICATION, memberTlsFiles } from '../config/settings.ts';
-import { completeSettingsFiles, USER_CONFIG_FILES, writeSettings } from '../config/settings-files.ts';
+import { ISOLATED_REPLICATION_SETTINGS, memberTlsFiles } from '../config/settings.ts';
+import { createMissingSettingsFiles, USER_CONFIG_FILES, writeManagedSettingsFiles } from '../config/settings-files.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { readControlFile } from '../formats/control-file.ts';
-import { logSize, logTail } from '../instance/log-file.ts';
+import { readLogSize, readLogTail } from '../instance/log-file.ts';
 import { type Postmaster, spawnPostmaster } from '../instance/postmaster.ts';
 import { ensureSlot } from '../instance/slots.ts';
 import { PostgresError } from '../os/errors.ts';
 import { exists, makePrivateDirectory, writeFileAtomically } from '../os/files.ts';
 import { runOperatorCommand } from '../os/operator-command.ts';
 import { monotonicMs, raceTimeout } from '../os/wait.ts';
-import { makeDataDirectory, writeIsolatedSettings } from './create.ts';
+import { createDataDirectoryAtomically, writeSettingsWithoutReplication } from './create.ts';
 import { NO_CONNECTIONS_ARGS, shutDownPostmaster } from './follow-source.ts';
 
 /** A repository of pgBackRest, Barman or WAL-G, accessed through two shell commands. */
@@ -34,13 +34,13 @@ export interface BackupRepository {
 interface RepositoryCloneOptions {
   readonly repository: BackupRepository;
   /** The member to stream from. */
-  readonly source: SourceAddress;
+  readonly source: SourceServerAddress;
   /** The physical slot to create on the source, which retains the WAL that is not in the repository yet. */
   readonly slotName: string;
   readonly signal: AbortSignal;
 }
 
-type WithSource = <T>(use: (connection: Connection) => Promise<T>) => Promise<T>;
+type WithSourceConnection = <T>(use: (connection: Connection) => Promise<T>) => Promise<T>;
 
 const FETCH_TIMEOUT_MS = 24 * 3_600_000;
 const QUERY_TIMEOUT_MS = 30_000;
@@ -49,7 +49,13 @@ const POLL_MS = 500;
 const STALL_TIMEOUT_MS = 60_000;
 const SEGMENT_NAME = /^[0-9A-F]{24}$/;
 
-/** Creates this member's data directory from an external tool's backup. Members never fetch WAL from an archive (their restore_command is empty), so the restored copy first runs as a temporary standby until it has caught up with the source. That standby accepts no connections, and uses an application_name that is never synchronous. Nothing is left behind on error. Throws `clone-failed`, `system-identifier-mismatch`, the command's error, and the errors of withConnection. */
+/**
+ * Creates this member's data directory from an external tool's backup. Members never fetch WAL from an archive (their
+ * restore_command is empty), so the restored copy first runs as a temporary standby until it has caught up with the
+ * source. That standby accepts no connections, and uses an application_name that is never synchronous. Nothing is left
+ * behind on error. Throws `clone-failed`, `system-identifier-mismatch`, the command's error, and the errors of
+ * withConnection.
+ */
 export async function cloneFromRepository(spec: ServerSpec, options: RepositoryCloneOptions): Promise<void> {
   const { credentials, settings } = spec;
   const { source, slotName, signal } = options;
@@ -59,28 +65,32 @@ export async function cloneFromRepository(spec: ServerSpec, options: RepositoryC
     ...superuserLogin(credentials),
     tls: memberTlsFiles(settings),
   };
-  const withSource: WithSource = use =>
+  const withSourceConnection: WithSourceConnection = use =>
     withConnection(endpoint, { timeoutMs: QUERY_TIMEOUT_MS, applicationName: 'understudy_clone', signal }, use);
-  // Tablespaces are not supported. The tools restore them to the same paths as on the source, which would overwrite the source's files if it runs on this machine.
-  const [tablespaces = []] = await withSource(connection =>
+  // Tablespaces are not supported. The tools restore them to the same paths as on the source, which would overwrite the
+  // source's files if it runs on this machine.
+  const [tablespaces = []] = await withSourceConnection(connection =>
     connection.query("SELECT pg_catalog.pg_ls_dir('pg_tblspc')"),
   );
   if (tablespaces.length > 0) throw new PostgresError('clone-failed', 'the cluster has tablespaces');
-  const fill = async (staging: string): Promise<void> => {
+  const populate = async (staging: string): Promise<void> => {
     await fetchBackup(spec, options, staging);
-    const { systemId, timeline } = await withSource(identifySystem);
+    const { systemId, timeline } = await withSourceConnection(identifySystem);
     await assertUsableBackup(staging, systemId);
-    await withSource(connection => ensureSlot(connection, slotName));
-    await withSource(connection => fetchSettingsFiles(spec, connection, staging));
-    await catchUp(spec, options, { staging, timeline, withSource });
+    await withSourceConnection(connection => ensureSlot(connection, slotName));
+    await withSourceConnection(connection => fetchSettingsFiles(spec, connection, staging));
+    await catchUp(spec, options, { staging, timeline, withSourceConnection });
     if ((await readControlFile(staging)).recovery?.isWithinBackup)
       throw new PostgresError('clone-failed', 'the backup ended on a timeline that the cluster has left');
-    await writeIsolatedSettings(spec, staging);
+    await writeSettingsWithoutReplication(spec, staging);
   };
-  await makeDataDirectory(spec, fill, signal);
+  await createDataDirectoryAtomically(spec, populate, signal);
 }
 
-/** Runs the restore command in a uniquely named directory, and renames that to `staging`. A restore that runs from another machine may keep writing after it was aborted, and must not write into the directory of the next attempt. */
+/**
+ * Runs the restore command in a uniquely named directory, and renames that to `staging`. A restore that runs from
+ * another machine may keep writing after it was aborted, and must not write into the directory of the next attempt.
+ */
 async function fetchBackup(
   { account }: ServerSpec,
   { repository, signal }: RepositoryCloneOptions,
@@ -114,7 +124,8 @@ async function identifySystem(connection: Connection): Promise<{ systemId: strin
 }
 
 async function assertUsableBackup(staging: string, systemId: string): Promise<void> {
-  // Without backup_label, recovery would start at a later checkpoint than the backup's, and silently skip WAL that the backup needs.
+  // Without backup_label, recovery would start at a later checkpoint than the backup's, and silently skip WAL that the
+  // backup needs.
   if (!(await exists(join(staging, 'backup_label'))))
     throw new PostgresError('clone-failed', 'the command left no backup in $PGDATA: backup_label is missing');
   if ((await readControlFile(staging)).systemId !== systemId)
@@ -140,7 +151,7 @@ async function fetchSettingsFiles(
     if (content === null) await rm(join(staging, name), { force: true });
     else await writeFileAtomically(account, join(staging, name), Buffer.from(content, 'base64').toString());
   }
-  await completeSettingsFiles(account, staging, settings.tlsDirectory === null ? 'password' : 'certificate');
+  await createMissingSettingsFiles(account, staging, settings.tlsDirectory === null ? 'password' : 'certificate');
 }
 
 async function catchUp(
@@ -149,25 +160,25 @@ async function catchUp(
   {
     staging,
     timeline,
-    withSource,
-  }: { readonly staging: string; readonly timeline: number; readonly withSource: WithSource },
+    withSourceConnection,
+  }: { readonly staging: string; readonly timeline: number; readonly withSourceConnection: WithSourceConnection },
 ): Promise<void> {
   const { account, credentials, paths, provider, settings } = spec;
-  const name = `understudy_copy_${randomBytes(4).toString('hex')}`;
-  await writeSettings({
+  const applicationName = `understudy_copy_${randomBytes(4).toString('hex')}`;
+  await writeManagedSettingsFiles({
     account,
     dataDirectory: staging,
     major: provider.version.major,
     settings: { ...settings, applyDelayMs: 0 },
     replication: {
-      ...ISOLATED_REPLICATION,
-      upstream: { host: source.host, port: source.port, applicationName: name, slotName },
+      ...ISOLATED_REPLICATION_SETTINGS,
+      upstream: { host: source.host, port: source.port, applicationName, slotName },
     },
-    passfile: passfilePath(paths.passfileDirectory, name),
+    passfile: passfilePath(paths.passfileDirectory, applicationName),
   });
   await rm(join(staging, 'recovery.signal'), { force: true });
   await writeFileAtomically(account, join(staging, 'standby.signal'), '');
-  const recovery = [
+  const recoveryArgs = [
     // An adopted server's postgresql.conf may set data_directory.
     `data_directory=${staging}`,
     `restore_command=${repository.fetchWal}`,
@@ -179,26 +190,28 @@ async function catchUp(
     'wal_recycle=off',
     ...(await computeRecoverySettings(spec, staging)),
   ].flatMap(setting => ['-c', setting]);
-  const logOffset = await logSize(paths.logFile);
-  grantStreaming(account, paths.passfileDirectory, name, credentials.replication);
+  const logOffset = await readLogSize(paths.logFile);
+  writePassfile(account, paths.passfileDirectory, applicationName, credentials.replication);
   try {
     const postmaster = await spawnPostmaster(
       provider,
       account,
       { ...paths, dataDirectory: staging, configFile: null },
       [],
-      [...NO_CONNECTIONS_ARGS, ...recovery],
+      [...NO_CONNECTIONS_ARGS, ...recoveryArgs],
     );
     if (
-      await waitForCatchUp(postmaster, staging, name, withSource, signal).finally(() => shutDownPostmaster(postmaster))
+      await waitForCatchUp(postmaster, staging, applicationName, withSourceConnection, signal).finally(() =>
+        shutDownPostmaster(postmaster),
+      )
     )
       return;
-    const detail = await logTail(paths.logFile, logOffset);
+    const detail = await readLogTail(paths.logFile, logOffset);
     throw new PostgresError('clone-failed', 'the WAL of the repository does not lead from its backup to the present', {
       detail,
     });
   } finally {
-    revokeStreaming(paths.passfileDirectory);
+    removePassfiles(paths.passfileDirectory);
   }
 }
 
@@ -209,26 +222,29 @@ async function catchUp(
 async function waitForCatchUp(
   postmaster: Postmaster,
   staging: string,
-  name: string,
-  withSource: WithSource,
+  applicationName: string,
+  withSourceConnection: WithSourceConnection,
   signal: AbortSignal,
 ): Promise<boolean> {
-  const sql = `SELECT replay_lsn FROM pg_catalog.pg_stat_replication WHERE application_name = '${name}' AND state IN ('catchup', 'streaming')`;
+  const sql = `SELECT replay_lsn FROM pg_catalog.pg_stat_replication WHERE application_name = '${applicationName}' AND state IN ('catchup', 'streaming')`;
   let targetLsn: Lsn | null = null;
-  const furthest = { file: '', lsn: 0n, atMs: monotonicMs() };
-  while (monotonicMs() - furthest.atMs < STALL_TIMEOUT_MS && (await raceTimeout(postmaster.exited, POLL_MS)) === null) {
+  const lastProgress = { file: '', lsn: 0n, atMs: monotonicMs() };
+  while (
+    monotonicMs() - lastProgress.atMs < STALL_TIMEOUT_MS &&
+    (await raceTimeout(postmaster.exited, POLL_MS)) === null
+  ) {
     signal.throwIfAborted();
-    const [[stream] = []] = await withSource(connection => connection.query(sql));
-    const lsn = parseLsn(stream?.['replay_lsn'] ?? '0/0');
-    if (stream) targetLsn ??= (await withSource(identifySystem)).lsn;
+    const [[senderRow] = []] = await withSourceConnection(connection => connection.query(sql));
+    const lsn = parseLsn(senderRow?.['replay_lsn'] ?? '0/0');
+    if (senderRow) targetLsn ??= (await withSourceConnection(identifySystem)).lsn;
     if (targetLsn !== null && lsn >= targetLsn) return true;
     const file =
       (await readdir(join(staging, 'pg_wal')))
         .filter(each => SEGMENT_NAME.test(each))
         .sort()
         .at(-1) ?? '';
-    if (file > furthest.file) Object.assign(furthest, { file, atMs: monotonicMs() });
-    if (lsn > furthest.lsn) Object.assign(furthest, { lsn, atMs: monotonicMs() });
+    if (file > lastProgress.file) Object.assign(lastProgress, { file, atMs: monotonicMs() });
+    if (lsn > lastProgress.lsn) Object.assign(lastProgress, { lsn, atMs: monotonicMs() });
   }
   return false;
 }

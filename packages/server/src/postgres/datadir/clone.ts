@@ -2,11 +2,11 @@
 // unpacked as they arrive, and verified against the manifest.
 
 import { isAbsolute, join } from 'node:path';
-import type { SourceAddress, SourceSpec } from '@understudy/core/cluster';
+import type { SourceConnectionSpec, SourceServerAddress } from '@understudy/core/cluster';
 import { type Extract, extract } from 'tar-stream';
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
 import { memberTlsFiles, REPLICATION_ROLE } from '../config/settings.ts';
-import { adoptSettingsFiles, completeSettingsFiles } from '../config/settings-files.ts';
+import { adaptCopiedSettingsFiles, createMissingSettingsFiles } from '../config/settings-files.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { COMPRESSION_SETTINGS, validateCompressionSupport } from '../config/validate.ts';
 import {
@@ -18,11 +18,11 @@ import {
 import { ensureSlot } from '../instance/slots.ts';
 import { sourceEndpoint } from '../instance/standby-source.ts';
 import { allocateTablespaceDirectory, type Tablespace } from '../instance/tablespaces.ts';
-import { markDisposable } from '../os/buffer-release.ts';
+import { markBufferFreeable } from '../os/buffer-release.ts';
 import { errnoOf, PostgresError } from '../os/errors.ts';
 import { makePrivateDirectory, writeFileAtomically } from '../os/files.ts';
 import { type BackupSink, streamBaseBackup } from './base-backup.ts';
-import { makeDataDirectory, writeIsolatedSettings } from './create.ts';
+import { createDataDirectoryAtomically, writeSettingsWithoutReplication } from './create.ts';
 import { type TarEntries, unpackArchive } from './unpack.ts';
 
 export interface CloneProgress {
@@ -33,9 +33,9 @@ export interface CloneProgress {
 
 interface CloneOptions {
   /** The server to copy. The connection uses the replication role. */
-  readonly source: SourceAddress;
+  readonly source: SourceServerAddress;
   /** Set if the source belongs to another cluster, of which this one becomes a standby. */
-  readonly standbyOf?: SourceSpec;
+  readonly standbyOf?: SourceConnectionSpec;
   /** The system identifier that the source must have, in decimal. */
   readonly systemId: string;
   /** The physical slot to create on the source before the copy starts, so that later WAL is retained. Null for none. */
@@ -60,17 +60,17 @@ export interface CloneResult {
  */
 export async function cloneServer(spec: ServerSpec, options: CloneOptions): Promise<CloneResult> {
   const { account, paths, settings } = spec;
-  const fill = async (staging: string): Promise<CloneResult> => {
+  const populate = async (staging: string): Promise<CloneResult> => {
     await makePrivateDirectory(account, staging);
     const result = await receiveBaseBackup(spec, cloneSourceEndpoint(spec, options), options, staging);
-    const streaming = settings.tlsDirectory === null ? 'password' : 'certificate';
-    if (options.standbyOf) await adoptSettingsFiles(account, staging, streaming);
-    else if (paths.configFile === null) await completeSettingsFiles(account, staging, streaming);
+    const replicationAuth = settings.tlsDirectory === null ? 'password' : 'certificate';
+    if (options.standbyOf) await adaptCopiedSettingsFiles(account, staging, replicationAuth);
+    else if (paths.configFile === null) await createMissingSettingsFiles(account, staging, replicationAuth);
     await writeFileAtomically(account, join(staging, 'standby.signal'), '');
-    await writeIsolatedSettings(spec, staging);
+    await writeSettingsWithoutReplication(spec, staging);
     return result;
   };
-  return await makeDataDirectory(spec, fill, options.signal).catch((error: unknown) => {
+  return await createDataDirectoryAtomically(spec, populate, options.signal).catch((error: unknown) => {
     throw toCloneError(error, options.signal);
   });
 }
@@ -125,27 +125,30 @@ export async function receiveBaseBackup(
     const [row] =
       (await connection.query('SELECT catalog_version_no AS catalog FROM pg_catalog.pg_control_system()'))[0] ?? [];
     const { major } = spec.provider.version;
-    const receiver = new UnpackingSink(
+    const sink = new UnpackingSink(
       directory,
       spec,
       `PG_${major}_${row?.['catalog']}`,
       options.onProgress ?? (() => undefined),
     );
-    return await transfer(connection, receiver, major);
+    return await streamAndUnpack(connection, sink, major);
   });
 }
 
-/** Streams and unpacks concurrently. If either fails, the other is stopped, and both have finished when this returns or throws. */
-async function transfer(connection: Connection, receiver: UnpackingSink, major: number): Promise<CloneResult> {
+/**
+ * Streams and unpacks concurrently. If either fails, the other is stopped, and both have finished when this returns or
+ * throws.
+ */
+async function streamAndUnpack(connection: Connection, sink: UnpackingSink, major: number): Promise<CloneResult> {
   const failures: unknown[] = [];
-  const streamed = streamBaseBackup(connection, major, receiver).then(
-    () => receiver.end(),
+  const streamed = streamBaseBackup(connection, major, sink).then(
+    () => sink.end(),
     (error: unknown) => {
       failures.push(error);
-      receiver.destroy();
+      sink.destroy();
     },
   );
-  const unpacked = receiver.unpacked.catch((error: unknown) => {
+  const unpacked = sink.unpacked.catch((error: unknown) => {
     failures.push(error);
     connection.socket.destroy();
     return null;
@@ -158,11 +161,11 @@ async function transfer(connection: Connection, receiver: UnpackingSink, major: 
 async function checkSource(connection: Connection, spec: ServerSpec, systemId: string | null): Promise<void> {
   const [system] = await connection.query('IDENTIFY_SYSTEM');
   const [version] = await connection.query("SELECT pg_catalog.current_setting('server_version_num') AS version");
-  const found = system?.[0]?.['systemid'];
-  if (systemId !== null && found !== systemId) {
+  const sourceSystemId = system?.[0]?.['systemid'];
+  if (systemId !== null && sourceSystemId !== systemId) {
     throw new PostgresError(
       'system-identifier-mismatch',
-      `the source belongs to another cluster: its system identifier is ${found}, not ${systemId}`,
+      `the source belongs to another cluster: its system identifier is ${sourceSystemId}, not ${systemId}`,
     );
   }
   const major = Math.floor(Number(version?.[0]?.['version']) / 10_000);
@@ -174,8 +177,8 @@ async function checkSource(connection: Connection, spec: ServerSpec, systemId: s
   }
   const names = COMPRESSION_SETTINGS.map(name => `'${name}'`).join(', ');
   const [rows] = await connection.query(`SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN (${names})`);
-  const used = Object.fromEntries((rows ?? []).map(row => [row['name'] ?? '', row['setting'] ?? '']));
-  const problem = await validateCompressionSupport(spec.provider, spec.account, used);
+  const compressionSettings = Object.fromEntries((rows ?? []).map(row => [row['name'] ?? '', row['setting'] ?? '']));
+  const problem = await validateCompressionSupport(spec.provider, spec.account, compressionSettings);
   if (problem !== null) {
     throw new PostgresError(
       'clone-failed',
@@ -199,9 +202,10 @@ class UnpackingSink implements BackupSink {
   readonly #versionDirectory: string;
   #archive: Extract | null = null;
   /** The file digests of each archive, in order of arrival. */
-  readonly #archives: Promise<ReadonlyMap<string, FileDigest>>[] = [];
+  readonly #archiveDigests: Promise<ReadonlyMap<string, FileDigest>>[] = [];
   readonly #tablespacePaths = new Map<string, string>();
-  #settle: { readonly resolve: (result: CloneResult) => void; readonly reject: (error: unknown) => void } | null = null;
+  #resolvers: { readonly resolve: (result: CloneResult) => void; readonly reject: (error: unknown) => void } | null =
+    null;
   #resume: () => void = () => undefined;
   readonly #manifest: Buffer[] = [];
   readonly #onProgress: (progress: CloneProgress) => void;
@@ -210,13 +214,18 @@ class UnpackingSink implements BackupSink {
   #bytesReported = 0;
   #bytesTotal: number | null = null;
 
-  constructor(directory: string, spec: ServerSpec, version: string, onProgress: (progress: CloneProgress) => void) {
+  constructor(
+    directory: string,
+    spec: ServerSpec,
+    versionDirectory: string,
+    onProgress: (progress: CloneProgress) => void,
+  ) {
     this.#directory = directory;
     this.#spec = spec;
-    this.#versionDirectory = version;
+    this.#versionDirectory = versionDirectory;
     this.#onProgress = onProgress;
     this.unpacked = new Promise((resolve, reject) => {
-      this.#settle = { resolve, reject };
+      this.#resolvers = { resolve, reject };
     });
   }
 
@@ -235,10 +244,10 @@ class UnpackingSink implements BackupSink {
     const entries = archive[Symbol.asyncIterator]();
     const unpacked =
       tablespace === null
-        ? this.#unpackData(entries, [...this.#archives])
+        ? this.#unpackDataDirectory(entries, [...this.#archiveDigests])
         : this.#unpackTablespace(entries, tablespace);
-    this.#archives.push(unpacked);
-    unpacked.catch((error: unknown) => this.#settle?.reject(error));
+    this.#archiveDigests.push(unpacked);
+    unpacked.catch((error: unknown) => this.#resolvers?.reject(error));
   }
 
   writeArchive(data: Buffer): boolean {
@@ -248,7 +257,7 @@ class UnpackingSink implements BackupSink {
       this.#bytesReported = this.#bytesDone;
       this.#onProgress({ bytesDone: this.#bytesDone, bytesTotal: this.#bytesTotal });
     }
-    return this.#archive.write(markDisposable(data));
+    return this.#archive.write(markBufferFreeable(data));
   }
 
   writeManifest(data: Buffer): void {
@@ -265,23 +274,23 @@ class UnpackingSink implements BackupSink {
   end(): void {
     this.#archive?.end(null);
     this.#finish().then(
-      result => this.#settle?.resolve(result),
-      (error: unknown) => this.#settle?.reject(error),
+      result => this.#resolvers?.resolve(result),
+      (error: unknown) => this.#resolvers?.reject(error),
     );
   }
 
   destroy(): void {
     const error = new Error('the backup was interrupted');
     this.#archive?.destroy(error);
-    this.#settle?.reject(error);
+    this.#resolvers?.reject(error);
   }
 
   /** Waits for the tablespaces first, because the links in pg_tblspc need their final locations. */
-  async #unpackData(
+  async #unpackDataDirectory(
     entries: TarEntries,
-    before: readonly Promise<unknown>[],
+    tablespacesUnpacked: readonly Promise<unknown>[],
   ): Promise<ReadonlyMap<string, FileDigest>> {
-    await Promise.all(before);
+    await Promise.all(tablespacesUnpacked);
     return await unpackArchive(entries, this.#directory, this.#spec.account, this.#tablespacePaths);
   }
 
@@ -297,8 +306,8 @@ class UnpackingSink implements BackupSink {
   }
 
   async #finish(): Promise<CloneResult> {
-    const received = new Map((await Promise.all(this.#archives)).flatMap(digests => [...digests]));
-    const mismatches = this.#compare(received);
+    const received = new Map((await Promise.all(this.#archiveDigests)).flatMap(digests => [...digests]));
+    const mismatches = this.#compareWithManifest(received);
     if (mismatches.length > 0)
       throw new PostgresError('clone-unverified', 'the copy does not match its manifest', {
         detail: mismatches.join('\n'),
@@ -307,7 +316,7 @@ class UnpackingSink implements BackupSink {
     return { bytes: this.#bytesDone, files: received.size };
   }
 
-  #compare(received: Parameters<typeof findManifestMismatches>[1]): readonly string[] {
+  #compareWithManifest(received: Parameters<typeof findManifestMismatches>[1]): readonly string[] {
     try {
       return findManifestMismatches(parseManifest(Buffer.concat(this.#manifest)), received);
     } catch (error) {

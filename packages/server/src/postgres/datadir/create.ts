@@ -3,8 +3,8 @@
 import { rename, rm } from 'node:fs/promises';
 import { dirname } from 'node:path';
 import { passfilePath } from '../config/passfile.ts';
-import { ISOLATED_REPLICATION, type ServerSettings } from '../config/settings.ts';
-import { writeSettings } from '../config/settings-files.ts';
+import { ISOLATED_REPLICATION_SETTINGS, type ServerSettings } from '../config/settings.ts';
+import { writeManagedSettingsFiles } from '../config/settings-files.ts';
 import { type MemberPaths, stagingDirectoryPath } from '../formats/layout.ts';
 import type { PostgresProvider } from '../install/provider.ts';
 import { killLeftoverServer } from '../instance/fence.ts';
@@ -12,15 +12,19 @@ import type { Account } from '../os/account.ts';
 import { PostgresError } from '../os/errors.ts';
 import { exists, makePrivateDirectory, syncDirectory, syncTree } from '../os/files.ts';
 
-interface NewMember {
+interface MemberLocation {
   readonly account: Account | null;
   readonly paths: MemberPaths;
 }
 
-/** Creates a data directory atomically. `populate` writes a staging directory, which is synced and then renamed into place, so an incomplete directory is never mistaken for a member's data. Nothing is left behind on abort or error. Throws `data-directory-foreign` if the directory exists, and the errors of `populate`. */
-export async function makeDataDirectory<T>(
-  { account, paths }: NewMember,
-  fill: (staging: string) => Promise<T>,
+/**
+ * Creates a data directory atomically. `populate` writes a staging directory, which is synced and then renamed into
+ * place, so an incomplete directory is never mistaken for a member's data. Nothing is left behind on abort or error.
+ * Throws `data-directory-foreign` if the directory exists, and the errors of `populate`.
+ */
+export async function createDataDirectoryAtomically<T>(
+  { account, paths }: MemberLocation,
+  populate: (staging: string) => Promise<T>,
   signal?: AbortSignal,
 ): Promise<T> {
   if (await exists(paths.dataDirectory))
@@ -30,7 +34,7 @@ export async function makeDataDirectory<T>(
   await killLeftoverServer(staging);
   await rm(staging, { recursive: true, force: true });
   try {
-    const result = await fill(staging);
+    const result = await populate(staging);
     await syncTree(staging);
     signal?.throwIfAborted();
     await rename(staging, paths.dataDirectory);
@@ -43,22 +47,22 @@ export async function makeDataDirectory<T>(
 }
 
 /** Writes the settings files for a server that has no upstream and cannot acknowledge commits. */
-export async function writeIsolatedSettings(
+export async function writeSettingsWithoutReplication(
   {
     account,
     paths,
     provider,
     settings,
-  }: NewMember & { readonly provider: PostgresProvider; readonly settings: ServerSettings },
+  }: MemberLocation & { readonly provider: PostgresProvider; readonly settings: ServerSettings },
   dataDirectory: string,
 ): Promise<void> {
   const passfile = passfilePath(paths.passfileDirectory, 'none');
-  await writeSettings({
+  await writeManagedSettingsFiles({
     account,
     dataDirectory,
     major: provider.version.major,
     settings,
-    replication: ISOLATED_REPLICATION,
+    replication: ISOLATED_REPLICATION_SETTINGS,
     passfile,
   });
 }

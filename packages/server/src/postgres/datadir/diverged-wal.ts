@@ -7,13 +7,13 @@ import { walSegmentName } from '@understudy/core/archive';
 import { formatLsn, type Lsn } from '@understudy/core/cluster';
 import type { ServerSpec } from '../config/spec.ts';
 import { readControlFile } from '../formats/control-file.ts';
-import { readDataTimeline } from '../formats/timeline-files.ts';
+import { readDataFilesTimeline } from '../formats/timeline-files.ts';
 import { readWalSegmentBytes, WAL_SEGMENT_NAME } from '../formats/wal-segments.ts';
 import { PostgresError } from '../os/errors.ts';
 import { syncDirectory, syncTree } from '../os/files.ts';
 
 /** Only this many of the newest archives are kept. */
-const ARCHIVES_KEPT = 10;
+const MAX_SAVED_ARCHIVES = 10;
 
 interface DivergedWal {
   /** The directory that the segments were copied to. */
@@ -47,7 +47,7 @@ export async function archiveDivergedWal(spec: ServerSpec, options: ArchiveOptio
   const walDirectory = join(dataDirectory, 'pg_wal');
   const names = await readdir(walDirectory);
   const segmentBytes = await readWalSegmentBytes(walDirectory, names);
-  const timeline = await readDataTimeline(dataDirectory, control);
+  const timeline = await readDataFilesTimeline(dataDirectory, control);
   const segments: string[] = [];
   for (const name of selectDivergedSegments(names, timeline, options.forkLsn, segmentBytes))
     if (!(await isPreallocated(walDirectory, name, segmentBytes))) segments.push(name);
@@ -83,14 +83,14 @@ export function selectDivergedSegments(
   fromLsn: Lsn,
   segmentBytes: number,
 ): readonly string[] {
-  const first = fromLsn / BigInt(segmentBytes);
-  const segmentsPerFile = 0x1_0000_0000n / BigInt(segmentBytes);
+  const firstSegmentNumber = fromLsn / BigInt(segmentBytes);
+  const segmentsPerXlogId = 0x1_0000_0000n / BigInt(segmentBytes);
   return names
     .filter(name => {
       const match = WAL_SEGMENT_NAME.exec(name);
       if (!match) return /^[0-9A-F]{8}\.history$/.test(name);
-      const number = BigInt(`0x${match[2]}`) * segmentsPerFile + BigInt(`0x${match[3]}`);
-      return Number.parseInt(match[1] ?? '', 16) <= timeline && number >= first;
+      const segmentNumber = BigInt(`0x${match[2]}`) * segmentsPerXlogId + BigInt(`0x${match[3]}`);
+      return Number.parseInt(match[1] ?? '', 16) <= timeline && segmentNumber >= firstSegmentNumber;
     })
     .sort();
 }
@@ -110,10 +110,10 @@ async function removeOldest(divergedDirectory: string): Promise<void> {
   const archives = await Promise.all(
     (await readdir(divergedDirectory)).map(async name => ({
       name,
-      at: (await stat(join(divergedDirectory, name))).mtimeMs,
+      modifiedAtMs: (await stat(join(divergedDirectory, name))).mtimeMs,
     })),
   );
-  for (const { name } of archives.sort((a, b) => b.at - a.at).slice(ARCHIVES_KEPT)) {
+  for (const { name } of archives.sort((a, b) => b.modifiedAtMs - a.modifiedAtMs).slice(MAX_SAVED_ARCHIVES)) {
     await rm(join(divergedDirectory, name), { recursive: true, force: true });
   }
 }

@@ -5,7 +5,10 @@ import { type FileHandle, open, readFile, rename, rm, stat, writeFile } from 'no
 import { join } from 'node:path';
 import { PostgresError } from '../os/errors.ts';
 
-/** The block size and the blocks per relation segment. Incremental backups are only taken from servers built with these default values. */
+/**
+ * The block size and the blocks per relation segment. Incremental backups are only taken from servers built with these
+ * default values.
+ */
 export const BLOCK_BYTES = 8192;
 export const BLOCKS_PER_SEGMENT = 131_072;
 
@@ -20,35 +23,38 @@ const INCREMENTAL_PREFIX = /(?<=^(?:global|base\/\d+|pg_tblspc\/\d+\/[^/]+\/\d+)
 /** The header of a file that contains only changed blocks (sendFile in basebackup.c). */
 interface IncrementalHeader {
   /** The truncation length: this many blocks of the earlier file are still valid. */
-  readonly keptBlocks: number;
+  readonly truncationBlockLength: number;
   /** The numbers of the blocks that follow, in ascending order. */
-  readonly blocks: readonly number[];
-  readonly startBytes: number;
+  readonly blockNumbers: readonly number[];
+  readonly dataOffset: number;
 }
 
 /**
- * Turns an unpacked incremental backup into a full one, in place, as pg_combinebackup does. `paths` lists its files. Files are moved, not copied, out of `fullBackupDirectory`, the unpacked full backup that it is based on. Throws `clone-unverified`.
+ * Turns an unpacked incremental backup into a full one, in place, as pg_combinebackup does. `paths` lists its files.
+ * Files are moved, not copied, out of `fullBackupDirectory`, the unpacked full backup that it is based on. Throws
+ * `clone-unverified`.
  *
- * The visibility map of a changed table is deleted. In several releases of PostgreSQL 17 and 18, incremental backups miss changes to the map, and index-only scans would then return deleted rows. VACUUM rebuilds the map.
+ * The visibility map of a changed table is deleted. In several releases of PostgreSQL 17 and 18, incremental backups
+ * miss changes to the map, and index-only scans would then return deleted rows. VACUUM rebuilds the map.
  */
 export async function combineBackups(
   directory: string,
   paths: Iterable<string>,
-  earlier: string,
+  fullBackupDirectory: string,
   signal?: AbortSignal,
 ): Promise<void> {
-  const changed = new Set<string>();
+  const changedRelations = new Set<string>();
   const visibilityMaps: string[] = [];
   for (const name of paths) {
     signal?.throwIfAborted();
     const path = name.replace(INCREMENTAL_PREFIX, '');
-    if (path !== name) await rename(join(earlier, path), join(directory, path));
+    if (path !== name) await rename(join(fullBackupDirectory, path), join(directory, path));
     if (path === name || (await applyIncrementalFile(join(directory, name), join(directory, path))))
-      changed.add(path.replace(/\.\d+$/, ''));
+      changedRelations.add(path.replace(/\.\d+$/, ''));
     if (path !== name && path.endsWith('_vm')) visibilityMaps.push(path);
   }
   for (const map of visibilityMaps)
-    if (changed.has(map) || changed.has(map.slice(0, -'_vm'.length))) await rm(join(directory, map));
+    if (changedRelations.has(map) || changedRelations.has(map.slice(0, -'_vm'.length))) await rm(join(directory, map));
   const label = join(directory, 'backup_label');
   await writeFile(label, (await readFile(label, 'utf8')).replaceAll(/^INCREMENTAL FROM .*\n/gm, ''));
 }
@@ -58,7 +64,8 @@ async function applyIncrementalFile(from: string, to: string): Promise<boolean> 
   const source = await open(from);
   try {
     const changes = await readIncrementalHeader(source, from);
-    if (changes.blocks.length === 0 && (await stat(to)).size === changes.keptBlocks * BLOCK_BYTES) return false;
+    if (changes.blockNumbers.length === 0 && (await stat(to)).size === changes.truncationBlockLength * BLOCK_BYTES)
+      return false;
     const target = await open(to, 'r+');
     await copyBlocks(source, changes, target).finally(() => target.close());
     return true;
@@ -70,30 +77,32 @@ async function applyIncrementalFile(from: string, to: string): Promise<boolean> 
 
 async function copyBlocks(
   source: FileHandle,
-  { keptBlocks, blocks, startBytes }: IncrementalHeader,
+  { truncationBlockLength, blockNumbers, dataOffset }: IncrementalHeader,
   target: FileHandle,
 ): Promise<void> {
-  await target.truncate(keptBlocks * BLOCK_BYTES);
-  for (let first = 0, end = 1; first < blocks.length; first = end++) {
-    while (end - first < MAX_RUN_BLOCKS && blocks[end] === blocks[end - 1]! + 1) end += 1;
-    const run = await readAt(source, startBytes + first * BLOCK_BYTES, (end - first) * BLOCK_BYTES);
-    const position = blocks[first]! * BLOCK_BYTES;
-    for (let done = 0; done < run.length; )
-      done += (await target.write(run, done, run.length - done, position + done)).bytesWritten;
+  await target.truncate(truncationBlockLength * BLOCK_BYTES);
+  for (let first = 0, end = 1; first < blockNumbers.length; first = end++) {
+    while (end - first < MAX_RUN_BLOCKS && blockNumbers[end] === blockNumbers[end - 1]! + 1) end += 1;
+    const run = await readAt(source, dataOffset + first * BLOCK_BYTES, (end - first) * BLOCK_BYTES);
+    const position = blockNumbers[first]! * BLOCK_BYTES;
+    for (let writtenBytes = 0; writtenBytes < run.length; )
+      writtenBytes += (await target.write(run, writtenBytes, run.length - writtenBytes, position + writtenBytes))
+        .bytesWritten;
   }
 }
 
 async function readIncrementalHeader(file: FileHandle, path: string): Promise<IncrementalHeader> {
   const head = await readAt(file, 0, FIXED_HEADER_BYTES);
   const count = head.readUInt32LE(4);
-  const startBytes =
+  const dataOffset =
     count === 0 ? FIXED_HEADER_BYTES : Math.ceil((FIXED_HEADER_BYTES + 4 * count) / BLOCK_BYTES) * BLOCK_BYTES;
-  if (head.readUInt32LE(0) !== MAGIC || (await file.stat()).size !== startBytes + count * BLOCK_BYTES)
+  if (head.readUInt32LE(0) !== MAGIC || (await file.stat()).size !== dataOffset + count * BLOCK_BYTES)
     throw new PostgresError('clone-unverified', `${path} is not a file of an incremental backup`);
-  const numbers = await readAt(file, FIXED_HEADER_BYTES, 4 * count);
-  const blocks = Array.from({ length: count }, (_, i) => numbers.readUInt32LE(4 * i));
-  // For a truncated table, early PostgreSQL releases store the length of the whole table in each of its segment files, so cap it at one segment.
-  return { keptBlocks: Math.min(head.readUInt32LE(8), BLOCKS_PER_SEGMENT), blocks, startBytes };
+  const blockNumberBytes = await readAt(file, FIXED_HEADER_BYTES, 4 * count);
+  const blockNumbers = Array.from({ length: count }, (_, i) => blockNumberBytes.readUInt32LE(4 * i));
+  // For a truncated table, early PostgreSQL releases store the length of the whole table in each of its segment files,
+  // so cap it at one segment.
+  return { truncationBlockLength: Math.min(head.readUInt32LE(8), BLOCKS_PER_SEGMENT), blockNumbers, dataOffset };
 }
 
 async function readAt(file: FileHandle, position: number, bytes: number): Promise<Buffer> {

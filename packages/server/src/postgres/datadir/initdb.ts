@@ -9,12 +9,12 @@ import { installSettingsFiles } from '../config/settings-files.ts';
 import type { MemberPaths } from '../formats/layout.ts';
 import type { PostgresProvider } from '../install/provider.ts';
 import { AGENT_DATABASE_STATEMENTS, createScramVerifier, managedObjectStatements } from '../instance/managed-roles.ts';
-import { quoteLiteral, runSingleUser } from '../instance/single-user.ts';
+import { quotePasswordLiteral, runSingleUser } from '../instance/single-user.ts';
 import type { Account } from '../os/account.ts';
 import { runCommand } from '../os/command.ts';
 import { PostgresError } from '../os/errors.ts';
 import { writeFileAtomically } from '../os/files.ts';
-import { makeDataDirectory, writeIsolatedSettings } from './create.ts';
+import { createDataDirectoryAtomically, writeSettingsWithoutReplication } from './create.ts';
 
 const INITDB_TIMEOUT_MS = 120_000;
 
@@ -35,15 +35,19 @@ export interface InitdbOptions {
  */
 export async function initializeDataDirectory(options: InitdbOptions): Promise<void> {
   const { account, settings } = options;
-  await makeDataDirectory(options, async staging => {
+  await createDataDirectoryAtomically(options, async staging => {
     await runInitdb(options, staging);
     await createRoles(options, staging);
     await installSettingsFiles(account, staging, settings.tlsDirectory === null ? 'password' : 'certificate');
-    await writeIsolatedSettings(options, staging);
+    await writeSettingsWithoutReplication(options, staging);
   });
 }
 
-/** Smaller than the default of 16 MB to speed up failover. Before a new primary can acknowledge its first commit, the promotion copies one segment (XLogInitNewTimeline in xlog.c) and each replica creates one (XLogFileInit). Every clone also has to transfer one or two segments. */
+/**
+ * Smaller than the default of 16 MB to speed up failover. Before a new primary can acknowledge its first commit, the
+ * promotion copies one segment (XLogInitNewTimeline in xlog.c) and each replica creates one (XLogFileInit). Every clone
+ * also has to transfer one or two segments.
+ */
 const WAL_SEGMENT_MB = 4;
 
 async function runInitdb(options: InitdbOptions, directory: string): Promise<void> {
@@ -109,9 +113,10 @@ function roleStatements(credentials: Credentials): readonly string[] {
   const agentVerifier = createScramVerifier(agentLogin(credentials).password);
   return [
     `CREATE ROLE ${AGENT_ROLE} SUPERUSER REPLICATION LOGIN PASSWORD '${agentVerifier}'`,
-    `CREATE ROLE ${REPLICATION_ROLE} LOGIN REPLICATION PASSWORD ${quoteLiteral(replication)}`,
-    `CREATE ROLE ${ROUTER_ROLE} LOGIN PASSWORD ${quoteLiteral(router)}`,
-    // Create the agent database's objects in `postgres`, copy that database, and drop them from `postgres` again. That is faster than starting single-user mode a second time in the new database.
+    `CREATE ROLE ${REPLICATION_ROLE} LOGIN REPLICATION PASSWORD ${quotePasswordLiteral(replication)}`,
+    `CREATE ROLE ${ROUTER_ROLE} LOGIN PASSWORD ${quotePasswordLiteral(router)}`,
+    // Create the agent database's objects in `postgres`, copy that database, and drop them from `postgres` again. That
+    // is faster than starting single-user mode a second time in the new database.
     ...managedObjectStatements(agentVerifier),
     `CREATE DATABASE ${AGENT_DATABASE} TEMPLATE postgres`,
     'DROP SCHEMA understudy CASCADE',

@@ -9,8 +9,8 @@ import { computeRecoverySettings } from '../config/recovery-settings.ts';
 import { REPLICATION_ROLE } from '../config/settings.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { type FileDigest, findManifestMismatches, parseManifest } from '../formats/backup-manifest.ts';
-import { withInPlaceTablespaces } from '../formats/tablespace-records.ts';
-import { quoteLiteral, runSingleUser } from '../instance/single-user.ts';
+import { clearTablespaceLocations } from '../formats/tablespace-records.ts';
+import { quotePasswordLiteral, runSingleUser } from '../instance/single-user.ts';
 import { PostgresError } from '../os/errors.ts';
 import { makePrivateDirectory } from '../os/files.ts';
 import {
@@ -20,7 +20,7 @@ import {
   listBackupTablespaces,
   readBackupInfo,
 } from './backup.ts';
-import { makeDataDirectory, writeIsolatedSettings } from './create.ts';
+import { createDataDirectoryAtomically, writeSettingsWithoutReplication } from './create.ts';
 import { unpackInPlaceTablespace, unpackStream } from './unpack.ts';
 
 /**
@@ -28,22 +28,22 @@ import { unpackInPlaceTablespace, unpackStream } from './unpack.ts';
  * this cluster's passwords, all in a staging directory that is renamed into place at the end. Throws
  * `data-directory-foreign`, `data-directory-version`, `clone-unverified` or `initdb-failed`.
  */
-export async function restoreBackup(spec: ServerSpec, backup: string): Promise<BackupInfo> {
+export async function restoreBackup(spec: ServerSpec, backupDirectory: string): Promise<BackupInfo> {
   const { account, credentials, provider } = spec;
-  const info = await readBackupInfo(backup);
+  const info = await readBackupInfo(backupDirectory);
   const major = Number.parseInt(info.serverVersion, 10);
   if (major !== provider.version.major) {
     throw new PostgresError(
       'data-directory-version',
-      `${backup} is of PostgreSQL ${info.serverVersion}, the programs are ${provider.version.text}`,
+      `${backupDirectory} is of PostgreSQL ${info.serverVersion}, the programs are ${provider.version.text}`,
     );
   }
-  return await makeDataDirectory(spec, async staging => {
+  return await createDataDirectoryAtomically(spec, async staging => {
     await makePrivateDirectory(account, staging);
-    await unpack(spec, backup, staging);
+    await unpackBackup(spec, backupDirectory, staging);
     // The file is present if the backup was taken from a replica.
     await rm(join(staging, 'standby.signal'), { force: true });
-    await writeIsolatedSettings(spec, staging);
+    await writeSettingsWithoutReplication(spec, staging);
     const settings = await computeRecoverySettings(spec, staging);
     await runSingleUser({
       account,
@@ -84,40 +84,52 @@ export function postRestoreStatements(credentials: Credentials): readonly string
 }
 
 function passwordStatement({ user, password }: { readonly user: string; readonly password: string }): string {
-  return `DO $$ BEGIN IF EXISTS (SELECT FROM pg_catalog.pg_authid WHERE rolname = '${user}') THEN ALTER ROLE "${user}" PASSWORD ${quoteLiteral(password)}; END IF; END $$`;
+  return `DO $$ BEGIN IF EXISTS (SELECT FROM pg_catalog.pg_authid WHERE rolname = '${user}') THEN ALTER ROLE "${user}" PASSWORD ${quotePasswordLiteral(password)}; END IF; END $$`;
 }
 
-async function unpack({ account }: ServerSpec, backup: string, staging: string): Promise<void> {
-  const oids = await listBackupTablespaces(backup);
+async function unpackBackup({ account }: ServerSpec, backupDirectory: string, staging: string): Promise<void> {
+  const oids = await listBackupTablespaces(backupDirectory);
   const digests = new Map<string, FileDigest>();
   const addDigests = (found: ReadonlyMap<string, FileDigest>): void =>
     found.forEach((digest, name) => digests.set(name, digest));
   for (const oid of oids)
-    addDigests(await unpackInPlaceTablespace(createReadStream(join(backup, `${oid}.tar`)), staging, oid, account));
-  const inPlace = new Map(oids.map(oid => [oid, null]));
-  addDigests(await unpackStream(createReadStream(join(backup, BACKUP_FILES.archive)), staging, account, inPlace));
-  assertManifestMatches(
-    findManifestMismatches(parseManifest(await readFile(join(backup, BACKUP_FILES.manifest))), digests),
+    addDigests(
+      await unpackInPlaceTablespace(createReadStream(join(backupDirectory, `${oid}.tar`)), staging, oid, account),
+    );
+  const inPlaceTablespaces = new Map(oids.map(oid => [oid, null]));
+  addDigests(
+    await unpackStream(
+      createReadStream(join(backupDirectory, BACKUP_FILES.archive)),
+      staging,
+      account,
+      inPlaceTablespaces,
+    ),
   );
-  await patchTablespaceWal(staging);
+  assertManifestMatches(
+    findManifestMismatches(parseManifest(await readFile(join(backupDirectory, BACKUP_FILES.manifest))), digests),
+  );
+  await rewriteWalForInPlaceTablespaces(staging);
 }
 
-/** Rewrites the WAL included in a backup so that a tablespace created during the backup is replayed as an in-place tablespace (a directory inside pg_tblspc) instead of at its original path. */
-export async function patchTablespaceWal(directory: string): Promise<void> {
-  const wal = join(directory, 'pg_wal');
-  const names = (await readdir(wal)).filter(name => /^[0-9A-F]{24}$/.test(name)).sort();
+/**
+ * Rewrites the WAL included in a backup so that a tablespace created during the backup is replayed as an in-place
+ * tablespace (a directory inside pg_tblspc) instead of at its original path.
+ */
+export async function rewriteWalForInPlaceTablespaces(directory: string): Promise<void> {
+  const walDirectory = join(directory, 'pg_wal');
+  const names = (await readdir(walDirectory)).filter(name => /^[0-9A-F]{24}$/.test(name)).sort();
   let previous: Buffer | null = null;
   for (const [i, name] of names.entries()) {
     const next = names[i + 1];
-    const segment = await readFile(join(wal, name));
+    const segment = await readFile(join(walDirectory, name));
     const original = Buffer.from(segment);
-    const before = previous;
-    const inPlace = await withInPlaceTablespaces(
+    const previousSegment = previous;
+    const patchedSegment = await clearTablespaceLocations(
       segment,
-      async () => before,
-      async () => (next === undefined ? null : await readFile(join(wal, next))),
+      async () => previousSegment,
+      async () => (next === undefined ? null : await readFile(join(walDirectory, next))),
     );
-    if (!inPlace.equals(original)) await writeFile(join(wal, name), inPlace);
+    if (!patchedSegment.equals(original)) await writeFile(join(walDirectory, name), patchedSegment);
     previous = original;
   }
 }

@@ -20,7 +20,9 @@ import { tablespacePath } from './archive-digests.ts';
  */
 export type TarEntries = ReturnType<Extract[typeof Symbol.asyncIterator]>;
 
-/** Files up to this size are written in one call. That covers nearly all of the thousand or so files in a new cluster. */
+/**
+ * Files up to this size are written in one call. That covers nearly all of the thousand or so files in a new cluster.
+ */
 const SMALL_FILE_BYTES = 256 * 1024;
 
 /**
@@ -35,7 +37,7 @@ export async function unpackArchive(
   tablespacePaths: ReadonlyMap<string, string | null> = new Map(),
 ): Promise<Map<string, FileDigest>> {
   const digests = new Map<string, FileDigest>();
-  const blocks = new BlockWriter();
+  const blockWriter = new BlockWriter();
   const entries = 'next' in archive ? archive : archive[Symbol.asyncIterator]();
   for await (const entry of { [Symbol.asyncIterator]: () => entries }) {
     const oid =
@@ -55,18 +57,21 @@ export async function unpackArchive(
       continue;
     }
     const content = entry as AsyncIterable<Buffer>;
-    const small = entry.header.size <= SMALL_FILE_BYTES;
+    const isSmall = entry.header.size <= SMALL_FILE_BYTES;
     digests.set(
       path,
-      small
+      isSmall
         ? writeSmallFile(account, target, await readAll(content))
-        : await writeLargeFile(account, target, content, blocks),
+        : await writeLargeFile(account, target, content, blockWriter),
     );
   }
   return digests;
 }
 
-/** Like unpackArchive, but reads from a byte stream. No write is in progress when this returns or throws, so the caller can delete the directory after an error. */
+/**
+ * Like unpackArchive, but reads from a byte stream. No write is in progress when this returns or throws, so the caller
+ * can delete the directory after an error.
+ */
 export async function unpackStream(
   source: Readable,
   directory: string,
@@ -124,7 +129,10 @@ async function readAll(content: AsyncIterable<Buffer>): Promise<Buffer> {
   return Buffer.concat(chunks);
 }
 
-/** Synchronous, because the four system calls only touch the page cache. Going through Node.js's thread pool would make them twenty times slower. */
+/**
+ * Synchronous, because the four system calls only touch the page cache. Going through Node.js's thread pool would make
+ * them twenty times slower.
+ */
 function writeSmallFile(account: Account | null, path: string, content: Buffer): FileDigest {
   const fd = openSync(path, 'w', 0o600);
   try {
@@ -140,22 +148,22 @@ async function writeLargeFile(
   account: Account | null,
   path: string,
   content: AsyncIterable<Buffer>,
-  blocks: BlockWriter,
+  blockWriter: BlockWriter,
 ): Promise<FileDigest> {
   const hash = createHash('sha256');
   let size = 0;
   const file = await open(path, 'w', 0o600);
-  blocks.begin(file);
+  blockWriter.begin(file);
   try {
     if (account) await file.chown(account.uid, account.gid);
     for await (const chunk of content) {
       hash.update(chunk);
       size += chunk.length;
-      await blocks.write(chunk);
+      await blockWriter.write(chunk);
     }
-    await blocks.end();
+    await blockWriter.end();
   } finally {
-    await blocks.settle();
+    await blockWriter.waitForPendingIo();
     await file.close();
   }
   return { size, sha256: hash.digest('hex') };

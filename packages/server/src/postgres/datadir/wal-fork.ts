@@ -2,8 +2,8 @@
 
 import { findLastCommonLsn, type Lsn, type WalPosition } from '@understudy/core/cluster';
 import { readControlFile } from '../formats/control-file.ts';
-import { readDataTimeline, readTimelineHistory } from '../formats/timeline-files.ts';
-import { readWalEnd } from '../formats/wal-reader.ts';
+import { readDataFilesTimeline, readTimelineHistory } from '../formats/timeline-files.ts';
+import { readWalEndFromFiles } from '../formats/wal-reader.ts';
 
 const MAX_LSN = 2n ** 64n;
 
@@ -11,7 +11,7 @@ const MAX_LSN = 2n ** 64n;
  * Where a stopped server's WAL diverges from the cluster's, and where it ends. `endLsn` is null if the end is
  * uncertain.
  */
-export interface WalFork {
+export interface DivergedWalRange {
   readonly fromLsn: Lsn;
   readonly endLsn: Lsn | null;
 }
@@ -20,12 +20,15 @@ export interface WalFork {
  * Finds the fork point of a server that cannot be queried. Returns null if it has no WAL that the primary lacks. Throws
  * if its files cannot be read.
  */
-export async function readWalFork(dataDirectory: string, primary: Omit<WalPosition, 'lsn'>): Promise<WalFork | null> {
-  const timeline = await readDataTimeline(dataDirectory, await readControlFile(dataDirectory));
+export async function findDivergedWalRange(
+  dataDirectory: string,
+  primary: Omit<WalPosition, 'lsn'>,
+): Promise<DivergedWalRange | null> {
+  const timeline = await readDataFilesTimeline(dataDirectory, await readControlFile(dataDirectory));
   if (timeline === primary.timeline) return null;
   const history = await readTimelineHistory(dataDirectory, timeline);
   const fromLsn = findLastCommonLsn({ timeline, history, lsn: MAX_LSN }, { ...primary, lsn: MAX_LSN });
-  const end = await readWalEnd(dataDirectory).catch(() => null);
+  const end = await readWalEndFromFiles(dataDirectory).catch(() => null);
   if (end !== null && (end.timeline !== timeline || end.lsn <= fromLsn)) return null;
   return { fromLsn, endLsn: end?.lsn ?? null };
 }

@@ -17,10 +17,10 @@ export const MANIFEST_LIMIT_BYTES: number = 512 * 1024 * 1024;
  * if the manifest is corrupt or does not use SHA-256.
  */
 export function parseManifest(bytes: Buffer): ReadonlyMap<string, FileDigest> {
-  const lastLine = bytes.lastIndexOf('\n', bytes.length - 2) + 1;
+  const lastLineOffset = bytes.lastIndexOf('\n', bytes.length - 2) + 1;
   const manifest = parseJson(bytes);
-  const sum = createHash('sha256').update(bytes.subarray(0, lastLine)).digest('hex');
-  if (manifest['Manifest-Checksum'] !== sum) throw new RangeError('the checksum of the manifest is wrong');
+  const checksum = createHash('sha256').update(bytes.subarray(0, lastLineOffset)).digest('hex');
+  if (manifest['Manifest-Checksum'] !== checksum) throw new RangeError('the checksum of the manifest is wrong');
   const files = new Map<string, FileDigest>();
   for (const file of manifest.Files ?? []) {
     const path = file.Path ?? Buffer.from(file['Encoded-Path'] ?? '', 'hex').toString('utf8');

@@ -7,7 +7,7 @@ import { errnoOf, PostgresError } from '../os/errors.ts';
 import { crc32c } from './crc32c.ts';
 
 /** The values of DBState in pg_control.h, in order. */
-const STATES = [
+const DB_STATES = [
   'starting',
   'shut-down',
   'shut-down-in-recovery',
@@ -17,7 +17,7 @@ const STATES = [
   'in-production',
 ] as const;
 
-type ControlState = (typeof STATES)[number];
+type ControlState = (typeof DB_STATES)[number];
 
 /** The contents of pg_control, which can be read whether or not the server is running. */
 export interface ControlFile {
@@ -29,17 +29,21 @@ export interface ControlFile {
   /** Where recovery from that checkpoint begins. */
   readonly redoLsn: Lsn;
   readonly timeline: number;
-  /** The settings that must be at least as high on a standby as on its primary (such as max_connections), with their values on the server that wrote the latest WAL. Null if the layout of this PostgreSQL version is unknown, or the values are implausible. */
-  readonly requiredSettings: Readonly<Record<string, number>> | null;
+  /**
+   * The settings that must be at least as high on a standby as on its primary (such as max_connections), with their
+   * values on the server that wrote the latest WAL. Null if the layout of this PostgreSQL version is unknown, or the
+   * values are implausible.
+   */
+  readonly requiredStandbySettings: Readonly<Record<string, number>> | null;
   /** Null if the layout of this PostgreSQL version is unknown. */
   readonly recovery: {
     /** minRecoveryPoint: a standby's data files contain no change beyond this position. 0 on a primary. */
-    readonly minimumLsn: Lsn;
-    readonly minimumTimeline: number;
+    readonly minRecoveryLsn: Lsn;
+    readonly minRecoveryTimeline: number;
     /** True if the data came from a base backup and replay has not reached the end of that backup yet. */
     readonly isWithinBackup: boolean;
     /** wal_log_hints on the server that wrote the latest WAL. */
-    readonly logsHints: boolean;
+    readonly walLogHints: boolean;
     readonly hasChecksums: boolean;
     /** The offset of nextXid within a checkpoint record (struct CheckPoint) in this version. */
     readonly nextXidOffset: number;
@@ -62,7 +66,7 @@ const LAYOUTS: Readonly<Record<number, ControlLayout>> = {
   1905: { nextXid: 72, minRecoveryPoint: 144, checksumVersion: 268 },
 };
 /** Offsets relative to minRecoveryPoint, which are the same in all these versions. */
-const FIELD_OFFSETS = { timeline: 8, backupStart: 16, logsHints: 40, requiredSettings: 44 };
+const FIELD_OFFSETS = { timeline: 8, backupStart: 16, walLogHints: 40, requiredSettings: 44 };
 /** PG_CONTROL_MAX_SAFE_SIZE: the rest of the file is padding. */
 const USED_BYTES = 512;
 
@@ -82,7 +86,7 @@ const STANDBY_SETTING_NAMES = [
  */
 const MAX_BACKENDS = 262_143;
 
-function parseRequiredSettings(bytes: Buffer): ControlFile['requiredSettings'] {
+function parseRequiredStandbySettings(bytes: Buffer): ControlFile['requiredStandbySettings'] {
   const layout = findLayout(bytes);
   if (layout === null) return null;
   const values = STANDBY_SETTING_NAMES.map(
@@ -96,12 +100,12 @@ function parseRequiredSettings(bytes: Buffer): ControlFile['requiredSettings'] {
 function parseRecoveryFields(bytes: Buffer): ControlFile['recovery'] {
   const layout = findLayout(bytes);
   if (layout === null) return null;
-  const at = layout.minRecoveryPoint;
+  const minRecoveryOffset = layout.minRecoveryPoint;
   return {
-    minimumLsn: bytes.readBigUInt64LE(at),
-    minimumTimeline: bytes.readUInt32LE(at + FIELD_OFFSETS.timeline),
-    isWithinBackup: bytes.readBigUInt64LE(at + FIELD_OFFSETS.backupStart) !== 0n,
-    logsHints: bytes[at + FIELD_OFFSETS.logsHints] === 1,
+    minRecoveryLsn: bytes.readBigUInt64LE(minRecoveryOffset),
+    minRecoveryTimeline: bytes.readUInt32LE(minRecoveryOffset + FIELD_OFFSETS.timeline),
+    isWithinBackup: bytes.readBigUInt64LE(minRecoveryOffset + FIELD_OFFSETS.backupStart) !== 0n,
+    walLogHints: bytes[minRecoveryOffset + FIELD_OFFSETS.walLogHints] === 1,
     hasChecksums: bytes.readUInt32LE(layout.checksumVersion) === 1,
     nextXidOffset: layout.nextXid - CHECKPOINT_OFFSET,
   };
@@ -119,7 +123,7 @@ const OLDEST_CONTROL_VERSION = 1300;
  */
 export function parseControlFile(bytes: Buffer): ControlFile {
   const version = bytes.length >= 56 ? bytes.readUInt32LE(8) : 0;
-  const state = bytes.length >= 56 ? STATES[bytes.readInt32LE(16)] : undefined;
+  const state = bytes.length >= 56 ? DB_STATES[bytes.readInt32LE(16)] : undefined;
   if (version < OLDEST_CONTROL_VERSION || version > 9999 || state === undefined) {
     throw new PostgresError('data-directory-corrupt', 'pg_control is not readable');
   }
@@ -129,7 +133,7 @@ export function parseControlFile(bytes: Buffer): ControlFile {
     checkpointLsn: bytes.readBigUInt64LE(32),
     redoLsn: bytes.readBigUInt64LE(40),
     timeline: bytes.readUInt32LE(48),
-    requiredSettings: parseRequiredSettings(bytes),
+    requiredStandbySettings: parseRequiredStandbySettings(bytes),
     recovery: parseRecoveryFields(bytes),
   };
 }
@@ -150,16 +154,16 @@ export async function readControlFile(dataDirectory: string): Promise<ControlFil
  * Throws `data-directory-corrupt` if the input's checksum is wrong.
  */
 export function withMinRecoveryPoint(bytes: Buffer, end: { readonly timeline: number; readonly lsn: Lsn }): Buffer {
-  const at = findLayout(bytes)?.minRecoveryPoint ?? USED_BYTES;
+  const minRecoveryOffset = findLayout(bytes)?.minRecoveryPoint ?? USED_BYTES;
   // The checksum is the last field, and its offset depends on the version, so search for it.
-  for (let crcAt = at; crcAt < USED_BYTES; crcAt += 4) {
-    if (crc32c(bytes.subarray(0, crcAt)) !== bytes.readUInt32LE(crcAt)) continue;
-    const changed = Buffer.from(bytes);
-    changed.writeInt32LE(STATES.indexOf('in-archive-recovery'), 16);
-    changed.writeBigUInt64LE(end.lsn, at);
-    changed.writeUInt32LE(end.timeline, at + FIELD_OFFSETS.timeline);
-    changed.writeUInt32LE(crc32c(changed.subarray(0, crcAt)), crcAt);
-    return changed;
+  for (let crcOffset = minRecoveryOffset; crcOffset < USED_BYTES; crcOffset += 4) {
+    if (crc32c(bytes.subarray(0, crcOffset)) !== bytes.readUInt32LE(crcOffset)) continue;
+    const patched = Buffer.from(bytes);
+    patched.writeInt32LE(DB_STATES.indexOf('in-archive-recovery'), 16);
+    patched.writeBigUInt64LE(end.lsn, minRecoveryOffset);
+    patched.writeUInt32LE(end.timeline, minRecoveryOffset + FIELD_OFFSETS.timeline);
+    patched.writeUInt32LE(crc32c(patched.subarray(0, crcOffset)), crcOffset);
+    return patched;
   }
   throw new PostgresError('data-directory-corrupt', 'pg_control is not readable');
 }

@@ -7,7 +7,10 @@ import { type Account, canAccess } from '../os/account.ts';
 import { PostgresError } from '../os/errors.ts';
 import { exists } from '../os/files.ts';
 
-/** The paths of one member's files. Except for an adopted server's data and configuration, they are all in the member directory, so that renames between them are atomic. */
+/**
+ * The paths of one member's files. Except for an adopted server's data and configuration, they are all in the member
+ * directory, so that renames between them are atomic.
+ */
 export interface MemberPaths {
   readonly memberDirectory: string;
   readonly dataDirectory: string;
@@ -61,7 +64,7 @@ export interface ClusterDirectory {
   /**
    * The reason why the default directory could not be used. Null if it is used, or if the path was given explicitly.
    */
-  readonly movedBecause: string | null;
+  readonly fallbackReason: string | null;
 }
 
 /**
@@ -70,27 +73,30 @@ export interface ClusterDirectory {
  * /var/lib/understudy/<cluster>.
  */
 export async function chooseClusterDirectory(options: {
-  readonly explicit: string | null;
+  readonly explicitDirectory: string | null;
   readonly defaultDirectory: string;
   readonly cluster: string;
   readonly account: Account | null;
 }): Promise<ClusterDirectory> {
-  const { explicit, defaultDirectory, cluster, account } = options;
-  if (explicit !== null) {
-    if (await canAccess(account, explicit, 'enter')) return { path: explicit, movedBecause: null };
+  const { explicitDirectory, defaultDirectory, cluster, account } = options;
+  if (explicitDirectory !== null) {
+    if (await canAccess(account, explicitDirectory, 'enter')) return { path: explicitDirectory, fallbackReason: null };
     throw new PostgresError(
       'data-directory-unreachable',
-      `the account ${account?.name ?? 'of this process'}, which runs PostgreSQL, cannot enter ${explicit}`,
+      `the account ${account?.name ?? 'of this process'}, which runs PostgreSQL, cannot enter ${explicitDirectory}`,
     );
   }
-  if (await canAccess(account, defaultDirectory, 'enter')) return { path: defaultDirectory, movedBecause: null };
+  if (await canAccess(account, defaultDirectory, 'enter')) return { path: defaultDirectory, fallbackReason: null };
   return {
     path: join('/var/lib/understudy', cluster),
-    movedBecause: `the account ${account?.name ?? 'of this process'}, which runs PostgreSQL, cannot enter ${defaultDirectory}`,
+    fallbackReason: `the account ${account?.name ?? 'of this process'}, which runs PostgreSQL, cannot enter ${defaultDirectory}`,
   };
 }
 
-/** True if the member has a data directory. A staging directory does not count. Throws `data-directory-foreign` if Understudy does not manage the directory, or `data-directory-version` if it belongs to another major version. */
+/**
+ * True if the member has a data directory. A staging directory does not count. Throws `data-directory-foreign` if
+ * Understudy does not manage the directory, or `data-directory-version` if it belongs to another major version.
+ */
 export async function hasDataDirectory(paths: MemberPaths, provider: PostgresProvider): Promise<boolean> {
   const [isPresent, version, isManaged] = await Promise.all([
     exists(paths.dataDirectory),

@@ -1,11 +1,11 @@
 // PostgreSQL's data page checksum, so that files can be verified without the server.
 
 export const PAGE_BYTES = 8192;
-const LANES = 32;
-const PRIME = 16_777_619;
+const SUM_COUNT = 32;
+const FNV_PRIME = 16_777_619;
 
 /** The initial values of the partial sums (checksumBaseOffsets in storage/checksum_impl.h). */
-const BASES = Uint32Array.of(
+const BASE_OFFSETS = Uint32Array.of(
   0x5b1f36e9,
   0xb8525960,
   0x02ab50aa,
@@ -46,24 +46,24 @@ const CHECKSUM_WORD = 2;
 /**
  * Computes the checksum of a data page (pg_checksum_page in storage/checksum_impl.h). Assumes a little-endian machine.
  */
-export function pageChecksum(words: Uint32Array, block: number): number {
-  const sums = Uint32Array.from(BASES);
+export function pageChecksum(words: Uint32Array, blockNumber: number): number {
+  const sums = Uint32Array.from(BASE_OFFSETS);
   for (let i = 0; i < words.length; i++) {
     const word = i === CHECKSUM_WORD ? words[i]! & 0xffff0000 : words[i]!;
-    mix(sums, i % LANES, word);
+    mix(sums, i % SUM_COUNT, word);
   }
-  for (let i = 0; i < 2 * LANES; i++) mix(sums, i % LANES, 0);
-  const folded = (sums.reduce((sum, each) => sum ^ each, 0) ^ block) >>> 0;
+  for (let i = 0; i < 2 * SUM_COUNT; i++) mix(sums, i % SUM_COUNT, 0);
+  const folded = (sums.reduce((sum, each) => sum ^ each, 0) ^ blockNumber) >>> 0;
   return (folded % 65_535) + 1;
 }
 
-function mix(sums: Uint32Array, lane: number, word: number): void {
-  const mixed = sums[lane]! ^ word;
-  sums[lane] = Math.imul(mixed, PRIME) ^ (mixed >>> 17);
+function mix(sums: Uint32Array, sumIndex: number, word: number): void {
+  const mixed = sums[sumIndex]! ^ word;
+  sums[sumIndex] = Math.imul(mixed, FNV_PRIME) ^ (mixed >>> 17);
 }
 
 /** True if a page matches its checksum, or is all zeros because it was never written (PageIsVerified in bufpage.c). */
-export function isValidPage(words: Uint32Array, block: number): boolean {
+export function isValidPage(words: Uint32Array, blockNumber: number): boolean {
   const stored = words[CHECKSUM_WORD]! & 0xffff;
-  return stored === pageChecksum(words, block) || words.every(word => word === 0);
+  return stored === pageChecksum(words, blockNumber) || words.every(word => word === 0);
 }

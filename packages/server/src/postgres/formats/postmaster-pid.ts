@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { errnoOf } from '../os/errors.ts';
 
 /** The contents of postmaster.pid (see pidfile.h in PostgreSQL). */
-export interface PostmasterFile {
+export interface PostmasterPidFile {
   readonly pid: number;
   readonly port: number | null;
   /** The first Unix socket directory. */
@@ -17,7 +17,7 @@ export interface PostmasterFile {
   readonly status: string | null;
 }
 
-export function parsePostmasterFile(text: string): PostmasterFile | null {
+export function parsePostmasterPidFile(text: string): PostmasterPidFile | null {
   const lines = text.split('\n');
   const pid = Number(lines[0]);
   if (!Number.isInteger(pid) || pid <= 0) return null;
@@ -31,9 +31,9 @@ export function parsePostmasterFile(text: string): PostmasterFile | null {
 }
 
 /** Returns null if the file does not exist, or if PostgreSQL has not written the PID into it yet. */
-export async function readPostmasterFile(dataDirectory: string): Promise<PostmasterFile | null> {
+export async function readPostmasterPidFile(dataDirectory: string): Promise<PostmasterPidFile | null> {
   try {
-    return parsePostmasterFile(await readFile(join(dataDirectory, 'postmaster.pid'), 'utf8'));
+    return parsePostmasterPidFile(await readFile(join(dataDirectory, 'postmaster.pid'), 'utf8'));
   } catch (error) {
     if (errnoOf(error) === 'ENOENT') return null;
     throw error;

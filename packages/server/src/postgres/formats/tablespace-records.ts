@@ -4,51 +4,67 @@
 import { crc32c } from './crc32c.ts';
 
 /** Sizes and offsets from xlog_internal.h and xlogrecord.h, which are the same in PostgreSQL 14 to 19. */
-const PAGE = { infoAt: 2, addressAt: 8, remainingAt: 16, blockBytesAt: 36, headerBytes: 24, longHeaderBytes: 40 };
-const CONTINUES = 1;
-const LONG_HEADER = 2;
-const RECORD = { headerBytes: 24, infoAt: 16, managerAt: 17, crcAt: 20 };
+const PAGE_LAYOUT = {
+  infoOffset: 2,
+  addressOffset: 8,
+  remainingLengthOffset: 16,
+  blockSizeOffset: 36,
+  headerBytes: 24,
+  longHeaderBytes: 40,
+};
+const XLP_FIRST_IS_CONTRECORD = 1;
+const XLP_LONG_HEADER = 2;
+const RECORD_LAYOUT = { headerBytes: 24, infoOffset: 16, rmgrIdOffset: 17, crcOffset: 20 };
 /** From rmgrlist.h and tablespace.h. */
-const [RM_TABLESPACE, CREATE] = [5, 0];
+const [RM_TBLSPC_ID, XLOG_TBLSPC_CREATE] = [5, 0];
 /** Marks a record whose data length takes one byte instead of four (xlogrecord.h). */
-const SHORT_DATA = 255;
+const XLR_BLOCK_ID_DATA_SHORT = 255;
 const OID_BYTES = 4;
 /** The offset of the path in a record, for the short and the long length format. */
-const PATH_OFFSETS = [RECORD.headerBytes + 2 + OID_BYTES, RECORD.headerBytes + 5 + OID_BYTES] as const;
+const PATH_OFFSETS = [RECORD_LAYOUT.headerBytes + 2 + OID_BYTES, RECORD_LAYOUT.headerBytes + 5 + OID_BYTES] as const;
 const SLASH = 0x2f;
 /** MAXPGPATH plus everything that precedes the path. */
 const MAX_RECORD_BYTES = PATH_OFFSETS[1] + 1024;
 
 /**
- * Returns the WAL segment with the location cleared in every CREATE TABLESPACE record, so that replay creates an in-place tablespace. Without this, a restored copy would write into the original server's tablespace directory, because create_tablespace_directories in tablespace.c reuses an existing one. The input buffer may be modified.
+ * Returns the WAL segment with the location cleared in every CREATE TABLESPACE record, so that replay creates an
+ * in-place tablespace. Without this, a restored copy would write into the original server's tablespace directory,
+ * because create_tablespace_directories in tablespace.c reuses an existing one. The input buffer may be modified.
  *
- * `readPrevious` and `readNext` fetch the adjacent segments for a record that spans a boundary, and return null if there is none.
+ * `readPrevious` and `readNext` fetch the adjacent segments for a record that spans a boundary, and return null if
+ * there is none.
  */
-export async function withInPlaceTablespaces(
+export async function clearTablespaceLocations(
   segment: Buffer,
-  previous: () => Promise<Buffer | null>,
-  next: () => Promise<Buffer | null>,
+  readPrevious: () => Promise<Buffer | null>,
+  readNext: () => Promise<Buffer | null>,
 ): Promise<Buffer> {
   // PostgreSQL rejects a segment without a valid first page anyway.
-  if (segment.readUInt32LE(PAGE.blockBytesAt) === 0) return segment;
-  const before = mayStartInsideRecord(segment) ? await previous() : null;
+  if (segment.readUInt32LE(PAGE_LAYOUT.blockSizeOffset) === 0) return segment;
+  const previousSegment = mayStartInsideRecord(segment) ? await readPrevious() : null;
   const continuesInNext = clearLocations(segment);
-  const after = continuesInNext ? await next() : null;
-  if (before === null && after === null) return segment;
-  const all = Buffer.concat([before, segment, after].filter(each => each !== null));
-  clearLocations(all);
-  const start = before?.length ?? 0;
-  return all.subarray(start, start + segment.length);
+  const nextSegment = continuesInNext ? await readNext() : null;
+  if (previousSegment === null && nextSegment === null) return segment;
+  const joined = Buffer.concat([previousSegment, segment, nextSegment].filter(each => each !== null));
+  clearLocations(joined);
+  const start = previousSegment?.length ?? 0;
+  return joined.subarray(start, start + segment.length);
 }
 
-/** True if this segment may start inside a CREATE TABLESPACE record, at or before its path. The byte to clear is then in this segment, but the record's header is in the previous one, so both are needed. */
+/**
+ * True if this segment may start inside a CREATE TABLESPACE record, at or before its path. The byte to clear is then in
+ * this segment, but the record's header is in the previous one, so both are needed.
+ */
 function mayStartInsideRecord(segment: Buffer): boolean {
-  const remaining = segment.readUInt32LE(PAGE.remainingAt);
-  if ((segment.readUInt16LE(PAGE.infoAt) & CONTINUES) === 0 || remaining > MAX_RECORD_BYTES) return false;
-  const rest = segment.subarray(PAGE.longHeaderBytes, PAGE.longHeaderBytes + remaining);
+  const remaining = segment.readUInt32LE(PAGE_LAYOUT.remainingLengthOffset);
+  if ((segment.readUInt16LE(PAGE_LAYOUT.infoOffset) & XLP_FIRST_IS_CONTRECORD) === 0 || remaining > MAX_RECORD_BYTES)
+    return false;
+  const continuation = segment.subarray(PAGE_LAYOUT.longHeaderBytes, PAGE_LAYOUT.longHeaderBytes + remaining);
   // Records are aligned to 8 bytes, so the previous segment holds a multiple of 8 bytes of this one.
-  const starts = PATH_OFFSETS.flatMap(at => [8, 16, 24, 32].map(seen => at - seen));
-  return rest.at(-1) === 0 && starts.some(at => at >= 0 && rest[at] === SLASH);
+  const pathOffsets = PATH_OFFSETS.flatMap(offset =>
+    [8, 16, 24, 32].map(bytesInPreviousSegment => offset - bytesInPreviousSegment),
+  );
+  return continuation.at(-1) === 0 && pathOffsets.some(offset => offset >= 0 && continuation[offset] === SLASH);
 }
 
 /**
@@ -57,18 +73,20 @@ function mayStartInsideRecord(segment: Buffer): boolean {
  */
 function clearLocations(wal: Buffer): boolean {
   const pages = new WalBuffer(wal);
-  for (let at = pages.firstRecord(); at !== null; ) {
-    const bytes = wal.readUInt32LE(at);
-    if (bytes < RECORD.headerBytes) return false;
-    const header = pages.readHeader(at);
-    if (header.length <= RECORD.managerAt) return true;
-    const isCreate = header[RECORD.managerAt] === RM_TABLESPACE && (header[RECORD.infoAt]! & 0xf0) === CREATE;
+  for (let offset = pages.firstRecord(); offset !== null; ) {
+    const bytes = wal.readUInt32LE(offset);
+    if (bytes < RECORD_LAYOUT.headerBytes) return false;
+    const header = pages.readHeader(offset);
+    if (header.length <= RECORD_LAYOUT.rmgrIdOffset) return true;
+    const isCreate =
+      header[RECORD_LAYOUT.rmgrIdOffset] === RM_TBLSPC_ID &&
+      (header[RECORD_LAYOUT.infoOffset]! & 0xf0) === XLOG_TBLSPC_CREATE;
     if (isCreate && bytes <= MAX_RECORD_BYTES) {
-      const record = pages.read(at, bytes);
+      const record = pages.read(offset, bytes);
       if (record.length < bytes) return true;
-      if (clearLocation(record)) pages.write(at, record);
+      if (clearLocation(record)) pages.write(offset, record);
     }
-    at = pages.nextRecord(at, bytes);
+    offset = pages.nextRecord(offset, bytes);
   }
   return false;
 }
@@ -79,10 +97,10 @@ function clearLocations(wal: Buffer): boolean {
  */
 function clearLocation(record: Buffer): boolean {
   const computeCrc = (): number =>
-    crc32c(record.subarray(0, RECORD.crcAt), crc32c(record.subarray(RECORD.headerBytes)));
-  if (record.readUInt32LE(RECORD.crcAt) !== computeCrc()) return false;
-  record[PATH_OFFSETS[record[RECORD.headerBytes] === SHORT_DATA ? 0 : 1]] = 0;
-  record.writeUInt32LE(computeCrc(), RECORD.crcAt);
+    crc32c(record.subarray(0, RECORD_LAYOUT.crcOffset), crc32c(record.subarray(RECORD_LAYOUT.headerBytes)));
+  if (record.readUInt32LE(RECORD_LAYOUT.crcOffset) !== computeCrc()) return false;
+  record[PATH_OFFSETS[record[RECORD_LAYOUT.headerBytes] === XLR_BLOCK_ID_DATA_SHORT ? 0 : 1]] = 0;
+  record.writeUInt32LE(computeCrc(), RECORD_LAYOUT.crcOffset);
   return true;
 }
 
@@ -94,73 +112,76 @@ class WalBuffer {
 
   constructor(wal: Buffer) {
     this.#wal = wal;
-    this.#pageBytes = wal.readUInt32LE(PAGE.blockBytesAt);
-    this.#address = wal.readBigUInt64LE(PAGE.addressAt);
+    this.#pageBytes = wal.readUInt32LE(PAGE_LAYOUT.blockSizeOffset);
+    this.#address = wal.readBigUInt64LE(PAGE_LAYOUT.addressOffset);
   }
 
   firstRecord(): number | null {
     const start = this.#pageContentStart(0);
     if (start === null) return null;
-    return (this.#pageInfo(0) & CONTINUES) === 0
+    return (this.#pageInfo(0) & XLP_FIRST_IS_CONTRECORD) === 0
       ? start
-      : this.nextRecord(start, this.#wal.readUInt32LE(PAGE.remainingAt));
+      : this.nextRecord(start, this.#wal.readUInt32LE(PAGE_LAYOUT.remainingLengthOffset));
   }
 
   /** Returns the offset of the record after this one, or null if these segments contain no more. */
-  nextRecord(at: number, bytes: number): number | null {
+  nextRecord(offset: number, bytes: number): number | null {
     let remaining = bytes;
-    for (let from = at; ; ) {
+    for (let from = offset; ; ) {
       const available = this.#pageEnd(from) - from;
-      const next = this.#align(from + remaining);
-      if (remaining <= available && next < this.#pageEnd(from)) return next;
+      const nextOffset = this.#align(from + remaining);
+      if (remaining <= available && nextOffset < this.#pageEnd(from)) return nextOffset;
       const page = this.#pageEnd(from);
       const start = this.#pageContentStart(page);
       // If the record's continuation was never written, new records start on this page instead.
-      if (start === null || remaining <= available || (this.#pageInfo(page) & CONTINUES) === 0) return start;
+      if (start === null || remaining <= available || (this.#pageInfo(page) & XLP_FIRST_IS_CONTRECORD) === 0)
+        return start;
       remaining -= available;
       from = start;
     }
   }
 
   /** Returns a record's header. Nearly all headers are within one page and need no copy. */
-  readHeader(at: number): Buffer {
-    const end = at + RECORD.headerBytes;
-    return end <= this.#pageEnd(at) ? this.#wal.subarray(at, end) : this.read(at, RECORD.headerBytes);
+  readHeader(offset: number): Buffer {
+    const end = offset + RECORD_LAYOUT.headerBytes;
+    return end <= this.#pageEnd(offset)
+      ? this.#wal.subarray(offset, end)
+      : this.read(offset, RECORD_LAYOUT.headerBytes);
   }
 
   /** Returns fewer bytes if the segments end first. */
-  read(at: number, bytes: number): Buffer {
-    return Buffer.concat([...this.#parts(at, bytes)]);
+  read(offset: number, bytes: number): Buffer {
+    return Buffer.concat([...this.#fragments(offset, bytes)]);
   }
 
-  write(at: number, record: Buffer): void {
-    let done = 0;
-    for (const part of this.#parts(at, record.length)) done += record.copy(part, 0, done);
+  write(offset: number, record: Buffer): void {
+    let copiedBytes = 0;
+    for (const fragment of this.#fragments(offset, record.length)) copiedBytes += record.copy(fragment, 0, copiedBytes);
   }
 
-  *#parts(at: number, bytes: number): Generator<Buffer> {
+  *#fragments(offset: number, bytes: number): Generator<Buffer> {
     let remaining = bytes;
     for (
-      let from: number | null = at;
+      let from: number | null = offset;
       from !== null && remaining > 0;
       from = this.#pageContentStart(this.#pageEnd(from))
     ) {
-      const part = this.#wal.subarray(from, Math.min(from + remaining, this.#pageEnd(from)));
-      remaining -= part.length;
-      yield part;
+      const fragment = this.#wal.subarray(from, Math.min(from + remaining, this.#pageEnd(from)));
+      remaining -= fragment.length;
+      yield fragment;
     }
   }
 
-  #align(at: number): number {
-    return Math.ceil(at / 8) * 8;
+  #align(offset: number): number {
+    return Math.ceil(offset / 8) * 8;
   }
 
-  #pageEnd(at: number): number {
-    return (Math.floor(at / this.#pageBytes) + 1) * this.#pageBytes;
+  #pageEnd(offset: number): number {
+    return (Math.floor(offset / this.#pageBytes) + 1) * this.#pageBytes;
   }
 
   #pageInfo(page: number): number {
-    return this.#wal.readUInt16LE(page + PAGE.infoAt);
+    return this.#wal.readUInt16LE(page + PAGE_LAYOUT.infoOffset);
   }
 
   /**
@@ -168,8 +189,13 @@ class WalBuffer {
    * WAL.
    */
   #pageContentStart(page: number): number | null {
-    if (page >= this.#wal.length || this.#wal.readBigUInt64LE(page + PAGE.addressAt) !== this.#address + BigInt(page))
+    if (
+      page >= this.#wal.length ||
+      this.#wal.readBigUInt64LE(page + PAGE_LAYOUT.addressOffset) !== this.#address + BigInt(page)
+    )
       return null;
-    return page + ((this.#pageInfo(page) & LONG_HEADER) === 0 ? PAGE.headerBytes : PAGE.longHeaderBytes);
+    return (
+      page + ((this.#pageInfo(page) & XLP_LONG_HEADER) === 0 ? PAGE_LAYOUT.headerBytes : PAGE_LAYOUT.longHeaderBytes)
+    );
   }
 }

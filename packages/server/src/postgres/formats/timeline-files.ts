@@ -46,27 +46,33 @@ export async function readTimelineHistory(dataDirectory: string, timeline: numbe
   }
 }
 
-/** The content of a placeholder history file. A promotion takes the first timeline number above the current one that has no history file (findNewestTimeLine in timeline.c), so placeholders make it skip numbers. They must not be deleted afterwards, because replicas fetch every history file in between from the new primary. */
-const SKIPPED_TIMELINE_TEXT = '# understudy: this timeline was never written\n';
+/**
+ * The content of a placeholder history file. A promotion takes the first timeline number above the current one that has
+ * no history file (findNewestTimeLine in timeline.c), so placeholders make it skip numbers. They must not be deleted
+ * afterwards, because replicas fetch every history file in between from the new primary.
+ */
+const PLACEHOLDER_TEXT = '# understudy: this timeline was never written\n';
 
 interface HistoryFiles {
   /** The newest timeline with a real history file, or 1 if there is none. */
-  readonly newest: number;
-  readonly skipped: readonly number[];
+  readonly newestTimeline: number;
+  readonly placeholderTimelines: readonly number[];
 }
 
 /** Reads the history files in pg_wal for timelines above `afterTimeline`. A cluster has one for each past failover. */
-export async function listHistoryFiles(dataDirectory: string, after = 0): Promise<HistoryFiles> {
+export async function listHistoryFiles(dataDirectory: string, afterTimeline = 0): Promise<HistoryFiles> {
   const directory = join(dataDirectory, 'pg_wal');
-  const names = (await readdir(directory)).filter(name => HISTORY_FILE.test(name) && Number.parseInt(name, 16) > after);
+  const names = (await readdir(directory)).filter(
+    name => HISTORY_FILE.test(name) && Number.parseInt(name, 16) > afterTimeline,
+  );
   const files = await Promise.all(
     names.map(async name => ({ timeline: Number.parseInt(name, 16), text: await readIfExists(join(directory, name)) })),
   );
-  const skipped = files.filter(({ text }) => text === SKIPPED_TIMELINE_TEXT).map(({ timeline }) => timeline);
-  const written = files
-    .filter(({ text }) => text !== null && text !== SKIPPED_TIMELINE_TEXT)
+  const placeholderTimelines = files.filter(({ text }) => text === PLACEHOLDER_TEXT).map(({ timeline }) => timeline);
+  const realTimelines = files
+    .filter(({ text }) => text !== null && text !== PLACEHOLDER_TEXT)
     .map(({ timeline }) => timeline);
-  return { newest: Math.max(1, ...written), skipped };
+  return { newestTimeline: Math.max(1, ...realTimelines), placeholderTimelines };
 }
 
 const HISTORY_FILE = /^[0-9A-F]{8}\.history$/;
@@ -78,52 +84,66 @@ async function readIfExists(path: string): Promise<string | null> {
   });
 }
 
-/** Returns the timeline that a stopped primary was writing. pg_control is not enough: after a fast promotion it shows the old timeline until the next checkpoint. The newest history file is reliable, because a promotion writes it before any WAL, and a primary only has the history files of its own promotions and their ancestors. */
-export async function readPrimaryTimeline(dataDirectory: string, checkpointTimeline: number): Promise<number> {
-  const { newest } = await listHistoryFiles(dataDirectory, checkpointTimeline);
-  if (newest <= checkpointTimeline) return checkpointTimeline;
-  const ancestors = await readTimelineHistory(dataDirectory, newest);
-  return ancestors.some(end => end.timeline === checkpointTimeline) ? newest : checkpointTimeline;
+/**
+ * Returns the timeline that a stopped primary was writing. pg_control is not enough: after a fast promotion it shows
+ * the old timeline until the next checkpoint. The newest history file is reliable, because a promotion writes it before
+ * any WAL, and a primary only has the history files of its own promotions and their ancestors.
+ */
+export async function readStoppedPrimaryTimeline(dataDirectory: string, checkpointTimeline: number): Promise<number> {
+  const { newestTimeline } = await listHistoryFiles(dataDirectory, checkpointTimeline);
+  if (newestTimeline <= checkpointTimeline) return checkpointTimeline;
+  const ancestors = await readTimelineHistory(dataDirectory, newestTimeline);
+  return ancestors.some(end => end.timeline === checkpointTimeline) ? newestTimeline : checkpointTimeline;
 }
 
 /**
  * Returns the newest timeline whose changes may be in a stopped server's data files. Its last checkpoint may be on an
  * older one.
  */
-export async function readDataTimeline(
+export async function readDataFilesTimeline(
   dataDirectory: string,
   { state, timeline, recovery }: ControlFile,
 ): Promise<number> {
   const isStandby = state === 'shut-down-in-recovery' || state === 'in-archive-recovery';
   return isStandby
-    ? Math.max(timeline, recovery?.minimumTimeline ?? 0)
-    : await readPrimaryTimeline(dataDirectory, timeline);
+    ? Math.max(timeline, recovery?.minRecoveryTimeline ?? 0)
+    : await readStoppedPrimaryTimeline(dataDirectory, timeline);
 }
 
-/** Writes placeholder history files, so that the next promotion of a server on `currentTimeline` takes `targetTimeline`. Throws `timeline-unavailable` unless that number is above all known timelines. */
-export async function reserveTimeline(
+/**
+ * Writes placeholder history files, so that the next promotion of a server on `currentTimeline` takes `targetTimeline`.
+ * Throws `timeline-unavailable` unless that number is above all known timelines.
+ */
+export async function reservePromotionTimeline(
   account: Account | null,
   dataDirectory: string,
-  current: number,
-  wanted: number,
+  currentTimeline: number,
+  targetTimeline: number,
 ): Promise<void> {
-  const { newest } = await listHistoryFiles(dataDirectory, current);
-  const after = Math.max(current, newest);
-  if (wanted <= after)
-    throw new PostgresError('timeline-unavailable', `timeline ${wanted} cannot follow timeline ${after}`);
-  for (let timeline = after + 1; timeline < wanted; timeline += 1) {
+  const { newestTimeline } = await listHistoryFiles(dataDirectory, currentTimeline);
+  const highestKnown = Math.max(currentTimeline, newestTimeline);
+  if (targetTimeline <= highestKnown)
+    throw new PostgresError(
+      'timeline-unavailable',
+      `timeline ${targetTimeline} cannot follow timeline ${highestKnown}`,
+    );
+  for (let timeline = highestKnown + 1; timeline < targetTimeline; timeline += 1) {
     await writeFileAtomically(
       account,
       join(dataDirectory, 'pg_wal', `${timelineName(timeline)}.history`),
-      SKIPPED_TIMELINE_TEXT,
+      PLACEHOLDER_TEXT,
     );
   }
 }
 
-/** Removes the placeholders above the newest real timeline. They are left by a promotion that never happened, or by a walreceiver that fetched only some of the history files. PostgreSQL refuses to start if the newest history file is a placeholder, because that file does not list the server's current timeline as an ancestor. */
-export async function dropUnusedTimelines(dataDirectory: string): Promise<void> {
-  const { newest, skipped } = await listHistoryFiles(dataDirectory);
-  for (const timeline of skipped.filter(number => number > newest)) {
+/**
+ * Removes the placeholders above the newest real timeline. They are left by a promotion that never happened, or by a
+ * walreceiver that fetched only some of the history files. PostgreSQL refuses to start if the newest history file is a
+ * placeholder, because that file does not list the server's current timeline as an ancestor.
+ */
+export async function removeUnusedTimelinePlaceholders(dataDirectory: string): Promise<void> {
+  const { newestTimeline, placeholderTimelines } = await listHistoryFiles(dataDirectory);
+  for (const timeline of placeholderTimelines.filter(number => number > newestTimeline)) {
     await rm(join(dataDirectory, 'pg_wal', `${timelineName(timeline)}.history`), { force: true });
   }
 }

@@ -1,4 +1,5 @@
-// Determines where a running standby's WAL ends. An election compares these positions to choose the new primary, so a position is reported only when it is certain.
+// Determines where a running standby's WAL ends. An election compares these positions to choose the new primary, so a
+// position is reported only when it is certain.
 
 import type { Lsn } from '@understudy/core/cluster';
 

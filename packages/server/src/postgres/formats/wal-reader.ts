@@ -17,24 +17,31 @@ const PAGE_BYTES = 8192;
 const PAGE_HEADER_BYTES = 24;
 const FIRST_PAGE_HEADER_BYTES = 40;
 /** The high byte of XLOG_PAGE_MAGIC in all releases since 9.3. */
-const MAGIC = 0xd1;
+const PAGE_MAGIC_HIGH_BYTE = 0xd1;
 /**
  * Flags in xlp_info: the page starts with the continuation of a record, or it overwrites the continuation of an aborted
  * record.
  */
-const CONTINUES = 0x01;
-const OVERWRITES_RECORD = 0x08;
+const XLP_FIRST_IS_CONTRECORD = 0x01;
+const XLP_FIRST_IS_OVERWRITE_CONTRECORD = 0x08;
 
 const RECORD_HEADER_BYTES = 24;
 const CRC_OFFSET = 20;
 /** After this record, the rest of the segment is unused. */
-const SWITCH = 0x40;
+const XLOG_SWITCH = 0x40;
 
-/** Finds the WAL end of a standby that is not receiving WAL, from its files alone. Reads from the latest restartpoint to the end of the last complete record, with the same checks as recovery (xlogreader.c). Returns null if the end is uncertain. */
-export async function readWalEnd(dataDirectory: string): Promise<WalEnd | null> {
+/**
+ * Finds the WAL end of a standby that is not receiving WAL, from its files alone. Reads from the latest restartpoint to
+ * the end of the last complete record, with the same checks as recovery (xlogreader.c). Returns null if the end is
+ * uncertain.
+ */
+export async function readWalEndFromFiles(dataDirectory: string): Promise<WalEnd | null> {
   const { redoLsn, systemId } = await readControlFile(dataDirectory);
-  const { newest } = await listHistoryFiles(dataDirectory);
-  const lineage = [...(await readTimelineHistory(dataDirectory, newest)), { timeline: newest, endLsn: null }];
+  const { newestTimeline } = await listHistoryFiles(dataDirectory);
+  const lineage = [
+    ...(await readTimelineHistory(dataDirectory, newestTimeline)),
+    { timeline: newestTimeline, endLsn: null },
+  ];
   const directory = join(dataDirectory, 'pg_wal');
   const segmentBytes = await readWalSegmentBytes(directory, await readdir(directory));
   const end = await findEndOfRecords(new WalPageReader(directory, lineage, systemId, segmentBytes), redoLsn);
@@ -44,14 +51,14 @@ export async function readWalEnd(dataDirectory: string): Promise<WalEnd | null> 
 }
 
 /** A timeline and its ancestors, oldest first. The newest has no end. */
-type Lineage = readonly { readonly timeline: number; readonly endLsn: Lsn | null }[];
+type TimelineLineage = readonly { readonly timeline: number; readonly endLsn: Lsn | null }[];
 
 /**
  * True if the end position is within the range of the timeline whose file contains it: after that timeline's start, and
  * not past the point where the cluster left it.
  */
-function isOnLineage(lineage: Lineage, { timeline, lsn }: WalEnd): boolean {
-  const index = lineage.findIndex(one => one.timeline === timeline);
+function isOnLineage(lineage: TimelineLineage, { timeline, lsn }: WalEnd): boolean {
+  const index = lineage.findIndex(entry => entry.timeline === timeline);
   const [begin, end] = [lineage[index - 1]?.endLsn ?? 0n, lineage[index]?.endLsn ?? null];
   return lsn > begin && (end === null || lsn <= end);
 }
@@ -59,7 +66,7 @@ function isOnLineage(lineage: Lineage, { timeline, lsn }: WalEnd): boolean {
 /** Returns null if there is no valid record at `from`. */
 async function findEndOfRecords(pages: WalPageReader, from: Lsn): Promise<WalEnd | null> {
   let end: WalEnd | null = null;
-  for await (const { next } of readWalRecords(pages, from)) end = { timeline: pages.timeline, lsn: next };
+  for await (const { nextLsn } of readWalRecords(pages, from)) end = { timeline: pages.timeline, lsn: nextLsn };
   return end;
 }
 
@@ -67,9 +74,9 @@ async function findEndOfRecords(pages: WalPageReader, from: Lsn): Promise<WalEnd
 export interface WalRecord {
   readonly lsn: Lsn;
   /** The start of the previous record. */
-  readonly previous: Lsn;
+  readonly previousLsn: Lsn;
   /** The end of this record, where the next one starts. */
-  readonly next: Lsn;
+  readonly nextLsn: Lsn;
   readonly xid: number;
   /** xl_rmid and xl_info. */
   readonly resourceManager: number;
@@ -82,7 +89,7 @@ export interface WalRecord {
 /**
  * Enough for all block references of a record, and for the whole of a small record. A record can be a gigabyte long.
  */
-const BODY_BYTES = 1024;
+const MIN_RETAINED_BODY_BYTES = 1024;
 
 /** Yields the records from this position on, as long as they are complete and correctly linked. */
 export async function* readWalRecords(pages: WalPageReader, from: Lsn): AsyncGenerator<WalRecord, void> {
@@ -90,7 +97,7 @@ export async function* readWalRecords(pages: WalPageReader, from: Lsn): AsyncGen
   for (let at = from; ; ) {
     const record = await readRecord(pages, at, previous);
     if (record === null) return;
-    at = record.next;
+    at = record.nextLsn;
     if (record.lsn === null) continue;
     previous = record.lsn;
     yield record;
@@ -98,7 +105,7 @@ export async function* readWalRecords(pages: WalPageReader, from: Lsn): AsyncGen
 }
 
 /** A record, or the position to resume at after an aborted record. */
-type RecordOrGap = WalRecord | { readonly lsn: null; readonly next: Lsn };
+type RecordOrGap = WalRecord | { readonly lsn: null; readonly nextLsn: Lsn };
 
 /** Returns the record at `at`, or null if there is no complete record that links back to `previous`. */
 async function readRecord(pages: WalPageReader, at: Lsn, previous: Lsn | null): Promise<RecordOrGap | null> {
@@ -112,32 +119,32 @@ async function readRecord(pages: WalPageReader, at: Lsn, previous: Lsn | null): 
   const header = Buffer.allocUnsafe(RECORD_HEADER_BYTES);
   const body: Buffer[] = [];
   let crc = 0;
-  let done = 0;
+  let bytesRead = 0;
   for (;;) {
-    const part = page.subarray(offset, Math.min(PAGE_BYTES, offset + length - done));
-    const headerPartBytes = Math.min(part.length, Math.max(0, RECORD_HEADER_BYTES - done));
-    part.copy(header, done, 0, headerPartBytes);
-    const bodyPart = part.subarray(headerPartBytes);
-    crc = crc32c(bodyPart, crc);
-    if (done < RECORD_HEADER_BYTES + BODY_BYTES) body.push(bodyPart);
-    done += part.length;
-    offset += part.length;
-    if (done === length) break;
+    const fragment = page.subarray(offset, Math.min(PAGE_BYTES, offset + length - bytesRead));
+    const headerFragmentBytes = Math.min(fragment.length, Math.max(0, RECORD_HEADER_BYTES - bytesRead));
+    fragment.copy(header, bytesRead, 0, headerFragmentBytes);
+    const bodyFragment = fragment.subarray(headerFragmentBytes);
+    crc = crc32c(bodyFragment, crc);
+    if (bytesRead < RECORD_HEADER_BYTES + MIN_RETAINED_BODY_BYTES) body.push(bodyFragment);
+    bytesRead += fragment.length;
+    offset += fragment.length;
+    if (bytesRead === length) break;
     pageLsn += BigInt(PAGE_BYTES);
     page = await pages.read(pageLsn);
     if (page === null) return null;
-    if (page.readUInt16LE(2) & OVERWRITES_RECORD) return { lsn: null, next: pageLsn };
-    if (!(page.readUInt16LE(2) & CONTINUES) || page.readUInt32LE(16) !== length - done) return null;
+    if (page.readUInt16LE(2) & XLP_FIRST_IS_OVERWRITE_CONTRECORD) return { lsn: null, nextLsn: pageLsn };
+    if (!(page.readUInt16LE(2) & XLP_FIRST_IS_CONTRECORD) || page.readUInt32LE(16) !== length - bytesRead) return null;
     offset = pages.headerBytes(pageLsn);
   }
   if (crc32c(header.subarray(0, CRC_OFFSET), crc) !== header.readUInt32LE(CRC_OFFSET)) return null;
   if (previous !== null && header.readBigUInt64LE(8) !== previous) return null;
   const end = pageLsn + BigInt((offset + 7) & ~7);
-  const isSwitch = header[17] === 0 && (header[16]! & 0xf0) === SWITCH;
+  const isSwitch = header[17] === 0 && (header[16]! & 0xf0) === XLOG_SWITCH;
   return {
     lsn,
-    previous: header.readBigUInt64LE(8),
-    next: isSwitch ? pages.segmentEnd(end) : end,
+    previousLsn: header.readBigUInt64LE(8),
+    nextLsn: isSwitch ? pages.segmentEnd(end) : end,
     xid: header.readUInt32LE(4),
     resourceManager: header[17]!,
     info: header[16]!,
@@ -146,7 +153,10 @@ async function readRecord(pages: WalPageReader, at: Lsn, previous: Lsn | null): 
   };
 }
 
-/** WAL is read in chunks of this size. A chunk never spans two segments, because segment sizes are powers of two and at least 1 MiB. */
+/**
+ * WAL is read in chunks of this size. A chunk never spans two segments, because segment sizes are powers of two and at
+ * least 1 MiB.
+ */
 const CHUNK_BYTES = 1_048_576n;
 
 interface Chunk {
@@ -158,13 +168,13 @@ interface Chunk {
 /** Reads WAL pages along the history that leads to the newest timeline. */
 export class WalPageReader {
   readonly #directory: string;
-  readonly #lineage: Lineage;
+  readonly #lineage: TimelineLineage;
   readonly #systemId: string;
   readonly #segmentBytes: bigint;
   #chunk: Chunk | null = null;
   #timeline = 0;
 
-  constructor(directory: string, lineage: Lineage, systemId: string, segmentBytes: number) {
+  constructor(directory: string, lineage: TimelineLineage, systemId: string, segmentBytes: number) {
     this.#directory = directory;
     this.#lineage = lineage;
     this.#systemId = systemId;
@@ -187,9 +197,12 @@ export class WalPageReader {
     const { bytes, timeline } = this.#chunk;
     const offset = Number(lsn - chunkLsn);
     const page = bytes.subarray(offset, offset + PAGE_BYTES);
-    if (page.length < PAGE_BYTES || page[1] !== MAGIC || page.readBigUInt64LE(8) !== lsn) return null;
-    const isFirst = lsn % this.#segmentBytes === 0n;
-    if (isFirst && (page.readBigUInt64LE(24).toString() !== this.#systemId || page.readUInt32LE(36) !== PAGE_BYTES))
+    if (page.length < PAGE_BYTES || page[1] !== PAGE_MAGIC_HIGH_BYTE || page.readBigUInt64LE(8) !== lsn) return null;
+    const isFirstPageOfSegment = lsn % this.#segmentBytes === 0n;
+    if (
+      isFirstPageOfSegment &&
+      (page.readBigUInt64LE(24).toString() !== this.#systemId || page.readUInt32LE(36) !== PAGE_BYTES)
+    )
       return null;
     this.#timeline = timeline;
     return page;
@@ -201,7 +214,7 @@ export class WalPageReader {
     for (const [index, { timeline }] of [...this.#lineage.entries()].reverse()) {
       const begin = this.#lineage[index - 1]?.endLsn ?? 0n;
       if (segment < begin / this.#segmentBytes) continue;
-      const bytes = await readPart(
+      const bytes = await readFileChunk(
         join(this.#directory, walSegmentName(timeline, lsn, Number(this.#segmentBytes))),
         Number(lsn % this.#segmentBytes),
       );
@@ -221,7 +234,7 @@ export class WalPageReader {
 }
 
 /** Returns null if the file does not exist. */
-async function readPart(path: string, offset: number): Promise<Buffer | null> {
+async function readFileChunk(path: string, offset: number): Promise<Buffer | null> {
   const file = await open(path, 'r').catch((error: unknown) => {
     if (errnoOf(error) === 'ENOENT') return null;
     throw error;

@@ -5,16 +5,16 @@ import { randomBytes } from 'node:crypto';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { type Connection, type Endpoint, openConnection, withConnection } from '../client/connection.ts';
-import { SUPERUSER } from '../client/credentials.ts';
+import { DEFAULT_SUPERUSER } from '../client/credentials.ts';
 import { installSettingsFiles } from '../config/settings-files.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { type CloneProgress, receiveBaseBackup, toCloneError } from '../datadir/clone.ts';
-import { makeDataDirectory, writeIsolatedSettings } from '../datadir/create.ts';
-import { type FollowOptions, followSource } from '../datadir/follow-source.ts';
+import { createDataDirectoryAtomically, writeSettingsWithoutReplication } from '../datadir/create.ts';
+import { type FollowSourceOptions, followSourceUntilCutover } from '../datadir/follow-source.ts';
 import { newClusterStatements } from '../datadir/restore.ts';
 import { stagingDirectoryPath } from '../formats/layout.ts';
 import { createScramVerifier } from '../instance/managed-roles.ts';
-import { adoptPostmaster, findPostmaster } from '../instance/postmaster.ts';
+import { attachToPostmaster, findPostmaster } from '../instance/postmaster.ts';
 import { runSingleUser } from '../instance/single-user.ts';
 import { PostgresError } from '../os/errors.ts';
 import { makePrivateDirectory, writeFileAtomically } from '../os/files.ts';
@@ -27,12 +27,12 @@ export interface ExternalServerInfo {
   /** The total size of its databases. */
   readonly bytes: number;
   /** Its max_prepared_transactions. Replaying its WAL needs at least the same value. */
-  readonly preparedTransactions: number;
+  readonly maxPreparedTransactions: number;
   /**
    * True if its synchronous_standby_names contains `*`, so that any standby, including the copy, could acknowledge its
    * commits.
    */
-  readonly countsAnyStandby: boolean;
+  readonly hasWildcardSynchronousStandby: boolean;
   /** The locales that must be installed to open its databases. */
   readonly locales: readonly string[];
   /**
@@ -41,20 +41,24 @@ export interface ExternalServerInfo {
    */
   readonly libcVersion: string | null;
   /** True if its text indexes are sorted by the operating system's rules. */
-  readonly sortsByLibc: boolean;
+  readonly usesLibcCollation: boolean;
 }
 
 /** SQL condition for the C and POSIX locales, which exist everywhere and never change. */
 const isBuiltinLocaleSql = (column: string): string => `${column} IN ('C', 'POSIX') OR ${column} LIKE 'C.%'`;
 
-/** Checks that the role may take a base backup and, if `willFollow`, open a physical replication connection. Throws `clone-failed` and connection errors. */
-export async function assertCanBaseBackup(endpoint: Endpoint, isFollowed: boolean): Promise<void> {
+/**
+ * Checks that the role may take a base backup and, if `willFollow`, open a physical replication connection. Throws
+ * `clone-failed` and connection errors.
+ */
+export async function assertCanTakeBaseBackup(endpoint: Endpoint, willFollow: boolean): Promise<void> {
   const options = { timeoutMs: QUERY_TIMEOUT_MS };
-  if (isFollowed)
+  if (willFollow)
     await withConnection({ ...endpoint, protocol: 'replication' }, options, connection =>
       connection.query('IDENTIFY_SYSTEM'),
     );
-  // A successful connection is not enough: managed services also accept roles without REPLICATION, but only for logical replication.
+  // A successful connection is not enough: managed services also accept roles without REPLICATION, but only for logical
+  // replication.
   const sql = 'SELECT rolname FROM pg_catalog.pg_roles WHERE rolname = current_user AND (rolsuper OR rolreplication)';
   const [rows = []] = await withConnection(endpoint, options, connection => connection.query(sql));
   if (rows.length === 0) throw new PostgresError('clone-failed', 'the role does not have REPLICATION');
@@ -83,11 +87,11 @@ export async function inspectExternalServer(endpoint: Endpoint): Promise<Externa
       return {
         major,
         bytes: Number(row?.['bytes']),
-        preparedTransactions: Number(row?.['prepared']),
-        countsAnyStandby: row?.['standbys']?.includes('*') ?? false,
+        maxPreparedTransactions: Number(row?.['prepared']),
+        hasWildcardSynchronousStandby: row?.['standbys']?.includes('*') ?? false,
         locales: [...new Set((databases ?? []).flatMap(({ collate, ctype }) => [collate ?? 'C', ctype ?? 'C']))],
         libcVersion: row?.['libc'] ?? null,
-        sortsByLibc: (databases ?? []).some(database => database['by_libc'] === 't'),
+        usesLibcCollation: (databases ?? []).some(database => database['by_libc'] === 't'),
       };
     },
   );
@@ -99,9 +103,9 @@ export interface PhysicalImportOptions {
    * How to keep following the source after the base backup. If null, the copy reflects the moment at which the backup
    * ends.
    */
-  readonly following: FollowOptions | null;
+  readonly followOptions: FollowSourceOptions | null;
   /** The source's max_prepared_transactions. */
-  readonly preparedTransactions: number;
+  readonly maxPreparedTransactions: number;
   readonly signal?: AbortSignal;
 }
 
@@ -120,25 +124,28 @@ export async function importPhysically(
   options: PhysicalImportOptions,
 ): Promise<number | null> {
   const { account, credentials, paths, provider, settings } = spec;
-  const { following, preparedTransactions, signal } = options;
+  const { followOptions, maxPreparedTransactions, signal } = options;
   await stopLeftoverPostmaster(stagingDirectoryPath(paths));
-  const walRetention = following === null ? null : await retainWal(source);
-  const fill = async (staging: string): Promise<number | null> => {
+  const walRetention = followOptions === null ? null : await retainWal(source);
+  const populate = async (staging: string): Promise<number | null> => {
     await makePrivateDirectory(account, staging);
     await receiveBaseBackup(spec, source, { ...options, systemId: null, slotName: null }, staging);
     // The file is present if the source is a replica.
     await rm(join(staging, 'standby.signal'), { force: true });
     for (const name of ['postgresql.conf', 'pg_ident.conf'])
       await writeFileAtomically(account, join(staging, name), '');
-    // Carry over the source's max_prepared_transactions, unless the operator has set a value. It goes into postgresql.auto.conf, as with ALTER SYSTEM, so that it overrides every other file.
+    // Carry over the source's max_prepared_transactions, unless the operator has set a value. It goes into
+    // postgresql.auto.conf, as with ALTER SYSTEM, so that it overrides every other file.
     const needsPreparedSetting =
-      preparedTransactions > 0 && settings.operator['max_prepared_transactions'] === undefined;
-    const prepared = needsPreparedSetting ? `max_prepared_transactions = ${preparedTransactions}\n` : '';
-    await writeFileAtomically(account, join(staging, 'postgresql.auto.conf'), prepared);
+      maxPreparedTransactions > 0 && settings.operatorSettings['max_prepared_transactions'] === undefined;
+    const autoConfText = needsPreparedSetting ? `max_prepared_transactions = ${maxPreparedTransactions}\n` : '';
+    await writeFileAtomically(account, join(staging, 'postgresql.auto.conf'), autoConfText);
     await installSettingsFiles(account, staging, settings.tlsDirectory === null ? 'password' : 'certificate');
-    const sessionsLeft =
-      following === null ? null : await followSource(spec, source, staging, following, () => walRetention?.close());
-    await writeIsolatedSettings(spec, staging);
+    const remainingSessions =
+      followOptions === null
+        ? null
+        : await followSourceUntilCutover(spec, source, staging, followOptions, () => walRetention?.close());
+    await writeSettingsWithoutReplication(spec, staging);
     // Archive recovery makes the copy start a new timeline, while the source continues on the old one.
     await writeFileAtomically(account, join(staging, 'recovery.signal'), '');
     await runSingleUser({
@@ -153,10 +160,10 @@ export async function importPhysically(
       settings: ['restore_command=false', 'hot_standby=off', 'fsync=off'],
       ...(signal && { signal }),
     });
-    return sessionsLeft;
+    return remainingSessions;
   };
   try {
-    return await makeDataDirectory(spec, fill, signal);
+    return await createDataDirectoryAtomically(spec, populate, signal);
   } catch (error) {
     throw toCloneError(error, signal);
   } finally {
@@ -184,8 +191,8 @@ async function retainWal(source: Endpoint): Promise<{ close(): void }> {
 function superuserStatement(verifier: string): string {
   const attributes = `SUPERUSER LOGIN CONNECTION LIMIT -1 VALID UNTIL 'infinity' PASSWORD '${verifier}'`;
   return `DO $$ BEGIN
-    IF EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = '${SUPERUSER}') THEN ALTER ROLE ${SUPERUSER} ${attributes};
-    ELSE CREATE ROLE ${SUPERUSER} ${attributes}; END IF; END $$`;
+    IF EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = '${DEFAULT_SUPERUSER}') THEN ALTER ROLE ${DEFAULT_SUPERUSER} ${attributes};
+    ELSE CREATE ROLE ${DEFAULT_SUPERUSER} ${attributes}; END IF; END $$`;
 }
 
 /** Stops a copy that is still following its source although the process that started it was killed. */
@@ -193,5 +200,5 @@ async function stopLeftoverPostmaster(directory: string): Promise<void> {
   const postmaster = await findPostmaster(directory);
   if (postmaster === null) return;
   process.kill(postmaster.pid, 'SIGQUIT');
-  await adoptPostmaster(postmaster).exited;
+  await attachToPostmaster(postmaster).exited;
 }

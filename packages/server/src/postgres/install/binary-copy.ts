@@ -9,7 +9,7 @@ import { exists } from '../os/files.ts';
 import { createMissingSymlinks } from './symlinks.ts';
 
 /** Static libraries and build files are a third of the package and of no use to a running server. */
-function isNeeded(source: string): boolean {
+function isNeededAtRuntime(source: string): boolean {
   return extname(source) !== '.a' && !source.endsWith('/pkgconfig');
 }
 
@@ -21,38 +21,41 @@ function isNeeded(source: string): boolean {
 export async function copyBinaries(packageDirectory: string, copyDirectory: string): Promise<string> {
   const manifest = JSON.parse(await readFile(join(packageDirectory, 'package.json'), 'utf8')) as { version: string };
   const fingerprint = await fingerprintTree(join(packageDirectory, 'native'));
-  const copy = join(copyDirectory, `${manifest.version}-${fingerprint.slice(0, 16)}`);
-  if ((await exists(copy)) && (await fingerprintTree(join(copy, 'native'))) === fingerprint)
-    return join(copy, 'native');
+  const destination = join(copyDirectory, `${manifest.version}-${fingerprint.slice(0, 16)}`);
+  if ((await exists(destination)) && (await fingerprintTree(join(destination, 'native'))) === fingerprint)
+    return join(destination, 'native');
 
-  const staging = `${copy}.${randomBytes(4).toString('hex')}.tmp`;
+  const staging = `${destination}.${randomBytes(4).toString('hex')}.tmp`;
   try {
     await mkdir(staging, { recursive: true, mode: 0o755 });
     await cp(join(packageDirectory, 'native'), join(staging, 'native'), {
       recursive: true,
       verbatimSymlinks: true,
-      filter: isNeeded,
+      filter: isNeededAtRuntime,
     });
     await createMissingSymlinks(staging);
     if ((await fingerprintTree(join(staging, 'native'))) !== fingerprint) {
       throw new PostgresError('binaries-unusable', `the copy of the PostgreSQL binaries in ${staging} is not complete`);
     }
-    await replaceDirectory(staging, copy);
+    await replaceDirectory(staging, destination);
   } finally {
     await rm(staging, { recursive: true, force: true });
   }
-  return join(copy, 'native');
+  return join(destination, 'native');
 }
 
-/** Renames `staging` to `destination`. If `destination` exists, because it is damaged or another process has just created it, it is moved away first. */
-async function replaceDirectory(staging: string, final: string): Promise<void> {
+/**
+ * Renames `staging` to `destination`. If `destination` exists, because it is damaged or another process has just
+ * created it, it is moved away first.
+ */
+async function replaceDirectory(staging: string, destination: string): Promise<void> {
   try {
-    await rename(staging, final);
+    await rename(staging, destination);
   } catch (error) {
     if (errnoOf(error) !== 'ENOTEMPTY' && errnoOf(error) !== 'EEXIST') throw error;
     const displaced = `${staging}.old`;
-    await rename(final, displaced);
-    await rename(staging, final);
+    await rename(destination, displaced);
+    await rename(staging, destination);
     await rm(displaced, { recursive: true, force: true });
   }
 }
@@ -66,7 +69,7 @@ async function fingerprintTree(root: string): Promise<string> {
   const entries = await readdir(root, { recursive: true, withFileTypes: true });
   const files = entries.filter(entry => entry.isFile()).map(entry => join(entry.parentPath, entry.name));
   for (const file of files.sort()) {
-    if (!isNeeded(file) || file.includes('/pkgconfig/')) continue;
+    if (!isNeededAtRuntime(file) || file.includes('/pkgconfig/')) continue;
     hash.update(`${file.slice(root.length)}\0${(await lstat(file)).size}\n`);
   }
   return hash.digest('hex');

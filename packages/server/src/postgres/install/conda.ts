@@ -36,12 +36,15 @@ export function findCondaInstaller(): string | null {
  */
 export async function ensureCondaBinaries(major: number, account: Account | null): Promise<string> {
   const environment = condaEnvironmentPath(major, account);
-  const programs = join(environment, 'bin');
-  if (!existsSync(join(programs, 'postgres'))) await installInto(environment, `postgresql=${major}`);
-  return programs;
+  const binDirectory = join(environment, 'bin');
+  if (!existsSync(join(binDirectory, 'postgres'))) await installInto(environment, `postgresql=${major}`);
+  return binDirectory;
 }
 
-/** Installs into a uniquely named directory, and makes `environment` a symbolic link to it once it is complete. The directory itself cannot be renamed into place, because a conda environment embeds its own path. */
+/**
+ * Installs into a uniquely named directory, and makes `environment` a symbolic link to it once it is complete. The
+ * directory itself cannot be renamed into place, because a conda environment embeds its own path.
+ */
 async function installInto(environment: string, packageSpec: string): Promise<void> {
   const prefix = `${environment}.${process.pid}`;
   const link = `${prefix}.link`;
@@ -55,8 +58,8 @@ async function installInto(environment: string, packageSpec: string): Promise<vo
     await rename(link, environment);
   } finally {
     await rm(link, { force: true });
-    const used = await readlink(environment).catch(() => null);
-    if (used !== basename(prefix)) await rm(prefix, { recursive: true, force: true });
+    const linkTarget = await readlink(environment).catch(() => null);
+    if (linkTarget !== basename(prefix)) await rm(prefix, { recursive: true, force: true });
   }
 }
 

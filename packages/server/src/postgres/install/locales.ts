@@ -8,8 +8,8 @@ const TIMEOUT_MS = 5000;
 /** Normalizes a locale name as glibc does (_nl_normalize_codeset), so that `en_US.UTF-8` equals `en_US.utf8`. Pure. */
 export function normalizeLocale(name: string): string {
   const [, language = name, codeset = '', modifier = ''] = /^([^.@]*)(?:[.]([^@]*))?(@.*)?$/.exec(name) ?? [];
-  const plain = codeset.toLowerCase().replace(/[^a-z0-9]/g, '');
-  return `${language}${plain === '' ? '' : `.${plain}`}${modifier}`;
+  const normalizedCodeset = codeset.toLowerCase().replace(/[^a-z0-9]/g, '');
+  return `${language}${normalizedCodeset === '' ? '' : `.${normalizedCodeset}`}${modifier}`;
 }
 
 /** Returns the locales in `names` that are not installed. Returns an empty list if `locale -a` fails. */
@@ -21,7 +21,7 @@ export async function findMissingLocales(names: readonly string[]): Promise<read
 }
 
 /** Returns the glibc version, such as `2.36`, or null with another C library. */
-export async function libcVersion(): Promise<string | null> {
+export async function readLibcVersion(): Promise<string | null> {
   return /^glibc (\S+)/.exec((await tryCommand('getconf', ['GNU_LIBC_VERSION'])) ?? '')?.[1] ?? null;
 }
 

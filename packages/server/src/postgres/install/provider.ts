@@ -30,24 +30,27 @@ const OLDEST_MAJOR = 14;
 const NEWEST_MAJOR = 19;
 
 /** Reads the output of `postgres --version`. Returns null on anything else. */
-export function parseVersion(output: string): PostgresVersion | null {
+export function parsePostgresVersion(output: string): PostgresVersion | null {
   const match = /^postgres \(PostgreSQL\) ((\d+)\S*(?: .*)?)$/m.exec(output.trim());
   return match?.[1] && match[2] ? { major: Number(match[2]), text: match[1] } : null;
 }
 
 /** Returns the version in the form of server_version_num: 18.4 is 180004, and a beta counts as minor version 0. */
-export function versionNumber({ major, text }: PostgresVersion): number {
+export function toServerVersionNum({ major, text }: PostgresVersion): number {
   return major * 10_000 + Number(/^\d+\.(\d+)/.exec(text)?.[1] ?? 0);
 }
 
-/** Runs `postgres --version` as the account, which also checks that the account can access and run the binaries. Throws `binaries-unusable` or `version-unsupported`. */
-export async function detectVersion(postgres: string, account: Account | null): Promise<PostgresVersion> {
+/**
+ * Runs `postgres --version` as the account, which also checks that the account can access and run the binaries. Throws
+ * `binaries-unusable` or `version-unsupported`.
+ */
+export async function detectPostgresVersion(postgres: string, account: Account | null): Promise<PostgresVersion> {
   const result = await runCommand(account, postgres, ['--version'], { timeoutMs: 10_000 }).catch((error: unknown) => {
     throw new PostgresError('binaries-unusable', `${postgres} does not start${account ? ` as ${account.name}` : ''}`, {
       cause: error,
     });
   });
-  const version = result.exitCode === 0 ? parseVersion(result.stdout) : null;
+  const version = result.exitCode === 0 ? parsePostgresVersion(result.stdout) : null;
   if (!version) throw new PostgresError('binaries-unusable', `${postgres} --version failed`, { detail: result.stderr });
   if (version.major < OLDEST_MAJOR || version.major > NEWEST_MAJOR) {
     throw new PostgresError(
@@ -73,7 +76,11 @@ export interface EmbeddedProviderOptions {
    * be run in place.
    */
   readonly copyDirectory: string;
-  /** The major version. Defaults to that of the package installed with Understudy. Any other version is downloaded, and its provider has the kind `system`. Other processes then locate those binaries by `binDirectory`, instead of using the installed package. */
+  /**
+   * The major version. Defaults to that of the package installed with Understudy. Any other version is downloaded, and
+   * its provider has the kind `system`. Other processes then locate those binaries by `binDirectory`, instead of using
+   * the installed package.
+   */
   readonly major?: number | undefined;
 }
 
@@ -83,14 +90,14 @@ export interface EmbeddedProviderOptions {
  * and cannot be created. Throws `binaries-not-found` or `binaries-unusable`.
  */
 export async function embeddedProvider(options: EmbeddedProviderOptions): Promise<PostgresProvider> {
-  const installedPackage = embeddedPackageDirectory();
-  const isInstalled = options.major === undefined || options.major === readPackageMajor(installedPackage);
-  const kind = isInstalled ? 'embedded' : 'system';
-  const packageDirectory = isInstalled ? installedPackage : await ensureEmbeddedPackage(options.major);
-  const native = join(packageDirectory, 'native');
-  const reachable = await canAccess(options.account, join(native, 'bin'), 'enter');
+  const bundledPackage = embeddedPackageDirectory();
+  const isBundledVersion = options.major === undefined || options.major === readPackageMajor(bundledPackage);
+  const kind = isBundledVersion ? 'embedded' : 'system';
+  const packageDirectory = isBundledVersion ? bundledPackage : await ensureEmbeddedPackage(options.major);
+  const nativeDirectory = join(packageDirectory, 'native');
+  const reachable = await canAccess(options.account, join(nativeDirectory, 'bin'), 'enter');
   if (reachable && (await tryCreateSymlinks(packageDirectory))) {
-    return await createProvider(kind, join(native, 'bin'), options.account);
+    return await createProvider(kind, join(nativeDirectory, 'bin'), options.account);
   }
   const copy = await copyBinaries(packageDirectory, options.copyDirectory);
   return await createProvider(kind, join(copy, 'bin'), options.account);
@@ -141,6 +148,6 @@ async function createProvider(
   for (const name of ['postgres', 'initdb']) {
     if (!existsSync(program(name))) throw new PostgresError('binaries-not-found', `${binDirectory} holds no ${name}`);
   }
-  const version = await detectVersion(program('postgres'), account);
+  const version = await detectPostgresVersion(program('postgres'), account);
   return { kind, binDirectory, postgres: program('postgres'), initdb: program('initdb'), version };
 }

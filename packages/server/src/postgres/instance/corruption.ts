@@ -9,7 +9,7 @@ import { isValidPage, PAGE_BYTES } from '../formats/page-checksum.ts';
 import { readLog } from './log-file.ts';
 
 /** A corrupt page or a missing file in a data directory. */
-export interface Corruption {
+export interface DataCorruption {
   /** The path relative to the data directory, without the segment number. */
   readonly path: string;
   /** Null if the file is missing. */
@@ -28,7 +28,10 @@ const CHUNK_PAGES = 32;
 const READ_ATTEMPTS = 4;
 const REREAD_DELAY_MS = 100;
 
-/** Returns the relation files that are mentioned in error lines of a server log. Any client can make such a line appear, for example with RAISE, so a mention alone does not mean that the file is corrupt. */
+/**
+ * Returns the relation files that are mentioned in error lines of a server log. Any client can make such a line appear,
+ * for example with RAISE, so a mention alone does not mean that the file is corrupt.
+ */
 export function findRelationPathsInLog(log: string): readonly string[] {
   const lines = log.split('\n').filter(line => /\b(?:ERROR|FATAL|PANIC|WARNING|CONTEXT|DETAIL):/.test(line));
   return [
@@ -42,59 +45,66 @@ export function findRelationPathsInLog(log: string): readonly string[] {
 
 /** Lists all relation files in a data directory, except those of temporary relations. */
 export async function listRelationFiles(dataDirectory: string): Promise<readonly string[]> {
-  const children = async (path: string): Promise<readonly string[]> =>
+  const listChildren = async (path: string): Promise<readonly string[]> =>
     (await readdir(join(dataDirectory, path)).catch(() => [])).map(name => `${path}/${name}`);
-  const spaces = (await Promise.all((await children('pg_tblspc')).map(children)))
+  const tablespaceDirectories = (await Promise.all((await listChildren('pg_tblspc')).map(listChildren)))
     .flat()
     .filter(path => /\/PG_[^/.]+$/.test(path));
-  const databases = (await Promise.all(['base', ...spaces].map(children))).flat();
-  const files = (await Promise.all(['global', ...databases].map(children))).flat();
+  const databases = (await Promise.all(['base', ...tablespaceDirectories].map(listChildren))).flat();
+  const files = (await Promise.all(['global', ...databases].map(listChildren))).flat();
   return files.filter(path => /\/\d+(?:_\w+)?(?:\.\d+)?$/.test(path));
 }
 
 interface PageCheckResult {
-  readonly corruption: Corruption | null;
+  readonly corruption: DataCorruption | null;
   /** The page to continue from, or null at the end of the file. */
-  readonly next: number | null;
+  readonly nextPage: number | null;
   readonly pagesChecked: number;
 }
 
-/** Verifies the checksums of about `maxPages` pages of one file, starting at `firstPage`. A missing file is not reported as corrupt. */
-export async function checkPages(
+/**
+ * Verifies the checksums of about `maxPages` pages of one file, starting at `firstPage`. A missing file is not reported
+ * as corrupt.
+ */
+export async function verifyPageChecksums(
   dataDirectory: string,
   path: string,
-  from: number,
-  limit: number,
+  firstPage: number,
+  maxPages: number,
 ): Promise<PageCheckResult> {
   const file = await open(join(dataDirectory, path), 'r').catch(() => null);
-  if (file === null) return { corruption: null, next: null, pagesChecked: 0 };
+  if (file === null) return { corruption: null, nextPage: null, pagesChecked: 0 };
   const segment = Number(/\.(\d+)$/.exec(path)?.[1] ?? 0);
   try {
-    for (let at = from; at < from + limit; at += CHUNK_PAGES) {
-      const words = await readWords(file, at, CHUNK_PAGES);
+    for (let pageIndex = firstPage; pageIndex < firstPage + maxPages; pageIndex += CHUNK_PAGES) {
+      const words = await readWords(file, pageIndex, CHUNK_PAGES);
       const pages = Math.floor(words.length / (PAGE_BYTES / 4));
       for (let i = 0; i < pages; i++) {
-        const block = segment * SEGMENT_PAGES + at + i;
-        if (isValidPage(slicePage(words, i), block) || !(await isStillCorrupt(file, at + i, block))) continue;
-        return { corruption: { path: path.replace(/\.\d+$/, ''), block }, next: null, pagesChecked: at + i - from };
+        const block = segment * SEGMENT_PAGES + pageIndex + i;
+        if (isValidPage(slicePage(words, i), block) || !(await isStillCorrupt(file, pageIndex + i, block))) continue;
+        return {
+          corruption: { path: path.replace(/\.\d+$/, ''), block },
+          nextPage: null,
+          pagesChecked: pageIndex + i - firstPage,
+        };
       }
-      if (pages < CHUNK_PAGES) return { corruption: null, next: null, pagesChecked: at + pages - from };
+      if (pages < CHUNK_PAGES) return { corruption: null, nextPage: null, pagesChecked: pageIndex + pages - firstPage };
     }
-    const next = from + Math.ceil(limit / CHUNK_PAGES) * CHUNK_PAGES;
-    return { corruption: null, next, pagesChecked: next - from };
+    const nextPage = firstPage + Math.ceil(maxPages / CHUNK_PAGES) * CHUNK_PAGES;
+    return { corruption: null, nextPage, pagesChecked: nextPage - firstPage };
   } finally {
     await file.close();
   }
 }
 
 /** Checks that a relation's file exists, and verifies all its segments. Returns the first corruption found, or null. */
-export async function checkRelation(dataDirectory: string, path: string): Promise<Corruption | null> {
+export async function verifyRelationFiles(dataDirectory: string, path: string): Promise<DataCorruption | null> {
   if (!(await fileExists(dataDirectory, path))) return { path, block: null };
   if (path.endsWith('.map')) return null;
   for (let segment = 0; ; segment++) {
     const name = segment === 0 ? path : `${path}.${segment}`;
     if (segment > 0 && !(await fileExists(dataDirectory, name))) return null;
-    const { corruption } = await checkPages(dataDirectory, name, 0, SEGMENT_PAGES);
+    const { corruption } = await verifyPageChecksums(dataDirectory, name, 0, SEGMENT_PAGES);
     if (corruption) return corruption;
   }
 }
@@ -106,18 +116,18 @@ async function fileExists(dataDirectory: string, path: string): Promise<boolean>
   );
 }
 
-async function isStillCorrupt(file: FileHandle, at: number, block: number): Promise<boolean> {
+async function isStillCorrupt(file: FileHandle, pageIndex: number, block: number): Promise<boolean> {
   for (let attempt = 1; attempt < READ_ATTEMPTS; attempt++) {
     await delay(REREAD_DELAY_MS);
-    const words = await readWords(file, at, 1);
+    const words = await readWords(file, pageIndex, 1);
     if (words.length < PAGE_BYTES / 4 || isValidPage(slicePage(words, 0), block)) return false;
   }
   return true;
 }
 
-async function readWords(file: FileHandle, at: number, pages: number): Promise<Uint32Array> {
+async function readWords(file: FileHandle, pageIndex: number, pages: number): Promise<Uint32Array> {
   const bytes = new Uint8Array(pages * PAGE_BYTES);
-  const { bytesRead } = await file.read(bytes, 0, bytes.length, at * PAGE_BYTES);
+  const { bytesRead } = await file.read(bytes, 0, bytes.length, pageIndex * PAGE_BYTES);
   return new Uint32Array(bytes.buffer, 0, Math.floor(bytesRead / 4));
 }
 
@@ -144,11 +154,11 @@ export interface ChecksumScanOptions {
 export class ChecksumScan {
   readonly #options: ChecksumScanOptions;
   #logOffset: number | null = null;
-  #files: string[] = [];
-  #page = 0;
+  #remainingFiles: string[] = [];
+  #nextPage = 0;
   /** Null until the server could be queried. */
   #hasChecksums: boolean | null = null;
-  #found: { readonly corruption: Corruption; readonly message: string } | null = null;
+  #knownCorruption: { readonly corruption: DataCorruption; readonly message: string } | null = null;
 
   constructor(options: ChecksumScanOptions) {
     this.#options = options;
@@ -156,39 +166,42 @@ export class ChecksumScan {
 
   /** True if the current pass has no files left. */
   get isPassComplete(): boolean {
-    return this.#files.length === 0;
+    return this.#remainingFiles.length === 0;
   }
 
   /** Starts a pass over all relation files. The pass is empty if data checksums are off. */
   async beginPass(): Promise<void> {
-    this.#files = (await this.#canCheckPages()) ? [...(await listRelationFiles(this.#options.dataDirectory))] : [];
-    this.#page = 0;
+    this.#remainingFiles = (await this.#canCheckPages())
+      ? [...(await listRelationFiles(this.#options.dataDirectory))]
+      : [];
+    this.#nextPage = 0;
   }
 
   /** Checks about `pages` more pages. Returns a message describing the corruption, or null if none is known. */
   async step(pages: number): Promise<string | null> {
     const { dataDirectory } = this.#options;
-    if (this.#found !== null) {
-      const { corruption, message } = this.#found;
-      // The data directory is missing while the member is being cloned again. Keep reporting the corruption until the clone is done.
+    if (this.#knownCorruption !== null) {
+      const { corruption, message } = this.#knownCorruption;
+      // The data directory is missing while the member is being cloned again. Keep reporting the corruption until the
+      // clone is done.
       if (!(await stat(join(dataDirectory, 'PG_VERSION')).catch(() => null))) return message;
-      const recheck = await checkRelation(dataDirectory, corruption.path);
+      const recheck = await verifyRelationFiles(dataDirectory, corruption.path);
       if (recheck !== null && (recheck.block !== null || (await this.#isStillReferenced(recheck)))) return message;
-      this.#found = null;
-      this.#files = [];
+      this.#knownCorruption = null;
+      this.#remainingFiles = [];
     }
     const corruption = (await this.#checkLoggedPaths()) ?? (await this.#continuePass(pages));
     if (corruption === null) return null;
-    this.#found = { corruption, message: await this.#describe(corruption) };
-    return this.#found.message;
+    this.#knownCorruption = { corruption, message: await this.#describe(corruption) };
+    return this.#knownCorruption.message;
   }
 
-  async #checkLoggedPaths(): Promise<Corruption | null> {
+  async #checkLoggedPaths(): Promise<DataCorruption | null> {
     const { dataDirectory, logFile } = this.#options;
-    const { text, end } = await readLog(logFile, this.#logOffset);
-    this.#logOffset = end;
+    const { text, endOffset } = await readLog(logFile, this.#logOffset);
+    this.#logOffset = endOffset;
     for (const path of findRelationPathsInLog(text).slice(0, MAX_LOGGED_PATHS)) {
-      const corruption = await checkRelation(dataDirectory, path);
+      const corruption = await verifyRelationFiles(dataDirectory, path);
       if (
         corruption !== null &&
         (corruption.block === null ? await this.#isStillReferenced(corruption) : await this.#canCheckPages())
@@ -208,41 +221,50 @@ export class ChecksumScan {
     return this.#hasChecksums === true;
   }
 
-  /** Checks about `pages` more pages of the current pass. Most files are small, so this usually covers several files. */
-  async #continuePass(pages: number): Promise<Corruption | null> {
-    for (let remaining = pages; remaining > 0 && this.#files.length > 0; ) {
-      const from = this.#page;
-      const { corruption, next, pagesChecked } = await checkPages(
+  /**
+   * Checks about `pages` more pages of the current pass. Most files are small, so this usually covers several files.
+   */
+  async #continuePass(pages: number): Promise<DataCorruption | null> {
+    for (let remaining = pages; remaining > 0 && this.#remainingFiles.length > 0; ) {
+      const from = this.#nextPage;
+      const { corruption, nextPage, pagesChecked } = await verifyPageChecksums(
         this.#options.dataDirectory,
-        this.#files[0]!,
+        this.#remainingFiles[0]!,
         from,
         remaining,
       );
       if (corruption !== null) return corruption;
-      this.#page = next ?? 0;
+      this.#nextPage = nextPage ?? 0;
       remaining -= Math.max(1, pagesChecked);
-      if (next === null) this.#files.shift();
+      if (nextPage === null) this.#remainingFiles.shift();
     }
     return null;
   }
 
-  /** True if a missing file still belongs to a relation. A missing file is harmless if its relation was dropped, in which case pg_filenode_relation finds nothing. */
-  async #isStillReferenced({ path }: Corruption): Promise<boolean> {
+  /**
+   * True if a missing file still belongs to a relation. A missing file is harmless if its relation was dropped, in
+   * which case pg_filenode_relation finds nothing.
+   */
+  async #isStillReferenced({ path }: DataCorruption): Promise<boolean> {
     return path.endsWith('.map') ? true : (await this.#findRelationName(path)) !== null;
   }
 
-  async #describe({ path, block }: Corruption): Promise<string> {
+  async #describe({ path, block }: DataCorruption): Promise<string> {
     const name = (await this.#findRelationName(path)) ?? path;
     return block === null
       ? `The file of ${name} (${path}) is missing`
       : `Block ${block} of ${name} (${path}) is damaged`;
   }
 
-  /** Returns the name of a file's relation with its database, or null if there is no such relation or the server cannot be queried. */
+  /**
+   * Returns the name of a file's relation with its database, or null if there is no such relation or the server cannot
+   * be queried.
+   */
   async #findRelationName(path: string): Promise<string | null> {
-    const [, space, database, node] = /^(?:pg_tblspc\/(\d+)\/[^/]+|base|global)\/(?:(\d+)\/)?(\d+)/.exec(path) ?? [];
-    if (node === undefined) return null;
-    const spaceOid = path.startsWith('global') ? '1664' : (space ?? '1663');
+    const [, tablespace, database, filenode] =
+      /^(?:pg_tblspc\/(\d+)\/[^/]+|base|global)\/(?:(\d+)\/)?(\d+)/.exec(path) ?? [];
+    if (filenode === undefined) return null;
+    const tablespaceOid = path.startsWith('global') ? '1664' : (tablespace ?? '1663');
     try {
       const name =
         database === undefined
@@ -250,7 +272,7 @@ export class ChecksumScan {
           : await this.#queryValue(null, `SELECT datname AS name FROM pg_catalog.pg_database WHERE oid = ${database}`);
       const relation = await this.#queryValue(
         name,
-        `SELECT pg_catalog.pg_filenode_relation(${spaceOid}, ${node})::pg_catalog.text AS name`,
+        `SELECT pg_catalog.pg_filenode_relation(${tablespaceOid}, ${filenode})::pg_catalog.text AS name`,
       );
       return relation === null ? null : name === null ? relation : `${relation} in database ${name}`;
     } catch {

@@ -1,8 +1,9 @@
-// Fencing: kills all processes of a server, to guarantee that it can no longer write or acknowledge commits. Also used before a member's files are removed.
+// Fencing: kills all processes of a server, to guarantee that it can no longer write or acknowledge commits. Also used
+// before a member's files are removed.
 
 import { rm } from 'node:fs/promises';
 import { memberPaths, stagingDirectoryPath } from '../formats/layout.ts';
-import { readPostmasterFile } from '../formats/postmaster-pid.ts';
+import { readPostmasterPidFile } from '../formats/postmaster-pid.ts';
 import { PostgresError } from '../os/errors.ts';
 import { listServerProcesses, type ProcessInfo } from '../os/processes.ts';
 import { pollUntil } from '../os/wait.ts';
@@ -21,15 +22,15 @@ const POLL_MS = 5;
  */
 export async function fenceServer(dataDirectory: string, timeoutMs: number): Promise<number> {
   const killed = new Set<string>();
-  const postmaster = await readPostmasterFile(dataDirectory).catch(() => null);
+  const pidFile = await readPostmasterPidFile(dataDirectory).catch(() => null);
   let remaining: readonly ProcessInfo[] = [];
   const done = await pollUntil(
     async () => {
       remaining = await listServerProcesses(dataDirectory);
       if (remaining.length === 0) return true;
-      const first = remaining.find(info => info.pid === postmaster?.pid);
-      if (first) trySignal(first.pid, 'SIGSTOP');
-      for (const info of first ? await listServerProcesses(dataDirectory) : remaining) {
+      const postmasterProcess = remaining.find(info => info.pid === pidFile?.pid);
+      if (postmasterProcess) trySignal(postmasterProcess.pid, 'SIGSTOP');
+      for (const info of postmasterProcess ? await listServerProcesses(dataDirectory) : remaining) {
         killed.add(`${info.pid} ${info.startedAt}`);
         trySignal(info.pid, 'SIGKILL');
       }
@@ -46,9 +47,9 @@ export async function fenceServer(dataDirectory: string, timeoutMs: number): Pro
   return killed.size;
 }
 
-function trySignal(pid: number, name: 'SIGSTOP' | 'SIGKILL'): void {
+function trySignal(pid: number, signal: 'SIGSTOP' | 'SIGKILL'): void {
   try {
-    process.kill(pid, name);
+    process.kill(pid, signal);
   } catch {
     // The process has already exited, which the next poll confirms.
   }
@@ -56,7 +57,10 @@ function trySignal(pid: number, name: 'SIGSTOP' | 'SIGKILL'): void {
 
 const KILL_TIMEOUT_MS = 10_000;
 
-/** Kills any server that is still running in this directory. For example, a clone or import that was killed may have left a server running in its staging directory. Throws `fence-incomplete`. */
+/**
+ * Kills any server that is still running in this directory. For example, a clone or import that was killed may have
+ * left a server running in its staging directory. Throws `fence-incomplete`.
+ */
 export async function killLeftoverServer(directory: string): Promise<void> {
   await fenceServer(directory, KILL_TIMEOUT_MS);
 }

@@ -5,10 +5,10 @@ import { readFile, stat } from 'node:fs/promises';
 import { connect } from 'node:net';
 import { dirname, join } from 'node:path';
 import type { InspectedServer } from '@understudy/core/adoption';
-import type { Connection, Row } from '../client/connection.ts';
+import type { Connection, QueryRow } from '../client/connection.ts';
 import type { Credentials } from '../client/credentials.ts';
 import { COMPRESSION_SETTINGS } from '../config/validate.ts';
-import { matchesVerifier } from './managed-roles.ts';
+import { passwordMatchesVerifier } from './managed-roles.ts';
 import { observeServer } from './observe.ts';
 
 const INSPECTED_SETTINGS = [
@@ -60,7 +60,7 @@ export async function findConfigErrors(connection: Connection): Promise<readonly
   return (await queryRows(connection, CONFIG_ERRORS_SQL)).map(row => row['fault'] ?? '');
 }
 
-export interface InspectOptions {
+export interface AdoptionInspectionOptions {
   readonly dataDirectory: string;
   readonly credentials: Credentials;
   /** The address at which other members will connect to this server. */
@@ -72,9 +72,9 @@ export interface InspectOptions {
  * Reads everything about a running server that its adoption depends on, without changing anything. Needs a superuser
  * connection, and throws its errors.
  */
-export async function inspectServer(
+export async function inspectServerForAdoption(
   connection: Connection,
-  { dataDirectory, credentials, host, port }: InspectOptions,
+  { dataDirectory, credentials, host, port }: AdoptionInspectionOptions,
 ): Promise<InspectedServer> {
   const major = Math.floor(
     Number((await queryRows(connection, "SELECT current_setting('server_version_num') AS v"))[0]?.['v']) / 10_000,
@@ -83,7 +83,7 @@ export async function inspectServer(
   const settings = Object.fromEntries(
     (await queryRows(connection, SETTINGS_SQL)).map(row => [row['name'] ?? '', row['setting'] ?? '']),
   );
-  const [info, parent] = await Promise.all([stat(dataDirectory), stat(dirname(dataDirectory))]);
+  const [directoryStat, parentStat] = await Promise.all([stat(dataDirectory), stat(dirname(dataDirectory))]);
   const senders = (await queryRows(connection, WAL_SENDERS_SQL)).map(row => ({
     name: row['application_name'] ?? '',
     address: row['client_addr'] ?? '',
@@ -103,34 +103,34 @@ export async function inspectServer(
     version: settings['server_version'] ?? '',
     systemId: observation.systemId,
     dataDirectory,
-    isMountPoint: info.dev !== parent.dev,
-    owner: { uid: info.uid, name: await accountName(info.uid) },
+    isMountPoint: directoryStat.dev !== parentStat.dev,
+    owner: { uid: directoryStat.uid, name: await accountName(directoryStat.uid) },
     settings,
     slots: observation.slots.map(({ name, kind, active, failover }) => ({ name, kind, active, failover })),
-    patroniSessions: Number((await queryRows(connection, PATRONI_SESSIONS_SQL))[0]?.['sessions']),
-    superuser: await checkSuperuser(connection, credentials),
+    patroniSessionCount: Number((await queryRows(connection, PATRONI_SESSIONS_SQL))[0]?.['sessions']),
+    superuserState: await checkSuperuser(connection, credentials),
     md5Roles: (await queryRows(connection, MD5_ROLES_SQL)).map(row => row['name'] ?? ''),
     configErrors: await findConfigErrors(connection),
-    unreachable: await findConnectError(host, port),
+    unreachableReason: await findConnectError(host, port),
     autoStartFile: await findDebianAutostartFile(settings['config_file'] ?? '', dataDirectory),
   };
 }
 
-async function queryRows(connection: Connection, text: string): Promise<readonly Row[]> {
+async function queryRows(connection: Connection, text: string): Promise<readonly QueryRow[]> {
   return (await connection.query(text))[0] ?? [];
 }
 
 async function checkSuperuser(
   connection: Connection,
   { superuser, superuserRole }: Credentials,
-): Promise<InspectedServer['superuser']> {
+): Promise<InspectedServer['superuserState']> {
   const sql = `SELECT rolsuper, rolpassword FROM pg_catalog.pg_authid WHERE rolname = '${superuserRole}'`;
   const [role] = await queryRows(connection, sql);
   if (!role) return 'absent';
   if (role['rolsuper'] !== 't') return 'not-superuser';
-  const secret = role['rolpassword'];
-  if (secret == null) return 'without-password';
-  return matchesVerifier(secret, superuser) ? 'ours' : 'another-password';
+  const verifier = role['rolpassword'];
+  if (verifier == null) return 'without-password';
+  return passwordMatchesVerifier(verifier, superuser) ? 'ours' : 'another-password';
 }
 
 const CONNECT_TIMEOUT_MS = 3000;
@@ -138,13 +138,13 @@ const CONNECT_TIMEOUT_MS = 3000;
 async function findConnectError(host: string, port: number): Promise<string | null> {
   return await new Promise(resolve => {
     const socket = connect({ host, port });
-    const end = (why: string | null): void => {
+    const finish = (errorMessage: string | null): void => {
       socket.destroy();
-      resolve(why);
+      resolve(errorMessage);
     };
-    socket.setTimeout(CONNECT_TIMEOUT_MS, () => end(`no answer within ${CONNECT_TIMEOUT_MS} ms`));
-    socket.once('connect', () => end(null));
-    socket.once('error', error => end(error.message));
+    socket.setTimeout(CONNECT_TIMEOUT_MS, () => finish(`no answer within ${CONNECT_TIMEOUT_MS} ms`));
+    socket.once('connect', () => finish(null));
+    socket.once('error', error => finish(error.message));
   });
 }
 

@@ -18,8 +18,12 @@ export async function openLog(account: Account | null, path: string): Promise<Fi
   return file;
 }
 
-/** If the log was deleted or renamed, the server keeps writing to the old file. On Linux, this makes `path` a symbolic link to the postmaster's stderr (/proc/PID/fd/2). The old file is then still read and rotated, and cannot fill the disk unnoticed. */
-export async function relinkLog(path: string, postmasterPid: number): Promise<void> {
+/**
+ * If the log was deleted or renamed, the server keeps writing to the old file. On Linux, this makes `path` a symbolic
+ * link to the postmaster's stderr (/proc/PID/fd/2). The old file is then still read and rotated, and cannot fill the
+ * disk unnoticed.
+ */
+export async function relinkDeletedLog(path: string, postmasterPid: number): Promise<void> {
   if ((await lstat(path).catch(() => null)) !== null) return;
   const output = `/proc/${postmasterPid}/fd/2`;
   if ((await stat(output).catch(() => null)) !== null) await symlink(output, path);
@@ -27,12 +31,12 @@ export async function relinkLog(path: string, postmasterPid: number): Promise<vo
 
 /** If the log exceeds the limit, copies it to `.1` and truncates it. Call this periodically. */
 export async function rotateLog(path: string, limitBytes: number = LOG_LIMIT_BYTES): Promise<void> {
-  if ((await logSize(path)) <= limitBytes) return;
+  if ((await readLogSize(path)) <= limitBytes) return;
   await copyFile(path, `${path}.1`);
   await truncate(path, 0);
 }
 
-export async function logSize(path: string): Promise<number> {
+export async function readLogSize(path: string): Promise<number> {
   return await stat(path).then(
     info => info.size,
     () => 0,
@@ -40,8 +44,8 @@ export async function logSize(path: string): Promise<number> {
 }
 
 /** Returns at most the last 4 KiB of what was logged from `offset` on. */
-export async function logTail(path: string, offset: number): Promise<string> {
-  const size = await logSize(path);
+export async function readLogTail(path: string, offset: number): Promise<string> {
+  const size = await readLogSize(path);
   const from = Math.max(size - 4096, offset > size ? 0 : offset);
   const file = await open(path, 'r').catch(() => null);
   if (!file) return '';
@@ -63,16 +67,16 @@ const READ_LIMIT_BYTES = 256 * 1024;
 export async function readLog(
   path: string,
   offset: number | null,
-): Promise<{ readonly text: string; readonly end: number }> {
-  const size = await logSize(path);
-  if (offset === null || size === offset) return { text: '', end: size };
+): Promise<{ readonly text: string; readonly endOffset: number }> {
+  const size = await readLogSize(path);
+  if (offset === null || size === offset) return { text: '', endOffset: size };
   // An offset beyond the end means that the log has been rotated.
   const from = Math.max(offset > size ? 0 : offset, size - READ_LIMIT_BYTES);
   const file = await open(path, 'r').catch(() => null);
-  if (!file) return { text: '', end: size };
+  if (!file) return { text: '', endOffset: size };
   try {
     const { buffer, bytesRead } = await file.read(Buffer.alloc(size - from), 0, size - from, from);
-    return { text: buffer.toString('utf8', 0, bytesRead), end: from + bytesRead };
+    return { text: buffer.toString('utf8', 0, bytesRead), endOffset: from + bytesRead };
   } finally {
     await file.close();
   }

@@ -3,7 +3,7 @@
 
 import { randomBytes } from 'node:crypto';
 import { formatVerifier, makeVerifier, parseVerifier } from '@understudy/wire';
-import type { Connection, Row } from '../client/connection.ts';
+import type { Connection, QueryRow } from '../client/connection.ts';
 import { AGENT_DATABASE, AGENT_ROLE, agentLogin, type Credentials, ROUTER_ROLE } from '../client/credentials.ts';
 import { REPLICATION_ROLE } from '../config/settings.ts';
 
@@ -18,7 +18,7 @@ const LOGIN_CATALOGS = ['pg_roles', 'pg_database', 'pg_db_role_setting'].map(nam
  * `understudy.user_secret(name)` returns a user's SCRAM verifier. Only superusers can read pg_authid, so the function
  * is SECURITY DEFINER with a fixed search_path, and only the router may call it.
  */
-const ROUTER_OBJECTS: readonly string[] = [
+const ROUTER_SETUP_STATEMENTS: readonly string[] = [
   `GRANT pg_monitor TO ${ROUTER_ROLE}`,
   'CREATE SCHEMA IF NOT EXISTS understudy',
   'REVOKE ALL ON SCHEMA understudy FROM PUBLIC',
@@ -33,10 +33,15 @@ const ROUTER_OBJECTS: readonly string[] = [
   `GRANT SELECT ON ${LOGIN_CATALOGS.join(', ')} TO ${ROUTER_ROLE}`,
 ];
 
-/** Returns the statements that set up the agent database: the router's objects, owned by the agent role, and `understudy.restore_agent()`, which makes that role a superuser again. The function runs as the bootstrap superuser (OID 10), whose privileges PostgreSQL does not allow to be removed. Only the agent role and the replication role may call it. */
+/**
+ * Returns the statements that set up the agent database: the router's objects, owned by the agent role, and
+ * `understudy.restore_agent()`, which makes that role a superuser again. The function runs as the bootstrap superuser
+ * (OID 10), whose privileges PostgreSQL does not allow to be removed. Only the agent role and the replication role may
+ * call it.
+ */
 export function managedObjectStatements(agentVerifier: string): readonly string[] {
   return [
-    ...ROUTER_OBJECTS,
+    ...ROUTER_SETUP_STATEMENTS,
     `ALTER SCHEMA understudy OWNER TO ${AGENT_ROLE}`,
     `ALTER FUNCTION understudy.user_secret(pg_catalog.name) OWNER TO ${AGENT_ROLE}`,
     // This lets the agent observe the server even while its role is not a superuser.
@@ -50,7 +55,10 @@ export function managedObjectStatements(agentVerifier: string): readonly string[
   ];
 }
 
-/** Sets the owner and privileges of the agent database. It is marked as a template, because PostgreSQL refuses to drop templates. That also protects the agent role, which cannot be dropped while it owns a database. */
+/**
+ * Sets the owner and privileges of the agent database. It is marked as a template, because PostgreSQL refuses to drop
+ * templates. That also protects the agent role, which cannot be dropped while it owns a database.
+ */
 export const AGENT_DATABASE_STATEMENTS: readonly string[] = [
   `ALTER DATABASE ${AGENT_DATABASE} OWNER TO ${AGENT_ROLE}`,
   `ALTER DATABASE ${AGENT_DATABASE} ALLOW_CONNECTIONS true CONNECTION LIMIT -1 IS_TEMPLATE true`,
@@ -63,7 +71,7 @@ interface ManagedRole {
   readonly name: string;
   readonly attributes: string;
   /** An SQL condition on pg_authid that holds if the role has these attributes. */
-  readonly check: string;
+  readonly attributesCondition: string;
   readonly password: string;
 }
 
@@ -73,23 +81,31 @@ function managedRoles(credentials: Credentials): readonly ManagedRole[] {
     {
       name: AGENT_ROLE,
       attributes: 'SUPERUSER REPLICATION',
-      check: 'r.rolsuper AND r.rolreplication',
+      attributesCondition: 'r.rolsuper AND r.rolreplication',
       password: agentLogin(credentials).password,
     },
-    { name: REPLICATION_ROLE, attributes: 'REPLICATION', check: 'r.rolreplication', password: replication },
-    { name: ROUTER_ROLE, attributes: 'INHERIT', check: 'r.rolinherit', password: router },
+    {
+      name: REPLICATION_ROLE,
+      attributes: 'REPLICATION',
+      attributesCondition: 'r.rolreplication',
+      password: replication,
+    },
+    { name: ROUTER_ROLE, attributes: 'INHERIT', attributesCondition: 'r.rolinherit', password: router },
   ];
 }
 
 const IS_SUPERUSER_SQL = 'SELECT rolsuper AS yes FROM pg_catalog.pg_roles WHERE rolname = current_user';
 
-/** Repairs must not wait for a synchronous standby: the standby may be locked out by the very change that is being repaired, and can only reconnect afterwards. Lock waits are kept short. */
-const SESSION_SQL = "SET synchronous_commit = local; SET lock_timeout = '500ms'";
+/**
+ * Repairs must not wait for a synchronous standby: the standby may be locked out by the very change that is being
+ * repaired, and can only reconnect afterwards. Lock waits are kept short.
+ */
+const REPAIR_SESSION_SQL = "SET synchronous_commit = local; SET lock_timeout = '500ms'";
 
 const rolesCheckSql = (roles: readonly ManagedRole[]): string => `SELECT r.rolname AS name, r.rolpassword AS secret,
     r.rolcanlogin AND r.rolconnlimit = -1 AND coalesce(r.rolvaliduntil = 'infinity', true)
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_db_role_setting s WHERE s.setrole = r.oid)
-      AND CASE r.rolname ${roles.map(({ name, check }) => `WHEN '${name}' THEN ${check}`).join(' ')} END AS well
+      AND CASE r.rolname ${roles.map(({ name, attributesCondition }) => `WHEN '${name}' THEN ${attributesCondition}`).join(' ')} END AS well
   FROM pg_catalog.pg_authid r WHERE r.rolname IN (${roles.map(({ name }) => `'${name}'`).join(', ')})`;
 
 /** The roles must exist before this query runs. */
@@ -112,10 +128,10 @@ const FUNCTIONS_CHECK_SQL = `SELECT pg_catalog.pg_has_role('${ROUTER_ROLE}', 'pg
  * every role's password, restoring another cluster's roles or running a hardening script. It also creates objects that
  * are missing, as in a cluster from an earlier release.
  */
-export class ManagedObjects {
+export class ManagedObjectReconciler {
   readonly #credentials: Credentials;
   /** Caches the verifiers found to be correct, because checking one against a password takes milliseconds. */
-  readonly #verifiedSecrets = new Map<string, string>();
+  readonly #checkedVerifiers = new Map<string, string>();
 
   constructor(credentials: Credentials) {
     this.#credentials = credentials;
@@ -133,12 +149,13 @@ export class ManagedObjects {
       return { restored: [`the role ${AGENT_ROLE}`], needsReconnect: true };
     }
     const roles = managedRoles(this.#credentials);
-    const rows = (await connection.query(`${SESSION_SQL}; ${rolesCheckSql(roles)}`)).at(-1) ?? [];
+    const rows = (await connection.query(`${REPAIR_SESSION_SQL}; ${rolesCheckSql(roles)}`)).at(-1) ?? [];
     const restored: string[] = [];
     for (const role of roles) {
       const row = rows.find(({ name }) => name === role.name);
       if (row && this.#isCorrect(row, role)) continue;
-      if (role.name === AGENT_ROLE) await rotateSuperuser(connection, this.#credentials, row?.['secret'] ?? '');
+      if (role.name === AGENT_ROLE)
+        await applySuperuserPasswordRotation(connection, this.#credentials, row?.['secret'] ?? '');
       await restoreRole(connection, role, row !== undefined);
       restored.push(`the role ${role.name}`);
     }
@@ -150,16 +167,17 @@ export class ManagedObjects {
     }
     if (database?.['here'] !== 't') return { restored, needsReconnect: true };
     const functions = await queryOne(connection, FUNCTIONS_CHECK_SQL);
-    // restore_agent() has the agent role's verifier in its body. Recreate the function if that verifier is outdated, or it would reset the role to a password from before a rotation.
+    // restore_agent() has the agent role's verifier in its body. Recreate the function if that verifier is outdated, or
+    // it would reset the role to a password from before a rotation.
     if (
       !functions ||
       !this.#isCorrect(functions, { name: 'restore_agent()', password: agentLogin(this.#credentials).password })
     ) {
-      const drop = ['user_secret(pg_catalog.name)', 'restore_agent()'].map(
+      const dropStatements = ['user_secret(pg_catalog.name)', 'restore_agent()'].map(
         each => `DROP FUNCTION IF EXISTS understudy.${each}`,
       );
       for (const statement of [
-        ...drop,
+        ...dropStatements,
         ...managedObjectStatements(createScramVerifier(agentLogin(this.#credentials).password)),
       ])
         await connection.query(statement);
@@ -168,29 +186,37 @@ export class ManagedObjects {
     return { restored, needsReconnect: false };
   }
 
-  #isCorrect(row: Row, { name, password }: Pick<ManagedRole, 'name' | 'password'>): boolean {
+  #isCorrect(row: QueryRow, { name, password }: Pick<ManagedRole, 'name' | 'password'>): boolean {
     const secret = row['secret'] ?? '';
-    if (this.#verifiedSecrets.get(name) !== secret) {
-      if (!matchesVerifier(secret, password)) return false;
-      this.#verifiedSecrets.set(name, secret);
+    if (this.#checkedVerifiers.get(name) !== secret) {
+      if (!passwordMatchesVerifier(secret, password)) return false;
+      this.#checkedVerifiers.set(name, secret);
     }
     return row['well'] === 't';
   }
 }
 
 /**
- * Sets the superuser's new password after a rotation. People may change that password themselves, so it is set once rather than reconciled.
+ * Sets the superuser's new password after a rotation. People may change that password themselves, so it is set once
+ * rather than reconciled.
  *
- * The password still has to be set if the agent role has a password from before the rotation. The caller updates the agent role right afterwards, so this test also works across a crash or failover. A superuser role that was dropped or has no password is left alone.
+ * The password still has to be set if the agent role has a password from before the rotation. The caller updates the
+ * agent role right afterwards, so this test also works across a crash or failover. A superuser role that was dropped or
+ * has no password is left alone.
  */
-async function rotateSuperuser(connection: Connection, credentials: Credentials, agentSecret: string): Promise<void> {
+async function applySuperuserPasswordRotation(
+  connection: Connection,
+  credentials: Credentials,
+  agentVerifier: string,
+): Promise<void> {
   const { superuser, superuserRole, agentPasswordsBeforeSuperuser = [] } = credentials;
-  if (!agentPasswordsBeforeSuperuser.some(password => matchesVerifier(agentSecret, password))) return;
+  if (!agentPasswordsBeforeSuperuser.some(password => passwordMatchesVerifier(agentVerifier, password))) return;
   const secret = (
     await queryOne(connection, `SELECT rolpassword FROM pg_catalog.pg_authid WHERE rolname = '${superuserRole}'`)
   )?.['rolpassword'];
-  // Skip the change if the password is already set. Setting it again would pick a new salt, which invalidates the SCRAM client keys that routers hold for this role.
-  if (secret && !matchesVerifier(secret, superuser))
+  // Skip the change if the password is already set. Setting it again would pick a new salt, which invalidates the SCRAM
+  // client keys that routers hold for this role.
+  if (secret && !passwordMatchesVerifier(secret, superuser))
     await connection.query(`ALTER ROLE "${superuserRole}" PASSWORD '${createScramVerifier(superuser)}'`);
 }
 
@@ -222,11 +248,11 @@ export function createScramVerifier(password: string): string {
 }
 
 /** True if the stored SCRAM verifier belongs to this password. */
-export function matchesVerifier(secret: string, password: string): boolean {
+export function passwordMatchesVerifier(secret: string, password: string): boolean {
   const stored = parseVerifier(secret);
   return stored !== null && makeVerifier(password, stored.salt, stored.iterations).storedKey.equals(stored.storedKey);
 }
 
-async function queryOne(connection: Connection, sql: string): Promise<Row | undefined> {
+async function queryOne(connection: Connection, sql: string): Promise<QueryRow | undefined> {
   return (await connection.query(sql))[0]?.[0];
 }

@@ -1,17 +1,18 @@
-// Queries a running server for its role, timeline, WAL positions, walsenders or walreceiver, and slots. The agent builds the report that it sends to the other members from this observation.
+// Queries a running server for its role, timeline, WAL positions, walsenders or walreceiver, and slots. The agent
+// builds the report that it sends to the other members from this observation.
 
 import {
   type Lsn,
-  type PrimaryServer,
+  type PrimaryServerReport,
   parseLsn,
-  type ReplicaServer,
-  type ReplicationSender,
+  type ReplicaServerReport,
   type WalReceiver,
+  type WalSender,
 } from '@understudy/core/cluster';
-import { type Connection, OBSERVER_APPLICATION_NAME, type Row } from '../client/connection.ts';
+import { type Connection, OBSERVER_APPLICATION_NAME, type QueryRow } from '../client/connection.ts';
 import { parseConninfo } from '../client/conninfo.ts';
 import { STAT_ACTIVITY_SQL, STAT_REPLICATION_SQL } from '../client/stat-functions.ts';
-import { findInsufficientSettings } from '../config/recovery-settings.ts';
+import { findSettingsBelowPrimary } from '../config/recovery-settings.ts';
 import { haveWalSendersReloaded } from '../config/synchronous-names.ts';
 import { listHistoryFiles, readTimelineHistory } from '../formats/timeline-files.ts';
 import { computeWalEnd } from '../formats/wal-end.ts';
@@ -19,7 +20,7 @@ import { PostgresError } from '../os/errors.ts';
 import { parseSlotRows, type ReplicationSlot, slotsQuery } from './slots.ts';
 
 /** Facts that are observed on both primaries and replicas. */
-interface ServerIdentity {
+interface CommonObservation {
   /** The system identifier, in decimal. */
   readonly systemId: string;
   /**
@@ -35,18 +36,24 @@ interface ServerIdentity {
 }
 
 /** The state of a replica's walreceiver. */
-interface ReceiverSource {
+interface WalReceiverDetails {
   readonly pid: number;
   readonly receivedTimeline: number | null;
   /** The time of the last message, as formatted by the server. */
   readonly receivedAt: string | null;
 }
 
-/** The state of a running primary or replica at one moment. On a replica, `source` has details of the walreceiver, or is null if none is running. */
-export type ServerObservation = ServerIdentity &
-  (PrimaryServer | (ReplicaServer & { readonly source: ReceiverSource | null }));
+/**
+ * The state of a running primary or replica at one moment. On a replica, `source` has details of the walreceiver, or is
+ * null if none is running.
+ */
+export type ServerObservation = CommonObservation &
+  (PrimaryServerReport | (ReplicaServerReport & { readonly source: WalReceiverDetails | null }));
 
-/** The order in which the following statements run matters; see readReplica. They call functions instead of the usual views, which join pg_authid and pg_database and would block while either is locked, for example by VACUUM FULL. */
+/**
+ * The order in which the following statements run matters; see readReplica. They call functions instead of the usual
+ * views, which join pg_authid and pg_database and would block while either is locked, for example by VACUUM FULL.
+ */
 const IDENTITY_SQL = `SELECT pg_catalog.pg_is_in_recovery() AS in_recovery, (SELECT system_identifier FROM pg_catalog.pg_control_system()) AS system_id,
   (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1000)::pg_catalog.int8 AS started_at_ms,
   pg_catalog.current_setting('server_version_num') AS version, pg_catalog.current_setting('synchronous_standby_names') AS sync_names,
@@ -71,7 +78,8 @@ export async function observeServer(
   dataDirectory: string,
   major: number,
 ): Promise<ServerObservation> {
-  // If the server is promoted during the observation, the results mix both roles and are discarded. One retry is enough, because a server cannot be promoted twice.
+  // If the server is promoted during the observation, the results mix both roles and are discarded. One retry is
+  // enough, because a server cannot be promoted twice.
   const observation =
     (await tryObserve(connection, dataDirectory, major)) ?? (await tryObserve(connection, dataDirectory, major));
   if (!observation) throw new PostgresError('server-not-accepting', 'the server is changing its role');
@@ -93,23 +101,27 @@ async function tryObserve(
     WRITE_POSITION_SQL,
     slotsQuery(major),
   ]);
-  const [identity, startup, receive, replay, receiver, senders, write, slots] = results.map(
-    rows => rows as readonly Row[],
+  const [identity, startupWait, receivePosition, replayPosition, receiver, senders, writePosition, slots] = results.map(
+    rows => rows as readonly QueryRow[],
   );
   const row = identity?.[0];
   if (!row) throw new PostgresError('query-failed', 'the server answered without rows');
-  const common = { ...readIdentity(row), slots: parseSlotRows(slots ?? []) };
+  const common = { ...readCommonFields(row), slots: parseSlotRows(slots ?? []) };
   if (row['in_recovery'] === 'f') {
-    if (!write?.[0]) return null;
-    return { ...common, ...(await readPrimary(dataDirectory, write[0], (senders ?? []).map(readSender), common)) };
+    if (!writePosition?.[0]) return null;
+    return {
+      ...common,
+      ...(await readPrimary(dataDirectory, writePosition[0], (senders ?? []).map(readSender), common)),
+    };
   }
-  const [replayTimeline, stillReplica] = await currentTimeline(connection);
+  const [replayTimeline, stillReplica] = await readReplayTimeline(connection);
   if (!stillReplica) return null;
-  const lacks = replay?.[0]?.['paused'] === 't' ? await findInsufficientSettings(connection, dataDirectory) : [];
+  const lacks =
+    replayPosition?.[0]?.['paused'] === 't' ? await findSettingsBelowPrimary(connection, dataDirectory) : [];
   const replica = await readReplica(dataDirectory, {
-    startup: startup?.[0],
-    receive: receive?.[0],
-    replay: replay?.[0],
+    startupWait: startupWait?.[0],
+    receivePosition: receivePosition?.[0],
+    replayPosition: replayPosition?.[0],
     receiver: receiver?.[0],
     replayTimeline,
     conninfo: row['conninfo'] ?? '',
@@ -118,7 +130,7 @@ async function tryObserve(
 }
 
 /** The number of observations made on each connection. */
-const queryCounts = new WeakMap<Connection, number>();
+const observationCounts = new WeakMap<Connection, number>();
 
 /**
  * Runs the statements, which must be the same on every call. A reused connection prepares them, because planning costs
@@ -127,15 +139,15 @@ const queryCounts = new WeakMap<Connection, number>();
 async function runCachedStatements(
   connection: Connection,
   statements: readonly string[],
-): Promise<readonly (readonly Row[])[]> {
-  const count = queryCounts.get(connection) ?? 0;
-  queryCounts.set(connection, count + 1);
+): Promise<readonly (readonly QueryRow[])[]> {
+  const count = observationCounts.get(connection) ?? 0;
+  observationCounts.set(connection, count + 1);
   if (count === 0) return await connection.query(statements.join(';'));
   if (count === 1) await connection.query(statements.map((sql, i) => `PREPARE look_${i} AS ${sql}`).join(';'));
   return await connection.query(statements.map((_, i) => `EXECUTE look_${i}`).join(';'));
 }
 
-function readIdentity(row: Row): Omit<ServerIdentity, 'slots'> {
+function readCommonFields(row: QueryRow): Omit<CommonObservation, 'slots'> {
   return {
     systemId: row['system_id'] ?? '',
     startedAtMs: Number(row['started_at_ms']),
@@ -144,8 +156,12 @@ function readIdentity(row: Row): Omit<ServerIdentity, 'slots'> {
   };
 }
 
-/** Returns the timeline that a standby is replaying, and whether it is still a standby. Only IDENTIFY_SYSTEM reports the exact timeline; pg_control_checkpoint() lags by a restartpoint. This runs after the WAL positions were read. A standby only moves forward, so those positions are on this timeline or one of its ancestors. */
-async function currentTimeline(connection: Connection): Promise<readonly [timeline: number, inRecovery: boolean]> {
+/**
+ * Returns the timeline that a standby is replaying, and whether it is still a standby. Only IDENTIFY_SYSTEM reports the
+ * exact timeline; pg_control_checkpoint() lags by a restartpoint. This runs after the WAL positions were read. A
+ * standby only moves forward, so those positions are on this timeline or one of its ancestors.
+ */
+async function readReplayTimeline(connection: Connection): Promise<readonly [timeline: number, inRecovery: boolean]> {
   const [system] = await connection.query('IDENTIFY_SYSTEM');
   const [recovery] = await connection.query('SELECT pg_catalog.pg_is_in_recovery() AS in_recovery');
   return [Number(system?.[0]?.['timeline']), recovery?.[0]?.['in_recovery'] === 't'];
@@ -153,17 +169,17 @@ async function currentTimeline(connection: Connection): Promise<readonly [timeli
 
 async function readPrimary(
   dataDirectory: string,
-  write: Row,
-  senders: readonly ReplicationSender[],
-  common: Pick<ServerIdentity, 'synchronousNames' | 'slots'>,
-): Promise<PrimaryServer> {
-  const timeline = Number.parseInt((write['segment'] ?? '').slice(0, 8), 16);
+  writePosition: QueryRow,
+  senders: readonly WalSender[],
+  common: Pick<CommonObservation, 'synchronousNames' | 'slots'>,
+): Promise<PrimaryServerReport> {
+  const timeline = Number.parseInt((writePosition['segment'] ?? '').slice(0, 8), 16);
   return {
     kind: 'primary',
     timeline,
     history: await readTimelineHistory(dataDirectory, timeline),
-    insertLsn: parseLsn(write['insert_lsn'] ?? ''),
-    flushLsn: parseLsn(write['flush_lsn'] ?? ''),
+    insertLsn: parseLsn(writePosition['insert_lsn'] ?? ''),
+    flushLsn: parseLsn(writePosition['flush_lsn'] ?? ''),
     senders,
     synchronousNames: common.synchronousNames,
     synchronousNamesInForce: haveWalSendersReloaded(common.synchronousNames, senders),
@@ -172,35 +188,40 @@ async function readPrimary(
 }
 
 interface ReplicaRows {
-  readonly startup: Row | undefined;
-  readonly receive: Row | undefined;
-  readonly replay: Row | undefined;
-  readonly receiver: Row | undefined;
+  readonly startupWait: QueryRow | undefined;
+  readonly receivePosition: QueryRow | undefined;
+  readonly replayPosition: QueryRow | undefined;
+  readonly receiver: QueryRow | undefined;
   readonly replayTimeline: number;
   readonly conninfo: string;
 }
 
 /**
- * Builds a replica's report. Its WAL end is correct only because the replay position is read after both the startup process's wait event and the received position:
+ * Builds a replica's report. Its WAL end is correct only because the replay position is read after both the startup
+ * process's wait event and the received position:
  *
- * - If the startup process was waiting for WAL, it had already replayed everything, so the later replay position is the end.
- * - A timeline switch resets the received position to the start of a segment. The later replay position then covers what had been received before the switch.
+ * - If the startup process was waiting for WAL, it had already replayed everything, so the later replay position is the
+ *   end.
+ * - A timeline switch resets the received position to the start of a segment. The later replay position then covers
+ *   what had been received before the switch.
  */
 async function readReplica(
   dataDirectory: string,
   rows: ReplicaRows,
-): Promise<ReplicaServer & { source: ReceiverSource | null }> {
-  const receiveLsn = lsnOrNull(rows.receive?.['lsn']);
-  const replayLsn = lsnOrNull(rows.replay?.['lsn']);
-  const source = rows.receiver ? readSource(rows.receiver) : null;
+): Promise<ReplicaServerReport & { source: WalReceiverDetails | null }> {
+  const receiveLsn = lsnOrNull(rows.receivePosition?.['lsn']);
+  const replayLsn = lsnOrNull(rows.replayPosition?.['lsn']);
+  const source = rows.receiver ? readReceiverDetails(rows.receiver) : null;
   const end = computeWalEnd({
     receiveLsn,
     replayLsn,
     replayTimeline: rows.replayTimeline,
     receivedTimeline: source?.receivedTimeline ?? null,
-    startupWaitsForWal: rows.startup?.['waits'] === 't',
-    // If a walreceiver reports the timeline, skip listing the history files. The listing gets slower with every failover, which adds a file.
-    newestTimeline: source?.receivedTimeline ?? (await listHistoryFiles(dataDirectory, rows.replayTimeline)).newest,
+    startupWaitsForWal: rows.startupWait?.['waits'] === 't',
+    // If a walreceiver reports the timeline, skip listing the history files. The listing gets slower with every
+    // failover, which adds a file.
+    newestTimeline:
+      source?.receivedTimeline ?? (await listHistoryFiles(dataDirectory, rows.replayTimeline)).newestTimeline,
   });
   const timeline = end?.timeline ?? rows.replayTimeline;
   const history = await readTimelineHistory(dataDirectory, timeline);
@@ -213,18 +234,18 @@ async function readReplica(
     walEnd: end && { ...end, history },
     receiver: rows.receiver ? readReceiver(rows.receiver) : null,
     source,
-    replayPaused: rows.replay?.['paused'] === 't',
+    replayPaused: rows.replayPosition?.['paused'] === 't',
     ...readUpstream(rows.conninfo),
-    replayedCommitAtMs: rows.replay?.['commit_ms'] == null ? null : Number(rows.replay['commit_ms']),
+    replayedCommitAtMs: rows.replayPosition?.['commit_ms'] == null ? null : Number(rows.replayPosition['commit_ms']),
   };
 }
 
-function readUpstream(conninfo: string): Pick<ReplicaServer, 'followsAs' | 'followsAt'> {
+function readUpstream(conninfo: string): Pick<ReplicaServerReport, 'followsAs' | 'followsAt'> {
   const { application_name: name = null, host = null, port = null } = parseConninfo(conninfo);
   return { followsAs: name, followsAt: host === null ? null : { host, port: Number(port ?? 5432) } };
 }
 
-function readReceiver(row: Row): WalReceiver {
+function readReceiver(row: QueryRow): WalReceiver {
   const age = row['age_ms'];
   return {
     applicationName: parseConninfo(row['conninfo'] ?? '')['application_name'] ?? '',
@@ -233,7 +254,7 @@ function readReceiver(row: Row): WalReceiver {
   };
 }
 
-function readSource(row: Row): ReceiverSource {
+function readReceiverDetails(row: QueryRow): WalReceiverDetails {
   return {
     pid: Number(row['pid']),
     receivedTimeline: row['received_tli'] == null ? null : Number(row['received_tli']),
@@ -241,7 +262,7 @@ function readSource(row: Row): ReceiverSource {
   };
 }
 
-function readSender(row: Row): ReplicationSender {
+function readSender(row: QueryRow): WalSender {
   return {
     applicationName: row['application_name'] ?? '',
     state: row['state'] ?? '',

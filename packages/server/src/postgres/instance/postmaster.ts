@@ -7,7 +7,7 @@ import { readdir, realpath, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { formatSocketDirectories, isSocketFile, socketDirectory } from '../client/unix-socket.ts';
 import { dataDirectoryArgs, type MemberPaths } from '../formats/layout.ts';
-import { readPostmasterFile } from '../formats/postmaster-pid.ts';
+import { readPostmasterPidFile } from '../formats/postmaster-pid.ts';
 import type { PostgresProvider } from '../install/provider.ts';
 import type { Account } from '../os/account.ts';
 import { postgresEnvironment, spawnOptionsForAccount } from '../os/command.ts';
@@ -15,7 +15,10 @@ import { PostgresError } from '../os/errors.ts';
 import { findProcess, listServerProcesses, type ProcessInfo } from '../os/processes.ts';
 import { openLog } from './log-file.ts';
 
-/** How a postmaster exited. Exit code and signal are null if this process did not start the postmaster, because only the parent process receives them. */
+/**
+ * How a postmaster exited. Exit code and signal are null if this process did not start the postmaster, because only the
+ * parent process receives them.
+ */
 export interface PostmasterExit {
   readonly pid: number;
   readonly exitCode: number | null;
@@ -29,26 +32,34 @@ export interface Postmaster {
   readonly exited: Promise<PostmasterExit>;
 }
 
-const ADOPTED_POLL_MS = 20;
+const EXIT_POLL_MS = 20;
 
-/** Starts `postgres` directly, without pg_ctl, so that its exit is reported as a child process event. The postmaster runs in a separate session and outlives this process. It creates sockets in the member directory and in `extraSocketDirectories`. Throws `start-failed` if the program cannot be run. */
+/**
+ * Starts `postgres` directly, without pg_ctl, so that its exit is reported as a child process event. The postmaster
+ * runs in a separate session and outlives this process. It creates sockets in the member directory and in
+ * `extraSocketDirectories`. Throws `start-failed` if the program cannot be run.
+ */
 export async function spawnPostmaster(
   provider: PostgresProvider,
   account: Account | null,
   paths: MemberPaths,
-  otherSockets: readonly string[],
-  settings: readonly string[],
+  extraSocketDirectories: readonly string[],
+  extraArgs: readonly string[],
 ): Promise<Postmaster> {
   await removeSockets(paths.memberDirectory);
   const memberSocketDirectory = socketDirectory(paths.memberDirectory);
   // A missing directory, such as one under /run after a reboot, would keep the server from starting.
-  const others = otherSockets.filter(directory => directory !== memberSocketDirectory && existsSync(directory));
-  const sockets = formatSocketDirectories(memberSocketDirectory === null ? others : [memberSocketDirectory, ...others]);
+  const existingDirectories = extraSocketDirectories.filter(
+    directory => directory !== memberSocketDirectory && existsSync(directory),
+  );
+  const socketDirectories = formatSocketDirectories(
+    memberSocketDirectory === null ? existingDirectories : [memberSocketDirectory, ...existingDirectories],
+  );
   const log = await openLog(account, paths.logFile);
   try {
     const child = spawn(
       provider.postgres,
-      [...dataDirectoryArgs(paths), '-c', `unix_socket_directories=${sockets}`, ...settings],
+      [...dataDirectoryArgs(paths), '-c', `unix_socket_directories=${socketDirectories}`, ...extraArgs],
       {
         ...spawnOptionsForAccount(account),
         cwd: '/',
@@ -73,7 +84,10 @@ export async function spawnPostmaster(
   }
 }
 
-/** Removes the socket and lock files of an earlier postmaster. PostgreSQL refuses to start if a running process has the PID in a socket's lock file, and an unrelated process may have that PID by now. */
+/**
+ * Removes the socket and lock files of an earlier postmaster. PostgreSQL refuses to start if a running process has the
+ * PID in a socket's lock file, and an unrelated process may have that PID by now.
+ */
 async function removeSockets(directory: string): Promise<void> {
   const names = (await readdir(directory)).filter(isSocketFile);
   await Promise.all(names.map(name => rm(join(directory, name), { force: true })));
@@ -84,23 +98,23 @@ async function removeSockets(directory: string): Promise<void> {
  * the server's processes.
  */
 export async function findPostmaster(dataDirectory: string): Promise<ProcessInfo | null> {
-  const file = await readPostmasterFile(dataDirectory);
+  const file = await readPostmasterPidFile(dataDirectory);
   if (!file) return null;
   const directory = await realpath(dataDirectory).catch(() => dataDirectory);
   return (await listServerProcesses(directory)).find(info => info.pid === file.pid) ?? null;
 }
 
 /** Attaches to a postmaster that an earlier agent left running. Its exit is detected within 20 ms, by polling. */
-export function adoptPostmaster(found: ProcessInfo): Postmaster {
+export function attachToPostmaster(postmasterProcess: ProcessInfo): Postmaster {
   const exited = new Promise<PostmasterExit>(resolve => {
     const timer = setInterval(() => {
-      void findProcess(found.pid).then(info => {
-        if (info?.startedAt === found.startedAt) return;
+      void findProcess(postmasterProcess.pid).then(info => {
+        if (info?.startedAt === postmasterProcess.startedAt) return;
         clearInterval(timer);
-        resolve({ pid: found.pid, exitCode: null, signal: null });
+        resolve({ pid: postmasterProcess.pid, exitCode: null, signal: null });
       });
-    }, ADOPTED_POLL_MS);
+    }, EXIT_POLL_MS);
     timer.unref();
   });
-  return { pid: found.pid, exited };
+  return { pid: postmasterProcess.pid, exited };
 }

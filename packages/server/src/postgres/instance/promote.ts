@@ -1,10 +1,12 @@
-// Promotes a replica onto a given timeline, and records the transaction ID boundary. No transaction of the old primary with an ID at or above the boundary has survived the failover. Routers use it to find out whether commits that were in flight took effect.
+// Promotes a replica onto a given timeline, and records the transaction ID boundary. No transaction of the old primary
+// with an ID at or above the boundary has survived the failover. Routers use it to find out whether commits that were
+// in flight took effect.
 
 import type { Lsn } from '@understudy/core/cluster';
 import type { Connection } from '../client/connection.ts';
 import { STAT_ACTIVITY_SQL } from '../client/stat-functions.ts';
 import type { ServerSpec } from '../config/spec.ts';
-import { readTimelineHistory, reserveTimeline } from '../formats/timeline-files.ts';
+import { readTimelineHistory, reservePromotionTimeline } from '../formats/timeline-files.ts';
 import { PostgresError } from '../os/errors.ts';
 import { pollUntil } from '../os/wait.ts';
 import type { RunningServer } from './running-server.ts';
@@ -16,7 +18,10 @@ export interface PromotionResult {
   readonly timeline: number;
   /** Where the new timeline begins. */
   readonly switchLsn: Lsn;
-  /** The transaction ID (xid8, in decimal) from which on the replica had received no commit before its promotion. Null if it had not replayed all its WAL by then, so that the boundary is unknown. */
+  /**
+   * The transaction ID (xid8, in decimal) from which on the replica had received no commit before its promotion. Null
+   * if it had not replayed all its WAL by then, so that the boundary is unknown.
+   */
   readonly xidBoundary: string | null;
 }
 
@@ -26,12 +31,22 @@ export interface PromotionResult {
  */
 const REPLAY_IDLE_SQL = `SELECT 1 AS yes FROM ${STAT_ACTIVITY_SQL}
   WHERE backend_type = 'startup' AND wait_event IN ('RecoveryWalStream', 'RecoveryRetrieveRetryInterval', 'RecoveryWalAll')`;
-/** This must be a separate statement that runs after REPLAY_IDLE_SQL. In a combined statement the snapshot would be taken first, and could miss a commit that was replayed before the startup process became idle. */
+/**
+ * This must be a separate statement that runs after REPLAY_IDLE_SQL. In a combined statement the snapshot would be
+ * taken first, and could miss a commit that was replayed before the startup process became idle.
+ */
 const XID_BOUNDARY_SQL = 'SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text AS xid';
-/** How long a promotion waits for replay to finish in order to read the boundary. The wait costs little, because the promotion would have to replay the remaining WAL anyway. */
-const BOUNDARY_WAIT_MS = 250;
+/**
+ * How long a promotion waits for replay to finish in order to read the boundary. The wait costs little, because the
+ * promotion would have to replay the remaining WAL anyway.
+ */
+const XID_BOUNDARY_WAIT_MS = 250;
 
-/** Promotes a running replica that has stopped receiving WAL, and resolves when it accepts writes. `timeline` is the timeline that it must start, or null to let PostgreSQL choose. Set synchronous_standby_names first, because it applies to the first commit. Throws `promote-timeout`, `timeline-unavailable` and connection errors. */
+/**
+ * Promotes a running replica that has stopped receiving WAL, and resolves when it accepts writes. `timeline` is the
+ * timeline that it must start, or null to let PostgreSQL choose. Set synchronous_standby_names first, because it
+ * applies to the first commit. Throws `promote-timeout`, `timeline-unavailable` and connection errors.
+ */
 export async function promoteServer(
   spec: ServerSpec,
   running: RunningServer,
@@ -41,16 +56,16 @@ export async function promoteServer(
   const { dataDirectory } = spec.paths;
   return await running.withConnection(timeoutMs, async connection => {
     const [system] = await connection.query('IDENTIFY_SYSTEM');
-    const current = Number(system?.[0]?.['timeline']);
-    if (timeline !== null) await reserveTimeline(spec.account, dataDirectory, current, timeline);
+    const currentTimeline = Number(system?.[0]?.['timeline']);
+    if (timeline !== null) await reservePromotionTimeline(spec.account, dataDirectory, currentTimeline, timeline);
     const xidBoundary = await readXidBoundary(connection);
     await connection.query('SELECT pg_catalog.pg_promote(wait => false)');
-    return { ...(await awaitPromotion(connection, dataDirectory, timeline, timeoutMs)), xidBoundary };
+    return { ...(await waitForPromotion(connection, dataDirectory, timeline, timeoutMs)), xidBoundary };
   });
 }
 
 /** Waits for a requested promotion to finish. Throws the same errors as promoteServer. */
-export async function awaitPromotion(
+export async function waitForPromotion(
   connection: Connection,
   dataDirectory: string,
   timeline: number | null,
@@ -67,12 +82,12 @@ export async function awaitPromotion(
   );
   if (segment === null)
     throw new PostgresError('promote-timeout', `the promotion did not finish within ${timeoutMs} ms`);
-  const promoted = Number.parseInt(segment.slice(0, 8), 16);
-  if (timeline !== null && promoted !== timeline) {
-    throw new PostgresError('timeline-unavailable', `the promotion took timeline ${promoted}, not ${timeline}`);
+  const newTimeline = Number.parseInt(segment.slice(0, 8), 16);
+  if (timeline !== null && newTimeline !== timeline) {
+    throw new PostgresError('timeline-unavailable', `the promotion took timeline ${newTimeline}, not ${timeline}`);
   }
-  const last = (await readTimelineHistory(dataDirectory, promoted)).at(-1);
-  return { timeline: promoted, switchLsn: last?.endLsn ?? 0n };
+  const parentTimeline = (await readTimelineHistory(dataDirectory, newTimeline)).at(-1);
+  return { timeline: newTimeline, switchLsn: parentTimeline?.endLsn ?? 0n };
 }
 
 /**
@@ -84,5 +99,5 @@ async function readXidBoundary(connection: Connection): Promise<string | null> {
     const [hasReplayed, boundary] = await connection.query(`${REPLAY_IDLE_SQL}; ${XID_BOUNDARY_SQL}`);
     return hasReplayed?.[0] ? (boundary?.[0]?.['xid'] ?? null) : null;
   };
-  return await pollUntil(tryRead, { intervalMs: POLL_MS, timeoutMs: BOUNDARY_WAIT_MS });
+  return await pollUntil(tryRead, { intervalMs: POLL_MS, timeoutMs: XID_BOUNDARY_WAIT_MS });
 }

@@ -3,14 +3,14 @@
 
 import { readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { parseReplicationName } from '@understudy/core/cluster';
+import { parseAnyApplicationName } from '@understudy/core/cluster';
 import type { Connection } from '../client/connection.ts';
 import { formatConninfo, parseConninfo } from '../client/conninfo.ts';
 import { AGENT_ROLE, ROUTER_ROLE } from '../client/credentials.ts';
 import { type AdoptionRecord, readAdoptionRecord, removeAdoptionRecord } from '../config/adoption-record.ts';
-import { renderReleasedAutoConf } from '../config/auto-conf.ts';
+import { renderUnmanagedAutoConf } from '../config/auto-conf.ts';
 import { withManagedBlock, withoutManagedBlock } from '../config/managed-block.ts';
-import { revokeStreaming } from '../config/passfile.ts';
+import { removePassfiles } from '../config/passfile.ts';
 import { rewriteFile } from '../config/rewrite-file.ts';
 import { REPLICATION_ROLE, type Upstream } from '../config/settings.ts';
 import { loadReplicationSettings, managedHbaLines, renderHba } from '../config/settings-files.ts';
@@ -33,7 +33,10 @@ const POLL_MS = 50;
 const RESTART_ONLY_SETTINGS_SQL = `SELECT name, pg_catalog.current_setting(name) AS value FROM pg_catalog.pg_settings
   WHERE sourcefile LIKE '%/understudy.conf' AND context = 'postmaster'`;
 
-/** The synchronous_standby_names set in the user's own files. It has to be overridden, because the replicas no longer use those names, and commits would wait forever. */
+/**
+ * The synchronous_standby_names set in the user's own files. It has to be overridden, because the replicas no longer
+ * use those names, and commits would wait forever.
+ */
 const USER_SYNC_NAMES_SQL = `SELECT setting FROM pg_catalog.pg_file_settings WHERE name = 'synchronous_standby_names' AND sourcefile NOT LIKE '%/understudy.conf'
   ORDER BY seqno DESC LIMIT 1`;
 
@@ -43,7 +46,11 @@ const USER_SYNC_NAMES_SQL = `SELECT setting FROM pg_catalog.pg_file_settings WHE
  * streaming, with the password in its primary_conninfo, and commits no longer wait for any standby. Idempotent. Throws
  * `release-failed`.
  */
-export async function releaseServer(spec: ServerSpec, running: RunningServer, timeoutMs: number): Promise<void> {
+export async function convertToUnmanagedServer(
+  spec: ServerSpec,
+  running: RunningServer,
+  timeoutMs: number,
+): Promise<void> {
   const { paths, account } = spec;
   const { upstream } = await loadReplicationSettings(paths.dataDirectory);
   const record = await readAdoptionRecord(paths.memberDirectory);
@@ -51,18 +58,23 @@ export async function releaseServer(spec: ServerSpec, running: RunningServer, ti
   await running.withConnection(timeoutMs, async connection => {
     const settings = await computeStandaloneSettings(spec, record, upstream, connection);
     const auto = (await exists(autoFile)) ? await readFile(autoFile, 'utf8') : '';
-    await writeFileAtomically(account, autoFile, renderReleasedAutoConf(auto, record?.originals.auto ?? '', settings));
-    await releaseFiles(spec, record);
-    const faults = await findConfigErrors(connection);
-    if (faults.length > 0)
-      throw new PostgresError('release-failed', `PostgreSQL rejected its config files: ${faults.join('; ')}`);
+    await writeFileAtomically(account, autoFile, renderUnmanagedAutoConf(auto, record?.originals.auto ?? '', settings));
+    await rewriteConfigFilesForRelease(spec, record);
+    const configErrors = await findConfigErrors(connection);
+    if (configErrors.length > 0)
+      throw new PostgresError('release-failed', `PostgreSQL rejected its config files: ${configErrors.join('; ')}`);
   });
   running.reload();
   if (upstream !== null) await waitForStreaming(running, standaloneConninfo(spec, upstream), timeoutMs);
-  await running.withConnection(timeoutMs, connection => dropIdleSlots(connection, spec.provider.version.major));
+  await running.withConnection(timeoutMs, connection =>
+    dropInactiveMemberSlots(connection, spec.provider.version.major),
+  );
 }
 
-/** Completes `understudy release`: removes Understudy's files from the data directory, and the server's records from the member directory. */
+/**
+ * Completes `understudy release`: removes Understudy's files from the data directory, and the server's records from the
+ * member directory.
+ */
 export async function removeManagedFiles({ paths }: ServerSpec): Promise<void> {
   const { dataDirectory, memberDirectory, passfileDirectory } = paths;
   const record = await readAdoptionRecord(memberDirectory);
@@ -72,13 +84,13 @@ export async function removeManagedFiles({ paths }: ServerSpec): Promise<void> {
         text,
         'front',
         RELEASED_BLOCK_COMMENT,
-        managedHbaLines({ streaming: 'password', roles: [REPLICATION_ROLE] }),
+        managedHbaLines({ replicationAuth: 'password', roles: [REPLICATION_ROLE] }),
       ),
     );
     if (record.startFile !== null)
       await editFile(record.startFile, text => text.replace(/^(\s*)disabled\b/m, '$1auto'));
   }
-  revokeStreaming(passfileDirectory);
+  removePassfiles(passfileDirectory);
   await rm(join(memberDirectory, 'promise.json'), { force: true });
   await removeAdoptionRecord(memberDirectory);
   for (const name of ['understudy.conf', DEFAULTS_FILE, 'understudy.probe'])
@@ -91,16 +103,16 @@ async function computeStandaloneSettings(
   upstream: Upstream | null,
   connection: Connection,
 ): Promise<ReadonlyMap<string, string>> {
-  const [fixed] = await connection.query(RESTART_ONLY_SETTINGS_SQL);
-  const [synchronous] = await connection.query(USER_SYNC_NAMES_SQL);
-  const plain = new Map<string, string>(record === null ? [] : Object.entries(settings.operator));
-  for (const row of fixed ?? []) plain.set(row['name'] ?? '', row['value'] ?? '');
-  if (synchronous?.[0]?.['setting']) plain.set('synchronous_standby_names', '');
+  const [restartOnlyRows] = await connection.query(RESTART_ONLY_SETTINGS_SQL);
+  const [syncNamesRows] = await connection.query(USER_SYNC_NAMES_SQL);
+  const standaloneSettings = new Map<string, string>(record === null ? [] : Object.entries(settings.operatorSettings));
+  for (const row of restartOnlyRows ?? []) standaloneSettings.set(row['name'] ?? '', row['value'] ?? '');
+  if (syncNamesRows?.[0]?.['setting']) standaloneSettings.set('synchronous_standby_names', '');
   if (upstream !== null) {
-    plain.set('primary_conninfo', standaloneConninfo({ credentials }, upstream));
-    plain.set('primary_slot_name', upstream.slotName ?? '');
+    standaloneSettings.set('primary_conninfo', standaloneConninfo({ credentials }, upstream));
+    standaloneSettings.set('primary_slot_name', upstream.slotName ?? '');
   }
-  return plain;
+  return standaloneSettings;
 }
 
 /**
@@ -117,12 +129,12 @@ function standaloneConninfo(
     user: REPLICATION_ROLE,
     password: credentials.replication,
     dbname: 'postgres',
-    application_name: parseReplicationName(applicationName)?.id ?? applicationName,
+    application_name: parseAnyApplicationName(applicationName)?.id ?? applicationName,
     sslmode: 'prefer',
   });
 }
 
-async function releaseFiles(
+async function rewriteConfigFilesForRelease(
   { paths, account, settings, credentials }: ServerSpec,
   record: AdoptionRecord | null,
 ): Promise<void> {
@@ -131,13 +143,13 @@ async function releaseFiles(
     // The agent must still be able to log in until the release is complete.
     const roles = [REPLICATION_ROLE, AGENT_ROLE, credentials.superuserRole, ROUTER_ROLE];
     await editFile(record.hbaFile, text =>
-      withManagedBlock(text, 'front', RELEASED_BLOCK_COMMENT, managedHbaLines({ streaming: 'password', roles })),
+      withManagedBlock(text, 'front', RELEASED_BLOCK_COMMENT, managedHbaLines({ replicationAuth: 'password', roles })),
     );
     return;
   }
   const defaults = join(paths.dataDirectory, DEFAULTS_FILE);
-  const lines = (await exists(defaults)) ? (await readFile(defaults, 'utf8')).replace(/^#.*\n/, '') : '';
-  await editFile(join(paths.dataDirectory, 'postgresql.conf'), text => withoutIncludes(text, lines));
+  const defaultsText = (await exists(defaults)) ? (await readFile(defaults, 'utf8')).replace(/^#.*\n/, '') : '';
+  await editFile(join(paths.dataDirectory, 'postgresql.conf'), text => removeManagedIncludes(text, defaultsText));
   // Without the cluster's certificates no client can present one, so fall back to passwords.
   if (settings.tlsDirectory !== null)
     await writeFileAtomically(account, join(paths.dataDirectory, 'pg_hba.conf'), renderHba('password'));
@@ -147,21 +159,21 @@ async function releaseFiles(
  * Removes the include lines from the postgresql.conf of a server that Understudy created, and inlines `defaults` where
  * they were included. Pure.
  */
-export function withoutIncludes(config: string, defaults: string): string {
+export function removeManagedIncludes(config: string, defaults: string): string {
   return config
     .replace(/^# Added by Understudy.*\n/m, '')
     .replace(/^include = 'understudy-defaults\.conf'\n/m, () => defaults)
     .replace(/^include = 'understudy\.conf'\n/m, '');
 }
 
-async function editFile(path: string, change: (text: string) => string): Promise<void> {
-  await rewriteFile(path, change(await readFile(path, 'utf8')));
+async function editFile(path: string, transform: (text: string) => string): Promise<void> {
+  await rewriteFile(path, transform(await readFile(path, 'utf8')));
 }
 
 async function waitForStreaming(running: RunningServer, conninfo: string, timeoutMs: number): Promise<void> {
   const name = parseConninfo(conninfo)['application_name'];
   const sql = 'SELECT status, conninfo FROM pg_catalog.pg_stat_wal_receiver';
-  const streams = await pollUntil(
+  const isStreaming = await pollUntil(
     async () => {
       const [rows] = await running.withConnection(timeoutMs, connection => connection.query(sql));
       const row = rows?.[0];
@@ -171,12 +183,15 @@ async function waitForStreaming(running: RunningServer, conninfo: string, timeou
     },
     { intervalMs: POLL_MS, timeoutMs },
   );
-  if (streams === null)
+  if (isStreaming === null)
     throw new PostgresError('release-failed', `it did not stream with its plain settings within ${timeoutMs} ms`);
 }
 
-/** Drops the inactive slots that Understudy created for other members, because they would retain WAL forever. Active slots stay. */
-async function dropIdleSlots(connection: Connection, major: number): Promise<void> {
+/**
+ * Drops the inactive slots that Understudy created for other members, because they would retain WAL forever. Active
+ * slots stay.
+ */
+async function dropInactiveMemberSlots(connection: Connection, major: number): Promise<void> {
   const slots = await listSlots(connection, major);
   const idle = slots.filter(
     ({ name, kind, active }) => kind === 'physical' && !active && name.startsWith('understudy_'),

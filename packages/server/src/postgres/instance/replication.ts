@@ -1,19 +1,29 @@
-// Changes a server's replication settings: its upstream and its synchronous_standby_names. Failover safety depends on these changes, so most functions here wait until the change is verifiably in effect.
+// Changes a server's replication settings: its upstream and its synchronous_standby_names. Failover safety depends on
+// these changes, so most functions here wait until the change is verifiably in effect.
 //
 // "Blocked" synchronous names list only a standby that never exists, so that no commit can be acknowledged.
 
-import type { Row } from '../client/connection.ts';
+import type { QueryRow } from '../client/connection.ts';
 import { STAT_ACTIVITY_SQL, STAT_REPLICATION_SQL } from '../client/stat-functions.ts';
-import { grantStreaming, passfilePath, revokeStreaming, updatePassfile } from '../config/passfile.ts';
+import { passfilePath, removePassfiles, updatePassfile, writePassfile } from '../config/passfile.ts';
 import type { ReplicationSettings, Upstream } from '../config/settings.ts';
 import { primaryConninfo } from '../config/settings.ts';
-import { changeSettings, loadReplicationSettings, syncSettings, writeSettings } from '../config/settings-files.ts';
+import {
+  fsyncManagedConfig,
+  loadReplicationSettings,
+  writeManagedConfigUnsynced,
+  writeManagedSettingsFiles,
+} from '../config/settings-files.ts';
 import type { ServerSpec } from '../config/spec.ts';
-import { haveWalSendersReloaded, renderSynchronousNames, type SynchronousNames } from '../config/synchronous-names.ts';
+import {
+  haveWalSendersReloaded,
+  renderSynchronousStandbyNames,
+  type SynchronousStandbyNames,
+} from '../config/synchronous-names.ts';
 import { errnoOf, PostgresError } from '../os/errors.ts';
 import { monotonicMs, pollUntil } from '../os/wait.ts';
 import type { RunningServer } from './running-server.ts';
-import { waitForSyncCommit } from './sync-commit-check.ts';
+import { waitUntilSyncRepEnforced } from './sync-commit-check.ts';
 
 const POLL_MS = 5;
 
@@ -22,27 +32,27 @@ const POLL_MS = 5;
  * effect at the next start.
  */
 export async function writeReplicationSettings(spec: ServerSpec, replication: ReplicationSettings): Promise<void> {
-  await writeWith(writeSettings, spec, replication);
+  await writeSettingsAndPassfile(writeManagedSettingsFiles, spec, replication);
 }
 
 /**
  * Like writeReplicationSettings, but for a running server: it rewrites only understudy.conf, without fsync. Takes
  * effect at the next reload.
  */
-async function changeReplicationSettings(spec: ServerSpec, replication: ReplicationSettings): Promise<void> {
-  await writeWith(changeSettings, spec, replication);
+async function updateRunningReplicationSettings(spec: ServerSpec, replication: ReplicationSettings): Promise<void> {
+  await writeSettingsAndPassfile(writeManagedConfigUnsynced, spec, replication);
 }
 
-async function writeWith(
-  write: typeof writeSettings,
+async function writeSettingsAndPassfile(
+  write: typeof writeManagedSettingsFiles,
   spec: ServerSpec,
   replication: ReplicationSettings,
 ): Promise<void> {
   const { account, paths, provider, settings } = spec;
   const { upstream } = replication;
   if (upstream)
-    grantStreaming(account, paths.passfileDirectory, upstream.applicationName, streamingPassword(spec, upstream));
-  else revokeStreaming(paths.passfileDirectory);
+    writePassfile(account, paths.passfileDirectory, upstream.applicationName, streamingPassword(spec, upstream));
+  else removePassfiles(paths.passfileDirectory);
   const { major } = provider.version;
   await write({
     account,
@@ -78,7 +88,7 @@ export async function followUpstream(
   upstream: Upstream,
   timeoutMs: number,
 ): Promise<void> {
-  await requestUpstream(spec, running, upstream);
+  await setUpstreamNoWait(spec, running, upstream);
   const expected = primaryConninfo(upstream, upstreamPassfile(spec, upstream), spec.settings.tlsDirectory);
   await pollServerUntil(
     running,
@@ -89,13 +99,15 @@ export async function followUpstream(
   );
 }
 
-/** Like followUpstream, but does not wait for the change to take effect. Used for a server that accepts no connections. */
-export async function requestUpstream(
+/**
+ * Like followUpstream, but does not wait for the change to take effect. Used for a server that accepts no connections.
+ */
+export async function setUpstreamNoWait(
   spec: ServerSpec,
   running: Pick<RunningServer, 'reload'>,
   upstream: Upstream,
 ): Promise<void> {
-  await changeReplicationSettings(spec, { synchronousNames: { kind: 'blocked' }, upstream });
+  await updateRunningReplicationSettings(spec, { synchronousNames: { kind: 'blocked' }, upstream });
   running.reload();
 }
 
@@ -107,14 +119,17 @@ const WAL_RECEIVERS_SQL = `SELECT pg_catalog.current_setting('primary_conninfo')
 /**
  * Guarantees that a running server receives no more WAL.
  *
- * The streaming password is deleted first, so that no new walreceiver can connect. The function then waits until no earlier walreceiver is left. It checks pg_stat_activity, which unlike pg_stat_wal_receiver also shows a walreceiver that is still connecting.
+ * The streaming password is deleted first, so that no new walreceiver can connect. The function then waits until no
+ * earlier walreceiver is left. It checks pg_stat_activity, which unlike pg_stat_wal_receiver also shows a walreceiver
+ * that is still connecting.
  *
- * Normally the startup process stops the walreceiver. On a delayed replica it does not do so while it waits out the delay, so the walreceiver is terminated here, as ShutdownWalRcv would do.
+ * Normally the startup process stops the walreceiver. On a delayed replica it does not do so while it waits out the
+ * delay, so the walreceiver is terminated here, as ShutdownWalRcv would do.
  *
  * @throws `isolate-timeout`, in which case nothing is guaranteed and the caller must fence the server.
  */
-export async function isolateServer(spec: ServerSpec, running: RunningServer, timeoutMs: number): Promise<void> {
-  await changeReplicationSettings(spec, { synchronousNames: { kind: 'blocked' }, upstream: null });
+export async function stopReceivingWal(spec: ServerSpec, running: RunningServer, timeoutMs: number): Promise<void> {
+  await updateRunningReplicationSettings(spec, { synchronousNames: { kind: 'blocked' }, upstream: null });
   running.reload();
   await pollServerUntil(
     running,
@@ -143,34 +158,40 @@ const SYNC_STATE_SQL = `SELECT pg_catalog.current_setting('synchronous_standby_n
   SELECT application_name, w.state, sync_priority FROM ${STAT_REPLICATION_SQL} LIMIT 200`;
 
 /**
- * Sets the standbys whose acknowledgement commits wait for. Resolves only when the postmaster and every walsender have loaded the value. On a replica only the postmaster matters, because its walsenders release no commits.
+ * Sets the standbys whose acknowledgement commits wait for. Resolves only when the postmaster and every walsender have
+ * loaded the value. On a replica only the postmaster matters, because its walsenders release no commits.
  *
- * After synchronous_standby_names was empty, PostgreSQL can show a new value for a while before it enforces it. In that case this first sets blocked names and checks that a test commit waits. Whenever the server shows real standby names, they are therefore enforced. Throws `settings-not-in-force`.
+ * After synchronous_standby_names was empty, PostgreSQL can show a new value for a while before it enforces it. In that
+ * case this first sets blocked names and checks that a test commit waits. Whenever the server shows real standby names,
+ * they are therefore enforced. Throws `settings-not-in-force`.
  */
 export async function setSynchronousNames(
   spec: ServerSpec,
   running: RunningServer,
-  names: SynchronousNames,
+  names: SynchronousStandbyNames,
   timeoutMs: number,
 ): Promise<void> {
-  const { synchronousNames: before } = await loadReplicationSettings(spec.paths.dataDirectory);
-  // Also run the check if the names are already blocked. An earlier call may have blocked them and then timed out before its test commit waited.
-  if (before.kind === 'none' ? names.kind !== 'none' : before.kind === 'blocked' && names.kind === 'quorum') {
-    await changeSynchronousNames(spec, running, { kind: 'blocked' }, timeoutMs);
-    await waitForSyncCommit(running, timeoutMs);
+  const { synchronousNames: previousNames } = await loadReplicationSettings(spec.paths.dataDirectory);
+  // Also run the check if the names are already blocked. An earlier call may have blocked them and then timed out
+  // before its test commit waited.
+  if (
+    previousNames.kind === 'none' ? names.kind !== 'none' : previousNames.kind === 'blocked' && names.kind === 'quorum'
+  ) {
+    await applySynchronousNames(spec, running, { kind: 'blocked' }, timeoutMs);
+    await waitUntilSyncRepEnforced(running, timeoutMs);
   }
-  await changeSynchronousNames(spec, running, names, timeoutMs);
+  await applySynchronousNames(spec, running, names, timeoutMs);
 }
 
-async function changeSynchronousNames(
+async function applySynchronousNames(
   spec: ServerSpec,
   running: RunningServer,
-  names: SynchronousNames,
+  names: SynchronousStandbyNames,
   timeoutMs: number,
 ): Promise<void> {
-  await requestSynchronousNames(spec, running, names);
-  const expected = renderSynchronousNames(names);
-  const isInEffect = ([setting, senders]: readonly (readonly Row[])[]): boolean => {
+  await setSynchronousNamesNoWait(spec, running, names);
+  const expected = renderSynchronousStandbyNames(names);
+  const isInEffect = ([setting, senders]: readonly (readonly QueryRow[])[]): boolean => {
     const row = setting?.[0];
     if (row?.['names'] !== expected) return false;
     return row['in_recovery'] === 't' || haveWalSendersReloaded(expected, (senders ?? []).map(parseSenderPriority));
@@ -184,19 +205,23 @@ async function changeSynchronousNames(
   );
 }
 
-/** Sets synchronous_standby_names without waiting for it to take effect. Use it only on a server whose commits are blocked until then. The file is synced before the reload, so that after a machine crash it still has the names under which the last commits were acknowledged. */
-export async function requestSynchronousNames(
+/**
+ * Sets synchronous_standby_names without waiting for it to take effect. Use it only on a server whose commits are
+ * blocked until then. The file is synced before the reload, so that after a machine crash it still has the names under
+ * which the last commits were acknowledged.
+ */
+export async function setSynchronousNamesNoWait(
   spec: ServerSpec,
   running: RunningServer,
-  names: SynchronousNames,
+  names: SynchronousStandbyNames,
 ): Promise<void> {
   const { upstream } = await loadReplicationSettings(spec.paths.dataDirectory);
-  await changeReplicationSettings(spec, { synchronousNames: names, upstream });
-  await syncSettings(spec.paths.dataDirectory);
+  await updateRunningReplicationSettings(spec, { synchronousNames: names, upstream });
+  await fsyncManagedConfig(spec.paths.dataDirectory);
   running.reload();
 }
 
-function parseSenderPriority(row: Row): { applicationName: string; state: string; syncPriority: number } {
+function parseSenderPriority(row: QueryRow): { applicationName: string; state: string; syncPriority: number } {
   return {
     applicationName: row['application_name'] ?? '',
     state: row['state'] ?? '',
@@ -204,21 +229,25 @@ function parseSenderPriority(row: Row): { applicationName: string; state: string
   };
 }
 
-/** Polls a query until `isDone` accepts its result. If a backend shows a new setting, the postmaster has loaded it too: a new backend inherits the postmaster's settings, and an existing one reloads only after the postmaster has done so and signalled it (process_pm_reload_request in postmaster.c). */
+/**
+ * Polls a query until `isDone` accepts its result. If a backend shows a new setting, the postmaster has loaded it too:
+ * a new backend inherits the postmaster's settings, and an existing one reloads only after the postmaster has done so
+ * and signalled it (process_pm_reload_request in postmaster.c).
+ */
 async function pollServerUntil(
   running: RunningServer,
   timeoutMs: number,
   sql: string,
-  isDone: (rows: readonly (readonly Row[])[]) => boolean,
-  goal: string,
+  isDone: (rows: readonly (readonly QueryRow[])[]) => boolean,
+  actionDescription: string,
   code: 'settings-not-in-force' | 'isolate-timeout' = 'settings-not-in-force',
 ): Promise<void> {
-  const end = monotonicMs() + timeoutMs;
+  const deadlineMs = monotonicMs() + timeoutMs;
   let lastError: unknown;
   const done = await pollUntil(
     async () => {
       try {
-        const rows = await running.withConnection(Math.max(1, end - monotonicMs()), connection =>
+        const rows = await running.withConnection(Math.max(1, deadlineMs - monotonicMs()), connection =>
           connection.query(sql),
         );
         return isDone(rows) ? true : null;
@@ -232,7 +261,7 @@ async function pollServerUntil(
   if (done === null)
     throw new PostgresError(
       code,
-      `could not ${goal} within ${timeoutMs} ms`,
+      `could not ${actionDescription} within ${timeoutMs} ms`,
       lastError === undefined ? {} : { cause: lastError },
     );
 }

@@ -1,4 +1,5 @@
-// The small interface through which the code for replication settings, promotion and `understudy release` operates on a running server, so that it need not depend on PostgresServer.
+// The small interface through which the code for replication settings, promotion and `understudy release` operates on a
+// running server, so that it need not depend on PostgresServer.
 
 import type { Connection } from '../client/connection.ts';
 

@@ -3,39 +3,52 @@
 import { type Endpoint, withConnection } from '../client/connection.ts';
 import { AGENT_DATABASE } from '../client/credentials.ts';
 
-/** Databases beyond this number are skipped, because each needs a new connection during the failover and the benefit is small. */
+/**
+ * Databases beyond this number are skipped, because each needs a new connection during the failover and the benefit is
+ * small.
+ */
 const MAX_DATABASES = 10;
 const DATABASES_SQL = `SELECT datname AS name FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate AND datname <> '${AGENT_DATABASE}' ORDER BY oid LIMIT ${MAX_DATABASES}`;
 
-/** As in sequence.c: PostgreSQL WAL-logs this many values of a sequence at a time, before it hands out the first of them. */
-const LOGGED_AHEAD = 32;
+/**
+ * As in sequence.c: PostgreSQL WAL-logs this many values of a sequence at a time, before it hands out the first of
+ * them.
+ */
+const SEQ_LOG_VALS = 32;
 
-/** Advances each sequence that has enough values left. It uses nextval, which unlike setval can never move a sequence backwards while other sessions use it. The commit need not wait for replicas, because nextval takes effect without a commit. */
+/**
+ * Advances each sequence that has enough values left. It uses nextval, which unlike setval can never move a sequence
+ * backwards while other sessions use it. The commit need not wait for replicas, because nextval takes effect without a
+ * commit.
+ */
 const ADVANCE_SQL = `SET synchronous_commit = off;
   SELECT pg_catalog.count(pg_catalog.nextval(seqrelid::pg_catalog.regclass))
   FROM pg_catalog.pg_sequence JOIN pg_catalog.pg_class c ON c.oid = seqrelid AND relpersistence = 'p',
-    LATERAL (SELECT pg_catalog.pg_sequence_last_value(seqrelid::pg_catalog.regclass) AS last, (2 * seqcache + ${LOGGED_AHEAD}) * seqincrement AS most) s,
-    LATERAL pg_catalog.generate_series(1, seqcache + ${LOGGED_AHEAD})
+    LATERAL (SELECT pg_catalog.pg_sequence_last_value(seqrelid::pg_catalog.regclass) AS last, (2 * seqcache + ${SEQ_LOG_VALS}) * seqincrement AS most) s,
+    LATERAL pg_catalog.generate_series(1, seqcache + ${SEQ_LOG_VALS})
   WHERE last IS NOT NULL AND NOT seqcycle
     AND CASE WHEN seqincrement > 0 THEN last <= seqmax - most ELSE last >= seqmin - most END`;
 
 /**
- * Makes every sequence of a new primary skip the values that the old primary may have handed out last, as PostgreSQL itself does after a crash.
+ * Makes every sequence of a new primary skip the values that the old primary may have handed out last, as PostgreSQL
+ * itself does after a crash.
  *
- * The WAL for those values may never have arrived, so the new primary would hand them out again. That would cause duplicates, because routers replay interrupted transactions with the values that they got from the old primary.
+ * The WAL for those values may never have arrived, so the new primary would hand them out again. That would cause
+ * duplicates, because routers replay interrupted transactions with the values that they got from the old primary.
  *
- * The connections are opened before `promotion` resolves, so that the sequences are advanced before clients can use them. Throws connection errors.
+ * The connections are opened before `promotion` resolves, so that the sequences are advanced before clients can use
+ * them. Throws connection errors.
  */
 export async function advanceSequences(
   endpoint: Endpoint,
-  promoted: Promise<unknown>,
+  promotion: Promise<unknown>,
   timeoutMs: number,
 ): Promise<void> {
   const [rows = []] = await withConnection(endpoint, { timeoutMs }, connection => connection.query(DATABASES_SQL));
   const advance = async (database: string | null): Promise<void> => {
     if (database === null) return;
     await withConnection({ ...endpoint, database }, { timeoutMs }, async connection => {
-      await promoted;
+      await promotion;
       await connection.query(ADVANCE_SQL);
     });
   };

@@ -1,55 +1,56 @@
-// The agent's handle to its PostgreSQL server. It manages the postmaster process and the administrative connections, and delegates most operations to the other files of this folder.
+// The agent's handle to its PostgreSQL server. It manages the postmaster process and the administrative connections,
+// and delegates most operations to the other files of this folder.
 
 import { join } from 'node:path';
-import type { Lsn, PostgresSettings, ReplicaServer, ServerReport } from '@understudy/core/cluster';
+import type { Lsn, PostgresSettings, ReplicaServerReport, ServerReport } from '@understudy/core/cluster';
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
-import { ConnectionCache, type ConnectionReuse } from '../client/connection-cache.ts';
+import { ConnectionCache, type ConnectionCacheMode } from '../client/connection-cache.ts';
 import { type Credentials, superuserLogin } from '../client/credentials.ts';
 import { pingServer } from '../client/ping.ts';
 import { socketDirectory } from '../client/unix-socket.ts';
 import { reconcileHbaRules } from '../config/managed-hba.ts';
-import { type PendingSettings, readPending } from '../config/pending-restart.ts';
-import { findInsufficientSettings } from '../config/recovery-settings.ts';
+import { type PendingRestartSettings, readPendingRestartSettings } from '../config/pending-restart.ts';
+import { findSettingsBelowPrimary } from '../config/recovery-settings.ts';
 import { REPLICATION_ROLE, type ReplicationSettings, type Upstream } from '../config/settings.ts';
-import { loadReplicationSettings, removeOverrides, writeDefaults } from '../config/settings-files.ts';
+import { loadReplicationSettings, removeAutoConfOverrides, writeDefaultsFile } from '../config/settings-files.ts';
 import { type ServerSpec } from '../config/spec.ts';
-import type { SynchronousNames } from '../config/synchronous-names.ts';
+import type { SynchronousStandbyNames } from '../config/synchronous-names.ts';
 import { readControlFile } from '../formats/control-file.ts';
 import { hasDataDirectory } from '../formats/layout.ts';
-import { readPostmasterFile } from '../formats/postmaster-pid.ts';
-import { readPrimaryTimeline } from '../formats/timeline-files.ts';
+import { readPostmasterPidFile } from '../formats/postmaster-pid.ts';
+import { readStoppedPrimaryTimeline } from '../formats/timeline-files.ts';
 import type { PostgresProvider } from '../install/provider.ts';
 import { DiskProbe, type DiskReport } from '../os/disk.ts';
 import { PostgresError } from '../os/errors.ts';
 import { monotonicMs, pollUntil, raceTimeout } from '../os/wait.ts';
-import { ClosedReplica, requestPromotion } from './closed-replica.ts';
 import { findCollationMismatch } from './collations.ts';
 import { fenceServer } from './fence.ts';
-import { logSize, logTail, relinkLog, rotateLog } from './log-file.ts';
-import { ManagedObjects } from './managed-roles.ts';
+import { readLogSize, readLogTail, relinkDeletedLog, rotateLog } from './log-file.ts';
+import { ManagedObjectReconciler } from './managed-roles.ts';
 import { observeServer, type ServerObservation } from './observe.ts';
 import {
-  adoptPostmaster,
+  attachToPostmaster,
   findPostmaster,
   type Postmaster,
   type PostmasterExit,
   spawnPostmaster,
 } from './postmaster.ts';
-import { awaitPromotion, type PromotionResult, promoteServer } from './promote.ts';
-import { releaseServer, removeManagedFiles } from './release.ts';
+import { type PromotionResult, promoteServer, waitForPromotion } from './promote.ts';
+import { convertToUnmanagedServer, removeManagedFiles } from './release.ts';
 import {
   followUpstream,
-  isolateServer,
   refreshStreamingPassword,
-  requestSynchronousNames,
-  requestUpstream,
   setSynchronousNames,
+  setSynchronousNamesNoWait,
+  setUpstreamNoWait,
+  stopReceivingWal,
 } from './replication.ts';
 import type { RunningServer } from './running-server.ts';
 import { advanceSequences } from './sequences.ts';
 import { advanceSlot, dropSlot, ensureSlot, listSlots, type ReplicationSlot } from './slots.ts';
-import { endsWithShutdown } from './standby-source.ts';
-import { FENCE_TIMEOUT_MS, prepareStart, type StartRole, startFailure } from './start.ts';
+import { walEndsWithShutdownCheckpoint } from './standby-source.ts';
+import { classifyStartFailure, FENCE_TIMEOUT_MS, prepareStart, type StartRole } from './start.ts';
+import { promoteBySignal, UnqueryableReplica } from './unqueryable-replica.ts';
 
 export interface StopResult {
   /** False if the server had to be killed. */
@@ -61,7 +62,10 @@ const READY_POLL_MS = 10;
 const MIN_CONNECT_TIMEOUT_MS = 1000;
 const MAX_CONNECT_TIMEOUT_MS = 8000;
 
-/** Returns the next transaction ID as of the latest checkpoint, but only if that is an end-of-recovery or shutdown checkpoint. Only for those does the redo position equal the checkpoint's position (CreateCheckPoint in xlog.c). */
+/**
+ * Returns the next transaction ID as of the latest checkpoint, but only if that is an end-of-recovery or shutdown
+ * checkpoint. Only for those does the redo position equal the checkpoint's position (CreateCheckPoint in xlog.c).
+ */
 const NEXT_XID_AT_START_SQL = `SELECT (split_part(next_xid, ':', 1)::numeric * 4294967296 + split_part(next_xid, ':', 2)::numeric)::text AS xid
   FROM pg_catalog.pg_control_checkpoint() WHERE redo_lsn = checkpoint_lsn`;
 
@@ -76,11 +80,11 @@ export class PostgresServer {
   readonly #connections = new ConnectionCache();
   /** Separate connections for reconciling roles, which may block on catalog locks and must not delay observations. */
   readonly #maintenanceConnections = new ConnectionCache();
-  #managedObjects: ManagedObjects;
+  #objectReconciler: ManagedObjectReconciler;
   #postmaster: Postmaster | null = null;
   #logOffset = 0;
   /** Observes the server through its files while it accepts no connections. */
-  #closedReplica: ClosedReplica;
+  #unqueryableReplica: UnqueryableReplica;
   /** True if the postmaster accepts connections, but logins hang. */
   #isLoginBlocked = false;
 
@@ -88,8 +92,8 @@ export class PostgresServer {
   constructor(spec: ServerSpec, onExit: (exit: PostmasterExit) => void = () => undefined) {
     this.#spec = spec;
     this.#onExit = onExit;
-    this.#managedObjects = new ManagedObjects(spec.credentials);
-    this.#closedReplica = new ClosedReplica(spec.paths, this.#logOffset, false);
+    this.#objectReconciler = new ManagedObjectReconciler(spec.credentials);
+    this.#unqueryableReplica = new UnqueryableReplica(spec.paths, this.#logOffset, false);
     const { memberDirectory, dataDirectory } = spec.paths;
     this.#disk = new DiskProbe(
       spec.settings.adopted === null ? memberDirectory : dataDirectory,
@@ -103,23 +107,23 @@ export class PostgresServer {
   }
 
   /** Uses these binaries, which must be of the same major version, from the next start on. */
-  useProvider(provider: PostgresProvider): void {
+  setProvider(provider: PostgresProvider): void {
     this.#spec = { ...this.#spec, provider };
   }
 
   /** Replaces the credentials. The next reconcileManagedObjects and reconcileConfigFiles apply them. */
-  useCredentials(credentials: Credentials): void {
+  setCredentials(credentials: Credentials): void {
     this.#spec = { ...this.#spec, credentials };
-    this.#managedObjects = new ManagedObjects(credentials);
+    this.#objectReconciler = new ManagedObjectReconciler(credentials);
   }
 
   /** Applies the operator's PostgreSQL settings: by a reload where possible, and otherwise at the next start. */
-  async useOperatorSettings(operator: PostgresSettings): Promise<void> {
+  async applyOperatorSettings(operatorSettings: PostgresSettings): Promise<void> {
     const { account, paths, provider, settings } = this.#spec;
-    this.#spec = { ...this.#spec, settings: { ...settings, operator } };
+    this.#spec = { ...this.#spec, settings: { ...settings, operatorSettings } };
     if (!(await hasDataDirectory(paths, provider))) return;
-    const written = await writeDefaults(account, paths.dataDirectory, this.#spec.settings);
-    if (written === 'written' && this.#postmaster) this.reload();
+    const writeResult = await writeDefaultsFile(account, paths.dataDirectory, this.#spec.settings);
+    if (writeResult === 'written' && this.#postmaster) this.reload();
   }
 
   /** The PID of the postmaster that this object started or attached to, or null if none is running. */
@@ -135,10 +139,16 @@ export class PostgresServer {
     const { account, credentials, paths, settings } = this.spec;
     const { fallbacks, ...agent } = superuserLogin(credentials);
     const host = this.#address;
-    const socket = settings.adopted === null ? socketDirectory(paths.memberDirectory) : null;
-    if (socket === null) return { host, port: settings.port, ...agent, fallbacks };
-    const others = [agent, ...fallbacks].map(login => ({ ...login, host, as: null }));
-    return { host: socket, as: account, port: settings.port, ...agent, fallbacks: [...fallbacks, ...others] };
+    const socketDir = settings.adopted === null ? socketDirectory(paths.memberDirectory) : null;
+    if (socketDir === null) return { host, port: settings.port, ...agent, fallbacks };
+    const tcpLogins = [agent, ...fallbacks].map(login => ({ ...login, host, peerAccount: null }));
+    return {
+      host: socketDir,
+      peerAccount: account,
+      port: settings.port,
+      ...agent,
+      fallbacks: [...fallbacks, ...tcpLogins],
+    };
   }
 
   get #address(): string {
@@ -150,12 +160,12 @@ export class PostgresServer {
    * Attaches to a postmaster that an earlier agent left running in the data directory. Returns false if there is none.
    * Throws `data-directory-foreign` or `data-directory-version`.
    */
-  async adopt(): Promise<boolean> {
+  async attachIfRunning(): Promise<boolean> {
     if (this.#postmaster) return true;
     if (!(await hasDataDirectory(this.spec.paths, this.spec.provider))) return false;
-    const found = await findPostmaster(this.spec.paths.dataDirectory);
-    if (!found) return false;
-    this.#attach(adoptPostmaster(found), false);
+    const postmasterProcess = await findPostmaster(this.spec.paths.dataDirectory);
+    if (!postmasterProcess) return false;
+    this.#attach(attachToPostmaster(postmasterProcess), false);
     return true;
   }
 
@@ -164,22 +174,22 @@ export class PostgresServer {
    * of an earlier postmaster are killed first. Throws `already-running`, `not-running` (no data directory),
    * `standby-data-directory` or `start-failed`.
    */
-  async start(as: StartRole): Promise<void> {
+  async start(startRole: StartRole): Promise<void> {
     const { paths, provider, account } = this.spec;
-    if (await this.adopt())
+    if (await this.attachIfRunning())
       throw new PostgresError('already-running', `a postmaster (${this.pid}) already runs in ${paths.dataDirectory}`);
     if (!(await hasDataDirectory(paths, provider)))
       throw new PostgresError('not-running', `there is no data directory ${paths.dataDirectory}`);
-    const settings = await prepareStart(this.spec, as);
-    this.#logOffset = await logSize(paths.logFile);
+    const startupArgs = await prepareStart(this.spec, startRole);
+    this.#logOffset = await readLogSize(paths.logFile);
     const postmaster = await spawnPostmaster(
       provider,
       account,
       paths,
       this.spec.settings.adopted?.socketDirectories ?? [],
-      settings,
+      startupArgs,
     );
-    this.#attach(postmaster, as.role === 'replica' && as.upstream === null);
+    this.#attach(postmaster, startRole.role === 'replica' && startRole.upstream === null);
   }
 
   /**
@@ -194,8 +204,8 @@ export class PostgresServer {
     let connectTimeoutMs = MIN_CONNECT_TIMEOUT_MS;
     const ready = await pollUntil(
       async () => {
-        if (this.#postmaster !== postmaster) throw await this.startFailure();
-        const file = await readPostmasterFile(dataDirectory);
+        if (this.#postmaster !== postmaster) throw await this.describeStartFailure();
+        const file = await readPostmasterPidFile(dataDirectory);
         if (file?.pid !== postmaster.pid || file.status !== 'ready') return null;
         return await withConnection(this.endpoint, { timeoutMs: connectTimeoutMs }, connection =>
           connection.query('SELECT 1'),
@@ -211,24 +221,31 @@ export class PostgresServer {
     );
     if (ready === null)
       throw new PostgresError('start-timeout', `PostgreSQL took no connections within ${timeoutMs} ms`, {
-        detail: await this.logTail(),
+        detail: await this.readLogTail(),
       });
   }
 
-  /** True if postmaster.pid reports that the server accepts connections, or has no information on this postmaster. Always false while logins hang (see probeLogin). Reading the file avoids connection attempts, for each of which a starting server would have to fork a process. */
+  /**
+   * True if postmaster.pid reports that the server accepts connections, or has no information on this postmaster.
+   * Always false while logins hang (see probeLogin). Reading the file avoids connection attempts, for each of which a
+   * starting server would have to fork a process.
+   */
   async acceptsConnections(): Promise<boolean> {
     if (this.#isLoginBlocked) return false;
-    const file = await readPostmasterFile(this.spec.paths.dataDirectory);
+    const file = await readPostmasterPidFile(this.spec.paths.dataDirectory);
     return file === null || file.pid !== this.pid || file.status === 'ready';
   }
 
   /**
-   * Checks whether logins hang, and updates `isLoginBlocked`. Call it when the agent cannot log in to a server that it has not queried yet, and repeat until it can.
+   * Checks whether logins hang, and updates `isLoginBlocked`. Call it when the agent cannot log in to a server that it
+   * has not queried yet, and repeat until it can.
    *
-   * A replica replays its primary's exclusive locks. A lock on a catalog that logins read, as taken by VACUUM FULL, blocks all logins until that transaction ends or, if the primary is lost meanwhile, until the replica is promoted. isUnqueryableReplica returns true during that time.
+   * A replica replays its primary's exclusive locks. A lock on a catalog that logins read, as taken by VACUUM FULL,
+   * blocks all logins until that transaction ends or, if the primary is lost meanwhile, until the replica is promoted.
+   * isUnqueryableReplica returns true during that time.
    */
   async probeLogin(timeoutMs: number): Promise<void> {
-    const didRespond = await withConnection(this.endpoint, { timeoutMs: timeoutMs }, connection =>
+    const didRespond = await withConnection(this.endpoint, { timeoutMs }, connection =>
       connection.query('SELECT 1'),
     ).then(
       () => true,
@@ -236,24 +253,28 @@ export class PostgresServer {
       (error: unknown) =>
         error instanceof PostgresError && (error.code === 'authentication-failed' || error.code === 'query-failed'),
     );
-    this.#isLoginBlocked = !didRespond && (await this.#closedReplica.isConsistent()) && (await this.ping(timeoutMs));
+    this.#isLoginBlocked =
+      !didRespond && (await this.#unqueryableReplica.isConsistent()) && (await this.ping(timeoutMs));
   }
 
   get isLoginBlocked(): boolean {
     return this.#isLoginBlocked;
   }
 
-  /** True if the server is a consistent replica that accepts no connections; see UnqueryableReplica. This is also briefly true during a normal start, just before a replica accepts connections. */
-  async isClosed(): Promise<boolean> {
+  /**
+   * True if the server is a consistent replica that accepts no connections; see UnqueryableReplica. This is also
+   * briefly true during a normal start, just before a replica accepts connections.
+   */
+  async isUnqueryableReplica(): Promise<boolean> {
     if (await this.acceptsConnections()) return false;
     this.#requirePostmaster();
-    return await this.#closedReplica.isConsistent();
+    return await this.#unqueryableReplica.isConsistent();
   }
 
   /** Reports the state of a replica that accepts no connections, from its files. */
-  async observeClosed(): Promise<ReplicaServer | Extract<ServerReport, { kind: 'starting' }>> {
+  async observeFromFiles(): Promise<ReplicaServerReport | Extract<ServerReport, { kind: 'starting' }>> {
     this.#requirePostmaster();
-    return await this.#closedReplica.observe();
+    return await this.#unqueryableReplica.observe();
   }
 
   /**
@@ -264,8 +285,8 @@ export class PostgresServer {
     const postmaster = this.#postmaster;
     if (!postmaster) return { clean: true };
     trySignal(postmaster.pid, 'SIGINT');
-    const ended = await raceTimeout(postmaster.exited, timeoutMs);
-    if (ended) return { clean: true };
+    const exit = await raceTimeout(postmaster.exited, timeoutMs);
+    if (exit) return { clean: true };
     await this.fence();
     return { clean: false };
   }
@@ -291,10 +312,10 @@ export class PostgresServer {
    */
   async reconcileConfigFiles(): Promise<readonly string[]> {
     const { account, paths, provider } = this.#spec;
-    const settings = await removeOverrides(account, paths.dataDirectory, provider.version.major);
+    const removedOverrides = await removeAutoConfOverrides(account, paths.dataDirectory, provider.version.major);
     const changed = [
       ...((await reconcileHbaRules(this.#spec)) === 'changed' ? ['the rules of its own roles in pg_hba.conf'] : []),
-      ...(settings.length > 0 ? [`${settings.join(', ')}, which failover depends on`] : []),
+      ...(removedOverrides.length > 0 ? [`${removedOverrides.join(', ')}, which failover depends on`] : []),
     ];
     if (changed.length > 0 && this.#postmaster) this.reload();
     await refreshStreamingPassword(this.#spec);
@@ -306,10 +327,10 @@ export class PostgresServer {
    * server accepts new ones: a postmaster stopped by a signal looks healthy through a cached connection. Throws
    * `not-running`, `server-unresponsive` and the other errors of withConnection.
    */
-  async observe(timeoutMs: number, reuse: ConnectionReuse = 'fresh'): Promise<ServerObservation> {
+  async observe(timeoutMs: number, cacheMode: ConnectionCacheMode = 'fresh'): Promise<ServerObservation> {
     this.#requirePostmaster();
     const { paths, provider } = this.spec;
-    return await this.#connections.use(this.endpoint, reuse, timeoutMs, connection =>
+    return await this.#connections.use(this.endpoint, cacheMode, timeoutMs, connection =>
       observeServer(connection, paths.dataDirectory, provider.version.major),
     );
   }
@@ -325,7 +346,7 @@ export class PostgresServer {
     const wasPrimary =
       state === 'in-production' || state === 'shut-down' || state === 'shutting-down' || state === 'in-crash-recovery';
     const timeline = wasPrimary
-      ? await readPrimaryTimeline(paths.dataDirectory, checkpointTimeline)
+      ? await readStoppedPrimaryTimeline(paths.dataDirectory, checkpointTimeline)
       : checkpointTimeline;
     const cleanShutdown = state === 'shut-down';
     return {
@@ -344,9 +365,12 @@ export class PostgresServer {
     return (await readControlFile(this.spec.paths.dataDirectory)).systemId;
   }
 
-  /** Promotes a replica that has stopped receiving WAL onto `timeline`, or onto PostgreSQL's choice if null, and resolves when it accepts writes. This also works for a replica that accepts no connections yet. */
+  /**
+   * Promotes a replica that has stopped receiving WAL onto `timeline`, or onto PostgreSQL's choice if null, and
+   * resolves when it accepts writes. This also works for a replica that accepts no connections yet.
+   */
   async promote(timeline: number | null, timeoutMs: number): Promise<PromotionResult> {
-    if (await this.isClosed()) return await this.#promoteClosed(timeline, timeoutMs);
+    if (await this.isUnqueryableReplica()) return await this.#promoteUnqueryable(timeline, timeoutMs);
     return await promoteServer(this.spec, this.#asRunningServer(), timeline, timeoutMs);
   }
 
@@ -354,40 +378,45 @@ export class PostgresServer {
    * Promotes through the `promote` file. The replica cannot be queried first, so the transaction ID boundary is
    * unknown.
    */
-  async #promoteClosed(timeline: number | null, timeoutMs: number): Promise<PromotionResult> {
-    const end = monotonicMs() + timeoutMs;
+  async #promoteUnqueryable(timeline: number | null, timeoutMs: number): Promise<PromotionResult> {
+    const deadlineMs = monotonicMs() + timeoutMs;
     const { account, paths } = this.spec;
-    const report = await this.observeClosed();
+    const report = await this.observeFromFiles();
     if (report.kind !== 'replica')
       throw new PostgresError('server-not-accepting', 'a closed replica is promoted only when it follows nobody');
-    await requestPromotion(account, paths.dataDirectory, this.#requirePostmaster().pid, {
-      current: report.timeline,
-      wanted: timeline,
+    await promoteBySignal(account, paths.dataDirectory, this.#requirePostmaster().pid, {
+      currentTimeline: report.timeline,
+      targetTimeline: timeline,
     });
     await this.waitUntilReady(timeoutMs);
     this.#isLoginBlocked = false;
-    const remainingMs = Math.max(1, end - monotonicMs());
-    const done = await this.#withConnection(remainingMs, connection =>
-      awaitPromotion(connection, paths.dataDirectory, timeline, remainingMs),
+    const remainingMs = Math.max(1, deadlineMs - monotonicMs());
+    const promotionResult = await this.#withConnection(remainingMs, connection =>
+      waitForPromotion(connection, paths.dataDirectory, timeline, remainingMs),
     );
-    return { ...done, xidBoundary: null };
+    return { ...promotionResult, xidBoundary: null };
   }
 
-  /** Advances all sequences past the values that the old primary may have handed out, as soon as `promotion` resolves. */
-  async advanceSequences(promoted: Promise<unknown>, timeoutMs: number): Promise<void> {
-    await advanceSequences(this.endpoint, promoted, timeoutMs);
+  /**
+   * Advances all sequences past the values that the old primary may have handed out, as soon as `promotion` resolves.
+   */
+  async advanceSequences(promotion: Promise<unknown>, timeoutMs: number): Promise<void> {
+    await advanceSequences(this.endpoint, promotion, timeoutMs);
   }
 
-  /** Makes the replica stream from `upstream`, and waits until the setting is loaded. If the replica accepts no connections, it cannot be queried, so this returns right after the reload signal. */
+  /**
+   * Makes the replica stream from `upstream`, and waits until the setting is loaded. If the replica accepts no
+   * connections, it cannot be queried, so this returns right after the reload signal.
+   */
   async follow(upstream: Upstream, timeoutMs: number): Promise<void> {
-    this.#closedReplica.endIsolation();
-    if (await this.isClosed()) return await requestUpstream(this.spec, this.#asRunningServer(), upstream);
+    this.#unqueryableReplica.markMayReceiveWal();
+    if (await this.isUnqueryableReplica()) return await setUpstreamNoWait(this.spec, this.#asRunningServer(), upstream);
     await followUpstream(this.spec, this.#asRunningServer(), upstream, timeoutMs);
   }
 
   /** Stops the server from receiving WAL, and resolves when that is certain. Throws `isolate-timeout`. */
-  async isolate(timeoutMs: number): Promise<void> {
-    await isolateServer(this.spec, this.#asRunningServer(), timeoutMs);
+  async stopReceivingWal(timeoutMs: number): Promise<void> {
+    await stopReceivingWal(this.spec, this.#asRunningServer(), timeoutMs);
   }
 
   /**
@@ -400,7 +429,7 @@ export class PostgresServer {
       const [rows] = await connection.query(
         'SELECT pg_catalog.pg_is_wal_replay_paused() AS paused WHERE pg_catalog.pg_is_in_recovery()',
       );
-      if (rows?.[0]?.['paused'] !== 't' || (await findInsufficientSettings(connection, dataDirectory)).length > 0)
+      if (rows?.[0]?.['paused'] !== 't' || (await findSettingsBelowPrimary(connection, dataDirectory)).length > 0)
         return;
       await connection.query('SELECT pg_catalog.pg_wal_replay_resume()');
     });
@@ -409,13 +438,13 @@ export class PostgresServer {
   /**
    * Sets the standbys that commits wait for, and resolves when the change is in effect. Throws `settings-not-in-force`.
    */
-  async setSynchronousNames(names: SynchronousNames, timeoutMs: number): Promise<void> {
+  async setSynchronousNames(names: SynchronousStandbyNames, timeoutMs: number): Promise<void> {
     await setSynchronousNames(this.spec, this.#asRunningServer(), names, timeoutMs);
   }
 
   /** Durably sets the standbys that commits wait for and reloads, without waiting for the change to take effect. */
-  async requestSynchronousNames(names: SynchronousNames): Promise<void> {
-    await requestSynchronousNames(this.spec, this.#asRunningServer(), names);
+  async setSynchronousNamesNoWait(names: SynchronousStandbyNames): Promise<void> {
+    await setSynchronousNamesNoWait(this.spec, this.#asRunningServer(), names);
   }
 
   /**
@@ -426,17 +455,23 @@ export class PostgresServer {
     return await loadReplicationSettings(this.spec.paths.dataDirectory);
   }
 
-  /** The first step of `understudy release`: turns the running server's configuration into that of a plain server, without a restart. Throws `release-failed`. */
-  async release(timeoutMs: number): Promise<void> {
-    await releaseServer(this.#spec, this.#asRunningServer(), timeoutMs);
+  /**
+   * The first step of `understudy release`: turns the running server's configuration into that of a plain server,
+   * without a restart. Throws `release-failed`.
+   */
+  async convertToUnmanaged(timeoutMs: number): Promise<void> {
+    await convertToUnmanagedServer(this.#spec, this.#asRunningServer(), timeoutMs);
   }
 
-  /** The last step of `understudy release`: removes Understudy's files and closes its connections. The server keeps running, unmanaged. */
-  async detach(): Promise<void> {
+  /**
+   * The last step of `understudy release`: removes Understudy's files and closes its connections. The server keeps
+   * running, unmanaged.
+   */
+  async finishRelease(): Promise<void> {
     await removeManagedFiles(this.#spec);
     if (this.#postmaster) this.reload();
-    this.#connections.closeAll();
-    this.#maintenanceConnections.closeAll();
+    this.#connections.closeIdle();
+    this.#maintenanceConnections.closeIdle();
   }
 
   /** Makes the postmaster reload its configuration files and certificates. */
@@ -460,17 +495,20 @@ export class PostgresServer {
     );
   }
 
-  /** Returns the settings that await a restart, and the running and configured values of the limits that must be at least as high on a standby as on its primary. */
-  async readPending(timeoutMs: number): Promise<PendingSettings> {
-    return await this.#withConnection(timeoutMs, readPending);
+  /**
+   * Returns the settings that await a restart, and the running and configured values of the limits that must be at
+   * least as high on a standby as on its primary.
+   */
+  async readPendingRestartSettings(timeoutMs: number): Promise<PendingRestartSettings> {
+    return await this.#withConnection(timeoutMs, readPendingRestartSettings);
   }
 
   /**
    * True if this replica's WAL ends with the checkpoint of a clean shutdown. Null while it has not replayed everything.
    */
-  async endsWithShutdown(timeoutMs: number): Promise<boolean | null> {
+  async walEndsWithShutdownCheckpoint(timeoutMs: number): Promise<boolean | null> {
     this.#requirePostmaster();
-    return await withConnection(this.endpoint, { timeoutMs }, endsWithShutdown);
+    return await withConnection(this.endpoint, { timeoutMs }, walEndsWithShutdownCheckpoint);
   }
 
   /** Repairs Understudy's roles, database and functions on a primary. Returns descriptions of what was restored. */
@@ -481,17 +519,24 @@ export class PostgresServer {
     // If the agent role cannot log in, the replication role can still call restore_agent().
     const replicationLogin = { user: REPLICATION_ROLE, password: credentials.replication };
     const withFallback: Endpoint = { ...endpoint, fallbacks: [...(endpoint.fallbacks ?? []), replicationLogin] };
-    const reconcile = (connection: Connection): ReturnType<ManagedObjects['reconcile']> =>
-      this.#managedObjects.reconcile(connection);
+    const reconcile = (connection: Connection): ReturnType<ManagedObjectReconciler['reconcile']> =>
+      this.#objectReconciler.reconcile(connection);
     const { restored, needsReconnect } = await this.#maintenanceConnections
-      .use(withFallback, 'kept', timeoutMs, reconcile)
+      .use(withFallback, 'cached', timeoutMs, reconcile)
       .catch((error: unknown) => {
-        // No login works if all passwords were changed before this server became the primary. A monitoring connection that was opened earlier is still authenticated, so use that for the repair.
-        if (!(error instanceof PostgresError && error.code === 'authentication-failed' && this.#connections.isOpen))
+        // No login works if all passwords were changed before this server became the primary. A monitoring connection
+        // that was opened earlier is still authenticated, so use that for the repair.
+        if (
+          !(
+            error instanceof PostgresError &&
+            error.code === 'authentication-failed' &&
+            this.#connections.hasOpenConnection
+          )
+        )
           throw error;
-        return this.#connections.use(this.endpoint, 'kept', timeoutMs, reconcile);
+        return this.#connections.use(this.endpoint, 'cached', timeoutMs, reconcile);
       });
-    if (needsReconnect) this.#maintenanceConnections.closeAll();
+    if (needsReconnect) this.#maintenanceConnections.closeIdle();
     return restored;
   }
 
@@ -528,31 +573,31 @@ export class PostgresServer {
 
   /** Deletes the reserve file, to free a little space on a full disk for a write that must not fail. */
   releaseDiskReserve(): void {
-    this.#disk.releaseReserve();
+    this.#disk.freeReservedSpace();
   }
 
   /** Rotates the log if it exceeds its size limit. Call this periodically. */
   async rotateLog(): Promise<void> {
     const { logFile } = this.spec.paths;
-    if (this.pid !== null) await relinkLog(logFile, this.pid);
+    if (this.pid !== null) await relinkDeletedLog(logFile, this.pid);
     await rotateLog(logFile);
   }
 
   /** Returns the end of what was logged since the last start. */
-  async logTail(): Promise<string> {
-    return await logTail(this.spec.paths.logFile, this.#logOffset);
+  async readLogTail(): Promise<string> {
+    return await readLogTail(this.spec.paths.logFile, this.#logOffset);
   }
 
   #attach(postmaster: Postmaster, isIsolated: boolean): void {
     this.#postmaster = postmaster;
-    const closed = new ClosedReplica(this.spec.paths, this.#logOffset, isIsolated);
-    this.#closedReplica = closed;
+    const unqueryableReplica = new UnqueryableReplica(this.spec.paths, this.#logOffset, isIsolated);
+    this.#unqueryableReplica = unqueryableReplica;
     this.#isLoginBlocked = false;
     void postmaster.exited.then(exit => {
-      closed.endIsolation();
+      unqueryableReplica.markMayReceiveWal();
       if (this.#postmaster === postmaster) this.#postmaster = null;
-      this.#connections.closeAll();
-      this.#maintenanceConnections.closeAll();
+      this.#connections.closeIdle();
+      this.#maintenanceConnections.closeIdle();
       this.#onExit(exit);
     });
   }
@@ -569,12 +614,12 @@ export class PostgresServer {
   }
 
   async #withConnection<T>(timeoutMs: number, use: (connection: Connection) => Promise<T>): Promise<T> {
-    return await this.#connections.use(this.endpoint, 'kept', timeoutMs, use);
+    return await this.#connections.use(this.endpoint, 'cached', timeoutMs, use);
   }
 
   /** Returns an error that explains, from the log, why the postmaster exited during startup. */
-  async startFailure(): Promise<PostgresError> {
-    return startFailure(this.spec.settings.port, await this.logTail());
+  async describeStartFailure(): Promise<PostgresError> {
+    return classifyStartFailure(this.spec.settings.port, await this.readLogTail());
   }
 }
 

@@ -65,7 +65,8 @@ export async function runSingleUser(options: SingleUserOptions): Promise<SingleU
       ['--single', '-j', ...settings.flatMap(setting => ['-c', setting]), '-D', directory, database],
       { input, timeoutMs: TIMEOUT_MS, ...(signal ? { signal } : {}) },
     );
-    // Keep the log of every attempt. Recovery runs before the database is opened, so its messages may be in an attempt that failed because the database does not exist.
+    // Keep the log of every attempt. Recovery runs before the database is opened, so its messages may be in an attempt
+    // that failed because the database does not exist.
     log += stderr;
     if (exitCode === 0)
       return { log, values: [...stdout.matchAll(/^\s+\d+: \w+ = "(.*)"\s+\(typeid/gm)].map(match => match[1]!) };
@@ -75,7 +76,7 @@ export async function runSingleUser(options: SingleUserOptions): Promise<SingleU
 }
 
 /** Quotes a generated password as an SQL literal. Throws RangeError if it contains a backslash or a line break. */
-export function quoteLiteral(value: string): string {
+export function quotePasswordLiteral(value: string): string {
   if (value.includes('\\') || value.includes('\n'))
     throw new RangeError('a generated password holds no backslash and no line break');
   return `'${value.replace(/'/g, "''")}'`;

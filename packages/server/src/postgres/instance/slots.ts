@@ -1,7 +1,7 @@
 // Creates, advances, drops and lists replication slots.
 
 import { formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
-import type { Connection, Row } from '../client/connection.ts';
+import type { Connection, QueryRow } from '../client/connection.ts';
 
 /** A replication slot (pg_replication_slots). */
 export interface ReplicationSlot {
@@ -25,7 +25,7 @@ export function slotsQuery(major: number): string {
   return `SELECT slot_name, slot_type, active, restart_lsn, wal_status, ${failover} FROM ${SLOTS_FUNCTION} WHERE NOT temporary ORDER BY slot_name LIMIT 200`;
 }
 
-export function parseSlotRows(rows: readonly Row[]): readonly ReplicationSlot[] {
+export function parseSlotRows(rows: readonly QueryRow[]): readonly ReplicationSlot[] {
   return rows.map(row => ({
     name: row['slot_name'] ?? '',
     kind: row['slot_type'] === 'logical' ? 'logical' : 'physical',

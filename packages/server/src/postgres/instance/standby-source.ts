@@ -5,10 +5,10 @@ import {
   HOT_STANDBY_SETTINGS,
   type Lsn,
   parseLsn,
-  type SourceAddress,
-  type SourceFault,
+  type SourceConnectionSpec,
   type SourceFaultCode,
-  type SourceSpec,
+  type SourceServerAddress,
+  type SourceServerFault,
   type TimelineHistory,
 } from '@understudy/core/cluster';
 import type { ObservedSourceServer } from '@understudy/core/failover';
@@ -22,8 +22,8 @@ import { advanceSlot, ensureSlot } from './slots.ts';
 /** Returns the endpoint for a source server, using the role that streams from it. */
 export function sourceEndpoint(
   { credentials, settings }: ServerSpec,
-  source: SourceSpec,
-  { host, port }: SourceAddress,
+  source: SourceConnectionSpec,
+  { host, port }: SourceServerAddress,
 ): Endpoint {
   return {
     host,
@@ -40,8 +40,8 @@ export interface SourceRequirements {
   readonly systemId: string | null;
   readonly major: number;
   /** The local values of the settings that must not be higher on the source. Null skips this check. */
-  readonly limits: Readonly<Record<string, number>> | null;
-  readonly slot: string;
+  readonly standbyLimits: Readonly<Record<string, number>> | null;
+  readonly slotName: string;
 }
 
 export interface SourceObservation {
@@ -63,7 +63,7 @@ const observeSql = (slot: string): string => `SELECT pg_catalog.pg_is_in_recover
  */
 export async function observeSource(
   connection: Connection,
-  address: SourceAddress,
+  address: SourceServerAddress,
   requirements: SourceRequirements,
   histories: HistoryCache,
 ): Promise<SourceObservation> {
@@ -76,20 +76,20 @@ export async function observeSource(
       'other-cluster',
       `it belongs to another cluster (system identifier ${systemId}, ours is ${requirements.systemId})`,
     );
-  const [server, settings, slots] = await connection.query(observeSql(requirements.slot));
+  const [server, settings, slots] = await connection.query(observeSql(requirements.slotName));
   const major = Math.floor(Number(server?.[0]?.['version']) / 10_000);
   if (major !== requirements.major)
     throw new IncompatibleSourceError(
       'other-version',
       `it is PostgreSQL ${major}, the programs here are PostgreSQL ${requirements.major}`,
     );
-  const exceeded = (settings ?? []).find(
-    ({ name, setting }) => Number(setting) > (requirements.limits?.[name ?? ''] ?? Number.POSITIVE_INFINITY),
+  const exceededLimit = (settings ?? []).find(
+    ({ name, setting }) => Number(setting) > (requirements.standbyLimits?.[name ?? ''] ?? Number.POSITIVE_INFINITY),
   );
-  if (exceeded)
+  if (exceededLimit)
     throw new IncompatibleSourceError(
       'settings',
-      `its ${exceeded['name']} is ${exceeded['setting']}; set at least that under \`postgres:\` here`,
+      `its ${exceededLimit['name']} is ${exceededLimit['setting']}; set at least that under \`postgres:\` here`,
     );
   const slotLsn = slots?.[0]?.['restart_lsn'];
   return {
@@ -111,8 +111,8 @@ async function fetchHistory(
   timeline: number,
   histories: HistoryCache,
 ): Promise<TimelineHistory> {
-  const known = timeline === 1 ? [] : histories.get(timeline);
-  if (known) return known;
+  const cachedHistory = timeline === 1 ? [] : histories.get(timeline);
+  if (cachedHistory) return cachedHistory;
   const [rows] = await connection.query(`TIMELINE_HISTORY ${timeline}`);
   const history = parseTimelineHistory(rows?.[0]?.['content'] ?? '');
   histories.set(timeline, history);
@@ -124,37 +124,46 @@ export class IncompatibleSourceError extends Error {
   override readonly name = 'UnfitSource';
   readonly code: SourceFaultCode;
 
-  constructor(code: SourceFaultCode, why: string) {
-    super(why);
+  constructor(code: SourceFaultCode, message: string) {
+    super(message);
     this.code = code;
   }
 }
 
 /** Classifies an error from observing a source server, for the member report. */
-export function toSourceFault({ host, port }: SourceAddress, error: unknown): SourceFault {
+export function classifySourceError({ host, port }: SourceServerAddress, error: unknown): SourceServerFault {
   const why = error instanceof Error ? error.message : String(error);
   if (error instanceof IncompatibleSourceError) return { host, port, code: error.code, why };
-  const isLogin = error instanceof PostgresError && error.code === 'authentication-failed';
-  return { host, port, code: isLogin ? 'login' : 'unreachable', why };
+  const isLoginFailure = error instanceof PostgresError && error.code === 'authentication-failed';
+  return { host, port, code: isLoginFailure ? 'login' : 'unreachable', why };
 }
 
-/** Creates the standby cluster's slot on the source if it is missing. While the slot is inactive, advances it to `flushedLsn`, the position up to which this cluster has flushed WAL. */
+/**
+ * Creates the standby cluster's slot on the source if it is missing. While the slot is inactive, advances it to
+ * `flushedLsn`, the position up to which this cluster has flushed WAL.
+ */
 export async function maintainSourceSlot(connection: Connection, slot: string, flushedLsn: Lsn | null): Promise<void> {
   await ensureSlot(connection, slot);
   if (flushedLsn !== null) await advanceSlot(connection, slot, flushedLsn);
 }
 
-/** A shutdown checkpoint record is 120 bytes long, or 128 from PostgreSQL 19 on. Together with any following record, it would exceed this size. */
-const SHUTDOWN_RECORD_BYTES = 136n;
+/**
+ * A shutdown checkpoint record is 120 bytes long, or 128 from PostgreSQL 19 on. Together with any following record, it
+ * would exceed this size.
+ */
+const MAX_SHUTDOWN_RECORD_BYTES = 136n;
 const WAL_PAGE_BYTES = 8192n;
 const LONGEST_PAGE_HEADER_BYTES = 40n;
 
 /**
- * True if a replica's WAL ends with the checkpoint of a clean shutdown. Returns null while it has not replayed everything.
+ * True if a replica's WAL ends with the checkpoint of a clean shutdown. Returns null while it has not replayed
+ * everything.
  *
- * CHECKPOINT forces a restartpoint, which makes pg_control point to the last replayed checkpoint. That is a shutdown checkpoint if its redo position equals its own position. An online checkpoint always has other records in between (given a wal_level above minimal).
+ * CHECKPOINT forces a restartpoint, which makes pg_control point to the last replayed checkpoint. That is a shutdown
+ * checkpoint if its redo position equals its own position. An online checkpoint always has other records in between
+ * (given a wal_level above minimal).
  */
-export async function endsWithShutdown(connection: Connection): Promise<boolean | null> {
+export async function walEndsWithShutdownCheckpoint(connection: Connection): Promise<boolean | null> {
   await connection.query('CHECKPOINT');
   const [rows] = await connection.query(
     `SELECT checkpoint_lsn, redo_lsn, pg_catalog.pg_last_wal_replay_lsn() AS replayed, pg_catalog.pg_last_wal_receive_lsn() AS received
@@ -168,15 +177,15 @@ export async function endsWithShutdown(connection: Connection): Promise<boolean 
     parseLsn(row['replayed']),
   ];
   if (row['received'] && parseLsn(row['received']) > replayed) return null;
-  return redo === checkpoint && isLastRecord(checkpoint, replayed);
+  return redo === checkpoint && isShutdownCheckpointLastRecord(checkpoint, replayed);
 }
 
 /**
  * True if the WAL from `checkpoint` to `end` only has space for the shutdown checkpoint itself, plus a page header if
  * it crosses a page. Pure.
  */
-export function isLastRecord(checkpoint: Lsn, end: Lsn): boolean {
+export function isShutdownCheckpointLastRecord(checkpoint: Lsn, end: Lsn): boolean {
   if (end <= checkpoint) return false;
-  const crosses = checkpoint / WAL_PAGE_BYTES !== (end - 1n) / WAL_PAGE_BYTES;
-  return end - checkpoint <= SHUTDOWN_RECORD_BYTES + (crosses ? LONGEST_PAGE_HEADER_BYTES : 0n);
+  const crossesPage = checkpoint / WAL_PAGE_BYTES !== (end - 1n) / WAL_PAGE_BYTES;
+  return end - checkpoint <= MAX_SHUTDOWN_RECORD_BYTES + (crossesPage ? LONGEST_PAGE_HEADER_BYTES : 0n);
 }

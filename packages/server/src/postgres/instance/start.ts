@@ -2,22 +2,25 @@
 
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { reconcileHbaRules, reconcileIncludes } from '../config/managed-hba.ts';
-import { computeDataArgs, computeStandbyArgs } from '../config/recovery-settings.ts';
+import { reconcileHbaRules, restoreIncludeLines } from '../config/managed-hba.ts';
+import { computeRequiredStartupArgs, computeStandbyLimitArgs } from '../config/recovery-settings.ts';
 import type { Upstream } from '../config/settings.ts';
 import { type ServerSpec } from '../config/spec.ts';
-import type { SynchronousNames } from '../config/synchronous-names.ts';
+import type { SynchronousStandbyNames } from '../config/synchronous-names.ts';
 import { readControlFile } from '../formats/control-file.ts';
-import { readPostmasterFile } from '../formats/postmaster-pid.ts';
-import { dropUnusedTimelines } from '../formats/timeline-files.ts';
+import { readPostmasterPidFile } from '../formats/postmaster-pid.ts';
+import { removeUnusedTimelinePlaceholders } from '../formats/timeline-files.ts';
 import { errnoOf, PostgresError } from '../os/errors.ts';
 import { exists, writeFileAtomically } from '../os/files.ts';
 import { fenceServer } from './fence.ts';
 import { writeReplicationSettings } from './replication.ts';
 
-/** The role that a server starts in. A replica always starts with a synchronous_standby_names that no standby matches, so that it cannot acknowledge commits by accident after a promotion. */
+/**
+ * The role that a server starts in. A replica always starts with a synchronous_standby_names that no standby matches,
+ * so that it cannot acknowledge commits by accident after a promotion.
+ */
 export type StartRole =
-  | { readonly role: 'primary'; readonly synchronousNames: SynchronousNames }
+  | { readonly role: 'primary'; readonly synchronousNames: SynchronousStandbyNames }
   | { readonly role: 'replica'; readonly upstream: Upstream | null };
 
 /** Long enough for SIGKILL to take effect on an overloaded machine, as long as its disk responds. */
@@ -27,29 +30,36 @@ export const FENCE_TIMEOUT_MS = 10_000;
  * Prepares a data directory for a postmaster in this role. Returns the command-line arguments that the start needs.
  * Throws `standby-data-directory`.
  */
-export async function prepareStart(spec: ServerSpec, as: StartRole): Promise<readonly string[]> {
+export async function prepareStart(spec: ServerSpec, startRole: StartRole): Promise<readonly string[]> {
   const { account, paths } = spec;
   const { dataDirectory } = paths;
-  if (as.role === 'primary') await assertNotStandby(dataDirectory);
+  if (startRole.role === 'primary') await assertNotStandby(dataDirectory);
   await clearLeftovers(dataDirectory);
-  await dropUnusedTimelines(dataDirectory);
-  await Promise.all([reconcileHbaRules(spec), reconcileIncludes(spec)]);
+  await removeUnusedTimelinePlaceholders(dataDirectory);
+  await Promise.all([reconcileHbaRules(spec), restoreIncludeLines(spec)]);
   await writeReplicationSettings(spec, {
-    synchronousNames: as.role === 'primary' ? as.synchronousNames : { kind: 'blocked' },
-    upstream: as.role === 'primary' ? null : as.upstream,
+    synchronousNames: startRole.role === 'primary' ? startRole.synchronousNames : { kind: 'blocked' },
+    upstream: startRole.role === 'primary' ? null : startRole.upstream,
   });
   await rm(join(dataDirectory, 'recovery.signal'), { force: true });
   const standbySignal = join(dataDirectory, 'standby.signal');
-  if (as.role === 'replica') await writeFileAtomically(account, standbySignal, '');
+  if (startRole.role === 'replica') await writeFileAtomically(account, standbySignal, '');
   else await rm(standbySignal, { force: true });
-  return [...(as.role === 'replica' ? await computeStandbyArgs(spec) : []), ...(await computeDataArgs(spec))];
+  return [
+    ...(startRole.role === 'replica' ? await computeStandbyLimitArgs(spec) : []),
+    ...(await computeRequiredStartupArgs(spec)),
+  ];
 }
 
-/** Throws if the directory belongs to a standby or is a base backup. Started as a primary, it would finish recovery without a timeline switch, and write WAL on the same timeline as the real primary. Only a promotion may make it a primary. */
+/**
+ * Throws if the directory belongs to a standby or is a base backup. Started as a primary, it would finish recovery
+ * without a timeline switch, and write WAL on the same timeline as the real primary. Only a promotion may make it a
+ * primary.
+ */
 async function assertNotStandby(dataDirectory: string): Promise<void> {
   const { state } = await readControlFile(dataDirectory);
-  const standby = state === 'shut-down-in-recovery' || state === 'in-archive-recovery';
-  if (standby || (await exists(join(dataDirectory, 'backup_label'))))
+  const isStandby = state === 'shut-down-in-recovery' || state === 'in-archive-recovery';
+  if (isStandby || (await exists(join(dataDirectory, 'backup_label'))))
     throw new PostgresError(
       'standby-data-directory',
       `${dataDirectory} is a standby's: start it as a replica and promote it`,
@@ -63,11 +73,14 @@ async function assertNotStandby(dataDirectory: string): Promise<void> {
  */
 async function clearLeftovers(dataDirectory: string): Promise<void> {
   await fenceServer(dataDirectory, FENCE_TIMEOUT_MS);
-  const file = await readPostmasterFile(dataDirectory);
+  const file = await readPostmasterPidFile(dataDirectory);
   if (file && isPidInUse(file.pid)) await rm(join(dataDirectory, 'postmaster.pid'), { force: true });
 }
 
-/** True if a process with this PID exists, including a zombie or a process of another account. Such a PID in postmaster.pid can make PostgreSQL refuse to start (CreateLockFile in miscinit.c). */
+/**
+ * True if a process with this PID exists, including a zombie or a process of another account. Such a PID in
+ * postmaster.pid can make PostgreSQL refuse to start (CreateLockFile in miscinit.c).
+ */
 function isPidInUse(pid: number): boolean {
   try {
     return process.kill(pid, 0);
@@ -77,7 +90,7 @@ function isPidInUse(pid: number): boolean {
 }
 
 /** Classifies a postmaster's exit during startup by its log tail, as `port-in-use`, `disk-full` or `start-failed`. */
-export function startFailure(port: number, logTail: string): PostgresError {
+export function classifyStartFailure(port: number, logTail: string): PostgresError {
   const detail = logTail;
   if (/Address already in use/.test(detail))
     return new PostgresError('port-in-use', `port ${port} is taken`, { detail });

@@ -17,19 +17,24 @@ const TEST_COMMIT_SQL = `BEGIN; SET LOCAL synchronous_commit = on; SET LOCAL log
   SELECT pg_logical_emit_message(true, 'understudy', ''); COMMIT`;
 
 /**
- * Resolves once a test commit has been seen to wait. The server must have a synchronous_standby_names that no standby satisfies. On a replica it resolves at once.
+ * Resolves once a test commit has been seen to wait. The server must have a synchronous_standby_names that no standby
+ * satisfies. On a replica it resolves at once.
  *
- * After synchronous_standby_names was empty, commits keep skipping the wait until the checkpointer has read the new value (SyncRepUpdateSyncStandbysDefined in syncrep.c). The checkpointer does not reload while it flushes a checkpoint, and no view shows whether it has reloaded.
+ * After synchronous_standby_names was empty, commits keep skipping the wait until the checkpointer has read the new
+ * value (SyncRepUpdateSyncStandbysDefined in syncrep.c). The checkpointer does not reload while it flushes a
+ * checkpoint, and no view shows whether it has reloaded.
  *
  * @throws `settings-not-in-force`, and the errors of withConnection.
  */
-export async function waitForSyncCommit(running: RunningServer, timeoutMs: number): Promise<void> {
+export async function waitUntilSyncRepEnforced(running: RunningServer, timeoutMs: number): Promise<void> {
   const confirmed = await running.withConnection(2 * timeoutMs, async committer => {
-    const [[self] = []] = await committer.query('SELECT pg_backend_pid() AS pid, pg_is_in_recovery() AS in_recovery');
-    if (self?.['in_recovery'] === 't') return true;
-    const waits = (): Promise<true | null> =>
-      running.withConnection(timeoutMs, observer => didCommitWait(committer, Number(self?.['pid']), observer));
-    return await pollUntil(waits, { intervalMs: POLL_MS, timeoutMs });
+    const [[session] = []] = await committer.query(
+      'SELECT pg_backend_pid() AS pid, pg_is_in_recovery() AS in_recovery',
+    );
+    if (session?.['in_recovery'] === 't') return true;
+    const tryTestCommit = (): Promise<true | null> =>
+      running.withConnection(timeoutMs, observer => didCommitWait(committer, Number(session?.['pid']), observer));
+    return await pollUntil(tryTestCommit, { intervalMs: POLL_MS, timeoutMs });
   });
   if (confirmed === null)
     throw new PostgresError(

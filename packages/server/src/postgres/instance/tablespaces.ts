@@ -30,28 +30,35 @@ export async function listLinkedTablespaces(dataDirectory: string): Promise<read
   return found.filter((each): each is Tablespace => each.location !== null);
 }
 
-/** Creates and returns the directory for this member's copy of a tablespace. It uses the original location if that exists and is unused, as on another machine with the same mount point, and otherwise a directory next to the member's data. `versionDirectory` is the name of PostgreSQL's subdirectory, `PG_<major>_<catalog version>`. */
+/**
+ * Creates and returns the directory for this member's copy of a tablespace. It uses the original location if that
+ * exists and is unused, as on another machine with the same mount point, and otherwise a directory next to the member's
+ * data. `versionDirectory` is the name of PostgreSQL's subdirectory, `PG_<major>_<catalog version>`.
+ */
 export async function allocateTablespaceDirectory(
   account: Account | null,
   paths: Pick<MemberPaths, 'memberDirectory'>,
   { oid, location }: Tablespace,
-  version: string,
+  versionDirectory: string,
 ): Promise<string> {
-  if (isAbsolute(location) && (await tryClaim(account, location, version))) return location;
+  if (isAbsolute(location) && (await tryClaimLocation(account, location, versionDirectory))) return location;
   const privateLocation = newPrivateLocation(paths, oid);
   await makePrivateDirectory(account, privateLocation);
-  await tryClaim(account, privateLocation, version);
+  await tryClaimLocation(account, privateLocation, versionDirectory);
   return privateLocation;
 }
 
-/** Returns a new path for a tablespace inside the member directory. The random suffix keeps it apart from the files of an earlier clone, which may still be needed. */
+/**
+ * Returns a new path for a tablespace inside the member directory. The random suffix keeps it apart from the files of
+ * an earlier clone, which may still be needed.
+ */
 function newPrivateLocation({ memberDirectory }: Pick<MemberPaths, 'memberDirectory'>, oid: string): string {
   return join(memberDirectory, 'tablespaces', `${oid}-${randomBytes(3).toString('hex')}`);
 }
 
 /** Claims a location by creating its version subdirectory. Only one of several concurrent callers succeeds. */
-async function tryClaim(account: Account | null, location: string, version: string): Promise<boolean> {
-  const path = join(location, version);
+async function tryClaimLocation(account: Account | null, location: string, versionDirectory: string): Promise<boolean> {
+  const path = join(location, versionDirectory);
   try {
     await mkdir(path, { mode: 0o700 });
     await chownToAccount(account, path);
@@ -88,32 +95,47 @@ async function listSiblingLocations({
   return names.length === 0 ? null : new Set(found.flat().map(({ location }) => location));
 }
 
-/** Renames the tablespace directories that only this member uses, to make way for a new clone. If no other member runs on this machine, that includes all locations outside the member directory. */
-export async function moveTablespacesAside(paths: MemberPaths, isAlone: boolean): Promise<void> {
-  for (const path of await versionDirectories(paths, paths.dataDirectory, isAlone)) {
+/**
+ * Renames the tablespace directories that only this member uses, to make way for a new clone. If no other member runs
+ * on this machine, that includes all locations outside the member directory.
+ */
+export async function moveTablespacesAside(paths: MemberPaths, isOnlyMemberOnMachine: boolean): Promise<void> {
+  for (const path of await listExclusiveVersionDirectories(paths, paths.dataDirectory, isOnlyMemberOnMachine)) {
     await rm(`${path}${REPLACED_SUFFIX}`, { recursive: true, force: true });
     await rename(path, `${path}${REPLACED_SUFFIX}`);
   }
 }
 
-/** Deletes the directories that moveTablespacesAside renamed for `oldDataDirectory`. Call it when the new clone is complete. */
-export async function removeReplacedTablespaces(paths: MemberPaths, replaced: string, isAlone: boolean): Promise<void> {
-  for (const path of await versionDirectories(paths, replaced, isAlone, REPLACED_SUFFIX)) {
+/**
+ * Deletes the directories that moveTablespacesAside renamed for `oldDataDirectory`. Call it when the new clone is
+ * complete.
+ */
+export async function removeReplacedTablespaces(
+  paths: MemberPaths,
+  oldDataDirectory: string,
+  isOnlyMemberOnMachine: boolean,
+): Promise<void> {
+  for (const path of await listExclusiveVersionDirectories(
+    paths,
+    oldDataDirectory,
+    isOnlyMemberOnMachine,
+    REPLACED_SUFFIX,
+  )) {
     await rm(path, { recursive: true, force: true });
     if (dirname(dirname(path)) === join(paths.memberDirectory, 'tablespaces'))
       await rm(dirname(path), { recursive: true, force: true });
   }
 }
 
-async function versionDirectories(
+async function listExclusiveVersionDirectories(
   paths: MemberPaths,
   dataDirectory: string,
-  isAlone: boolean,
+  isOnlyMemberOnMachine: boolean,
   suffix: string = '',
 ): Promise<readonly string[]> {
-  const others = isAlone ? new Set<string>() : await listSiblingLocations(paths);
+  const siblingLocations = isOnlyMemberOnMachine ? new Set<string>() : await listSiblingLocations(paths);
   const isExclusive = (location: string): boolean =>
-    location.startsWith(`${paths.memberDirectory}${sep}`) || others?.has(location) === false;
+    location.startsWith(`${paths.memberDirectory}${sep}`) || siblingLocations?.has(location) === false;
   const exclusive = (await listLinkedTablespaces(dataDirectory)).filter(({ location }) => isExclusive(location));
   const found = await Promise.all(
     exclusive.map(async ({ location }) => {
@@ -134,22 +156,27 @@ export type TablespaceRelocation = 'not-shared' | 'separated' | 'shared-files';
 /**
  * Gives a replica a separate directory for a tablespace that it shares with another member on the same machine.
  *
- * A replica replays CREATE TABLESPACE with the primary's path, so both would write the same files. This function repoints the replica's link in pg_tblspc, normally before anything is written. Returns `shared-files` if the replica may already have written to the shared directory, in which case only a new clone is safe.
+ * A replica replays CREATE TABLESPACE with the primary's path, so both would write the same files. This function
+ * repoints the replica's link in pg_tblspc, normally before anything is written. Returns `shared-files` if the replica
+ * may already have written to the shared directory, in which case only a new clone is safe.
  */
 export async function relocateSharedTablespace(
   account: Account | null,
   paths: MemberPaths,
   { oid, location }: Tablespace,
-  isOpen: (location: string) => Promise<boolean>,
+  hasOpenFiles: (location: string) => Promise<boolean>,
 ): Promise<TablespaceRelocation> {
   if (!(await listSiblingLocations(paths))?.has(location)) return 'not-shared';
-  const versions = (await readdir(location).catch(() => [])).filter(
+  const versionDirectoryNames = (await readdir(location).catch(() => [])).filter(
     name => name.startsWith('PG_') && !name.endsWith(REPLACED_SUFFIX),
   );
   const privateLocation = newPrivateLocation(paths, oid);
   await makePrivateDirectory(account, privateLocation);
-  for (const version of versions) await tryClaim(account, privateLocation, version);
+  for (const versionDirectory of versionDirectoryNames)
+    await tryClaimLocation(account, privateLocation, versionDirectory);
   await linkTablespace(account, paths.dataDirectory, oid, privateLocation);
-  const isEmpty = (await Promise.all(versions.map(version => readdir(join(location, version))))).flat().length === 0;
-  return isEmpty || !(await isOpen(location)) ? 'separated' : 'shared-files';
+  const isEmpty =
+    (await Promise.all(versionDirectoryNames.map(versionDirectory => readdir(join(location, versionDirectory))))).flat()
+      .length === 0;
+  return isEmpty || !(await hasOpenFiles(location)) ? 'separated' : 'shared-files';
 }

@@ -3,7 +3,10 @@
 
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
 
-/** The maximum size of the unlogged relations to preserve, for all databases together. Preserved data goes through the WAL to every replica, and each table is rewritten twice. */
+/**
+ * The maximum size of the unlogged relations to preserve, for all databases together. Preserved data goes through the
+ * WAL to every replica, and each table is rewritten twice.
+ */
 const MAX_PRESERVED_BYTES = 256 * 1024 ** 2;
 const QUERY_TIMEOUT_MS = 3000;
 const ALTER_TIMEOUT_MS = 60_000;
@@ -16,7 +19,11 @@ const UNLOGGED_RELATIONS_SQL = `SELECT pg_catalog.format('%I.%I', n.nspname, c.r
   WHERE c.relpersistence = 'u' AND pg_catalog.pg_relation_size(c.oid) > 0 AND (c.relkind = 'r' OR c.relkind = 'S' AND NOT EXISTS (
     SELECT FROM pg_catalog.pg_depend d WHERE d.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND d.objid = c.oid AND d.deptype IN ('a', 'i')))
   ORDER BY 3, 1 LIMIT 1000`;
-/** Session settings for ALTER … SET LOGGED or UNLOGGED. The lock timeout keeps clients from queueing behind a blocked ALTER. Event triggers are disabled, because the change is only temporary. These commits need not wait for replicas, because any later synchronous commit covers them, and the primary sends all its WAL before it exits. */
+/**
+ * Session settings for ALTER … SET LOGGED or UNLOGGED. The lock timeout keeps clients from queueing behind a blocked
+ * ALTER. Event triggers are disabled, because the change is only temporary. These commits need not wait for replicas,
+ * because any later synchronous commit covers them, and the primary sends all its WAL before it exits.
+ */
 const ALTER_SESSION_SQL =
   "SET lock_timeout = '1s'; SET session_replication_role = replica; SET synchronous_commit = local";
 
@@ -47,43 +54,48 @@ export function formatRelationNames(relations: readonly UnloggedRelation[]): str
  */
 export async function listUnloggedRelations(
   endpoint: Endpoint,
-): Promise<{ readonly kept: readonly UnloggedRelation[]; readonly lost: readonly UnloggedRelation[] }> {
+): Promise<{ readonly preserved: readonly UnloggedRelation[]; readonly lost: readonly UnloggedRelation[] }> {
   const runQuery = async (target: Endpoint, sql: string): ReturnType<Connection['query']> =>
     await withConnection(target, { timeoutMs: QUERY_TIMEOUT_MS }, connection => connection.query(sql));
-  const found: (UnloggedRelation & { readonly bytes: number })[] = [];
+  const relations: (UnloggedRelation & { readonly bytes: number })[] = [];
   for (const { name: database } of (await runQuery(endpoint, CONNECTABLE_DATABASES_SQL))[0] ?? []) {
     const rows = (await runQuery({ ...endpoint, database: database! }, UNLOGGED_RELATIONS_SQL))[0] ?? [];
     for (const { name, kind, bytes } of rows)
-      found.push({ database: database!, name: name!, kind: kind === 'S' ? 'SEQUENCE' : 'TABLE', bytes: Number(bytes) });
+      relations.push({
+        database: database!,
+        name: name!,
+        kind: kind === 'S' ? 'SEQUENCE' : 'TABLE',
+        bytes: Number(bytes),
+      });
   }
-  let sum = 0;
-  const sorted = found
+  let totalBytes = 0;
+  const sorted = relations
     .toSorted((a, b) => a.bytes - b.bytes)
-    .map(({ bytes, ...each }) => ({ each, isKept: (sum += bytes) <= MAX_PRESERVED_BYTES }));
-  const select = (isKept: boolean): readonly UnloggedRelation[] =>
-    sorted.filter(each => each.isKept === isKept).map(({ each }) => each);
-  return { kept: select(true), lost: select(false) };
+    .map(({ bytes, ...each }) => ({ each, isPreserved: (totalBytes += bytes) <= MAX_PRESERVED_BYTES }));
+  const select = (isPreserved: boolean): readonly UnloggedRelation[] =>
+    sorted.filter(each => each.isPreserved === isPreserved).map(({ each }) => each);
+  return { preserved: select(true), lost: select(false) };
 }
 
 /**
  * Sets relations to LOGGED or UNLOGGED. Foreign keys may require a certain order, so failed ones are retried as long as
  * any succeeds. Returns the relations that were changed. The others, usually locked ones, stay as they are.
  */
-export async function setPersistence(
+export async function setRelationPersistence(
   endpoint: Endpoint,
   relations: readonly UnloggedRelation[],
-  to: 'LOGGED' | 'UNLOGGED',
+  persistence: 'LOGGED' | 'UNLOGGED',
 ): Promise<readonly UnloggedRelation[]> {
   const changed: UnloggedRelation[] = [];
   for (const database of new Set(relations.map(each => each.database))) {
     const use = async (connection: Connection): Promise<void> => {
       await connection.query(ALTER_SESSION_SQL);
       let remaining = relations.filter(each => each.database === database);
-      for (let before = remaining.length + 1; remaining.length < before && remaining.length > 0; ) {
-        before = remaining.length;
+      for (let previousCount = remaining.length + 1; remaining.length < previousCount && remaining.length > 0; ) {
+        previousCount = remaining.length;
         const failed: UnloggedRelation[] = [];
         for (const each of remaining) {
-          const isDone = await connection.query(`ALTER ${each.kind} ${each.name} SET ${to}`).then(
+          const isDone = await connection.query(`ALTER ${each.kind} ${each.name} SET ${persistence}`).then(
             () => true,
             () => false,
           );
@@ -114,9 +126,9 @@ export async function listSwitchoverWarnings(endpoint: Endpoint): Promise<readon
       row => row['name'] ?? row['sessions'] ?? '',
     );
   };
-  const { kept, lost } = await listUnloggedRelations(endpoint);
+  const { preserved, lost } = await listUnloggedRelations(endpoint);
   const databases = await queryValues(null, CONNECTABLE_DATABASES_SQL);
-  const found = await Promise.all(
+  const tempTableWarnings = await Promise.all(
     databases.map(async database => {
       const sessions = Number((await queryValues(database, TEMP_SESSIONS_SQL))[0]);
       return sessions === 0
@@ -133,12 +145,12 @@ export async function listSwitchoverWarnings(endpoint: Endpoint): Promise<readon
       : [
           `Unlogged tables are EMPTIED, because they are large: ${formatRelationNames(lost)}. ALTER TABLE … SET LOGGED keeps them.`,
         ]),
-    ...(kept.length === 0
+    ...(preserved.length === 0
       ? []
       : [
-          `Unlogged tables are kept: ${formatRelationNames(kept)}. They are written to the WAL for this. One that is locked then is EMPTIED.`,
+          `Unlogged tables are kept: ${formatRelationNames(preserved)}. They are written to the WAL for this. One that is locked then is EMPTIED.`,
         ]),
-    ...found.flat(),
+    ...tempTableWarnings.flat(),
     ...(prepared.length === 0
       ? []
       : [`Prepared transactions stay open, with all their locks: ${formatNameList(prepared)}.`]),

@@ -12,22 +12,25 @@ const WRITEBACK_BYTES = 64 * 1024 * 1024;
 /** Writes files one after another in large blocks. One block is being written while the next is being filled. */
 export class BlockWriter {
   #file: FileHandle | null = null;
-  #filling: Buffer = Buffer.allocUnsafe(BLOCK_BYTES);
-  #writing: Buffer = Buffer.allocUnsafe(BLOCK_BYTES);
+  #fillBuffer: Buffer = Buffer.allocUnsafe(BLOCK_BYTES);
+  #writeBuffer: Buffer = Buffer.allocUnsafe(BLOCK_BYTES);
   #filledBytes = 0;
   readonly #releaser = new BufferReleaser();
   /** The write in progress, or the last one if it has finished. */
-  #written: Promise<void> = Promise.resolve();
+  #pendingWrite: Promise<void> = Promise.resolve();
 
   #unsyncedBytes = 0;
-  /** The fdatasync in progress, or null. A failed one stays here so that end() reports it, because the kernel reports a lost write only once and a later sync would succeed. */
-  #syncing: Promise<void> | null = null;
+  /**
+   * The fdatasync in progress, or null. A failed one stays here so that end() reports it, because the kernel reports a
+   * lost write only once and a later sync would succeed.
+   */
+  #pendingSync: Promise<void> | null = null;
 
   /** Directs further writes to this file. Call waitForPendingIo for the previous file first. */
   begin(file: FileHandle): void {
     this.#file = file;
     this.#filledBytes = 0;
-    this.#written = Promise.resolve();
+    this.#pendingWrite = Promise.resolve();
   }
 
   /** Appends data, which the caller must not modify afterwards. Rejects if an earlier write failed. */
@@ -38,7 +41,7 @@ export class BlockWriter {
       return await this.#startWrite(data);
     }
     for (let start = 0; start < data.length; ) {
-      const copied = data.copy(this.#filling, this.#filledBytes, start);
+      const copied = data.copy(this.#fillBuffer, this.#filledBytes, start);
       this.#filledBytes += copied;
       start += copied;
       if (this.#filledBytes === BLOCK_BYTES) await this.#flush();
@@ -48,39 +51,41 @@ export class BlockWriter {
   /** Flushes the last block, and resolves when everything has been written. */
   async end(): Promise<void> {
     await this.#flush();
-    await this.#written;
-    await this.#syncing;
+    await this.#pendingWrite;
+    await this.#pendingSync;
   }
 
   /** Resolves when no write or sync is in progress, whether or not it succeeded. Only then may the file be closed. */
-  async settle(): Promise<void> {
-    await Promise.allSettled([this.#written, this.#syncing]);
+  async waitForPendingIo(): Promise<void> {
+    await Promise.allSettled([this.#pendingWrite, this.#pendingSync]);
   }
 
   async #flush(): Promise<void> {
-    const [block, bytes] = [this.#filling, this.#filledBytes];
+    const [block, bytes] = [this.#fillBuffer, this.#filledBytes];
     await this.#startWrite(block.subarray(0, bytes));
-    this.#filling = this.#writing;
-    this.#writing = block;
+    this.#fillBuffer = this.#writeBuffer;
+    this.#writeBuffer = block;
     this.#filledBytes = 0;
   }
 
   /** Waits for the previous write, and resolves as soon as this one has started. */
   async #startWrite(block: Buffer): Promise<void> {
-    await this.#written;
+    await this.#pendingWrite;
     this.#releaser.releaseConsumed();
-    this.#written = this.#file === null ? Promise.resolve() : writeAll(this.#file, block);
-    // The next call that awaits the write gets its error. This empty handler keeps Node.js from treating it as an unhandled rejection before then.
-    this.#written.catch(() => undefined);
+    this.#pendingWrite = this.#file === null ? Promise.resolve() : writeAll(this.#file, block);
+    // The next call that awaits the write gets its error. This empty handler keeps Node.js from treating it as an
+    // unhandled rejection before then.
+    this.#pendingWrite.catch(() => undefined);
     this.#unsyncedBytes += block.length;
-    if (this.#file === null || this.#syncing !== null || this.#unsyncedBytes < WRITEBACK_BYTES) return;
+    if (this.#file === null || this.#pendingSync !== null || this.#unsyncedBytes < WRITEBACK_BYTES) return;
     this.#unsyncedBytes = 0;
-    this.#syncing = this.#file.datasync().then(() => void (this.#syncing = null));
-    this.#syncing.catch(() => undefined);
+    this.#pendingSync = this.#file.datasync().then(() => void (this.#pendingSync = null));
+    this.#pendingSync.catch(() => undefined);
   }
 }
 
 /** Writes the block in one call unless the write is short. `writeFile` would split it into many calls. */
 async function writeAll(file: FileHandle, block: Buffer): Promise<void> {
-  for (let done = 0; done < block.length; ) done += (await file.write(block, done)).bytesWritten;
+  for (let writtenBytes = 0; writtenBytes < block.length; )
+    writtenBytes += (await file.write(block, writtenBytes)).bytesWritten;
 }

@@ -70,16 +70,16 @@ export function runCommand(
     child.stderr.setEncoding('utf8').on('data', (text: string) => {
       stderr = (stderr + text).slice(-OUTPUT_LIMIT_CHARS);
     });
-    const settle = (): void => {
+    const cleanUp = (): void => {
       clearTimeout(timer);
       options.signal?.removeEventListener('abort', kill);
     };
     child.once('error', error => {
-      settle();
+      cleanUp();
       reject(error);
     });
     child.once('close', exitCode => {
-      settle();
+      cleanUp();
       resolve({ exitCode, stdout, stderr, timedOut });
     });
     // Ignore EPIPE: if the program exits without reading its input, the exit code reports the failure.

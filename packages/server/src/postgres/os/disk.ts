@@ -15,7 +15,7 @@ export type DiskReport =
   /** The write or the fsync failed with `errno`. */
   | { readonly kind: 'failed'; readonly errno: string }
   /** The current probe has been running for this long. */
-  | { readonly kind: 'hanging'; readonly forMs: number };
+  | { readonly kind: 'hanging'; readonly durationMs: number };
 
 /** The file that the probe writes. It also reserves some disk space; see freeReservedSpace. */
 const PROBE_FILE = 'understudy.probe';
@@ -43,7 +43,7 @@ export class DiskProbe {
   /** pg_wal may be on a separate disk. */
   readonly #walDirectory: string;
   readonly #account: Account | null;
-  #pending: { readonly sinceMs: number; readonly report: Promise<DiskReport> } | null = null;
+  #pendingProbe: { readonly probeStartedAtMs: number; readonly report: Promise<DiskReport> } | null = null;
 
   constructor(directory: string, walDirectory: string, account: Account | null) {
     this.#directory = directory;
@@ -53,22 +53,30 @@ export class DiskProbe {
 
   /** Returns within `timeoutMs`, even if the disk hangs. */
   async probe(timeoutMs: number): Promise<DiskReport> {
-    this.#pending ??= this.#begin();
-    const { report, sinceMs } = this.#pending;
-    return (await raceTimeout(report, timeoutMs)) ?? { kind: 'hanging', forMs: Math.round(monotonicMs() - sinceMs) };
+    this.#pendingProbe ??= this.#startProbe();
+    const { report, probeStartedAtMs } = this.#pendingProbe;
+    return (
+      (await raceTimeout(report, timeoutMs)) ?? {
+        kind: 'hanging',
+        durationMs: Math.round(monotonicMs() - probeStartedAtMs),
+      }
+    );
   }
 
-  /** Frees one block of the probe file, so that a failover can still write its small files on a full disk: promise.json (the member's vote in an election) and understudy.conf. The next successful probe restores the file. */
-  releaseReserve(): void {
+  /**
+   * Frees one block of the probe file, so that a failover can still write its small files on a full disk: promise.json
+   * (the member's vote in an election) and understudy.conf. The next successful probe restores the file.
+   */
+  freeReservedSpace(): void {
     const path = join(this.#directory, PROBE_FILE);
     if (!truncateOneBlock(path)) rmSync(path, { force: true });
   }
 
-  #begin(): { sinceMs: number; report: Promise<DiskReport> } {
+  #startProbe(): { probeStartedAtMs: number; report: Promise<DiskReport> } {
     const report = writeAndSync(this.#directory, this.#walDirectory, this.#account).finally(() => {
-      this.#pending = null;
+      this.#pendingProbe = null;
     });
-    return { sinceMs: monotonicMs(), report };
+    return { probeStartedAtMs: monotonicMs(), report };
   }
 }
 
@@ -118,7 +126,8 @@ async function writeAndSync(directory: string, walDirectory: string, account: Ac
       await freeBytesAt(directory),
       await freeBytesAt(walDirectory).catch(() => Number.POSITIVE_INFINITY),
     );
-    // Do not rely on the test write to fail. If this process is root, it can still use the blocks that the file system reserves for root, but PostgreSQL cannot.
+    // Do not rely on the test write to fail. If this process is root, it can still use the blocks that the file system
+    // reserves for root, but PostgreSQL cannot.
     if (freeBytes < MIN_FREE_BYTES) return { kind: 'full', freeBytes };
     const path = join(directory, PROBE_FILE);
     const file = await open(path, PROBE_FLAGS, 0o600);

@@ -47,7 +47,9 @@ export type PostgresErrorCode =
   | 'disk-full'
   | 'rewind-impossible'
   | 'rewind-failed'
-  /** `understudy release` could not turn the server's configuration into a plain one, so the server remains a member. */
+  /**
+   * `understudy release` could not turn the server's configuration into a plain one, so the server remains a member.
+   */
   | 'release-failed'
   | 'archive-too-large';
 
@@ -76,7 +78,10 @@ export function errnoOf(error: unknown): string | null {
   return error instanceof Error && 'code' in error && typeof error.code === 'string' ? error.code : null;
 }
 
-/** Formats an error on one line, followed by up to three lines of its detail. If the detail is a server log, only its error lines are used, since the other lines are hints and shutdown messages. Otherwise its first lines are used. */
+/**
+ * Formats an error on one line, followed by up to three lines of its detail. If the detail is a server log, only its
+ * error lines are used, since the other lines are hints and shutdown messages. Otherwise its first lines are used.
+ */
 export function formatErrorWithDetail({
   message,
   detail,

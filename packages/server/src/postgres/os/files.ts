@@ -36,8 +36,12 @@ export async function writeFileAtomically(
   await syncDirectory(dirname(path));
 }
 
-/** Replaces a file atomically, with synchronous calls and without fsync, so a machine crash may bring the old content back. Use it for files that change during a failover, where an fsync or a thread pool round trip would add to the downtime, and that are written again at every server start. The file has mode 0600 and is owned by the account. */
-export function replaceFile(account: Account | null, path: string, content: string): void {
+/**
+ * Replaces a file atomically, with synchronous calls and without fsync, so a machine crash may bring the old content
+ * back. Use it for files that change during a failover, where an fsync or a thread pool round trip would add to the
+ * downtime, and that are written again at every server start. The file has mode 0600 and is owned by the account.
+ */
+export function replaceFileWithoutFsync(account: Account | null, path: string, content: string): void {
   const tempPath = `${path}.${randomBytes(4).toString('hex')}.tmp`;
   try {
     writeFileSync(tempPath, content, { mode: 0o600, flag: 'wx' });
@@ -76,7 +80,12 @@ export async function makePrivateDirectory(account: Account | null, path: string
   await chownToAccount(account, path);
 }
 
-/** Clears the permission bits that are not in `maxMode`, if the path exists. This is needed on Kubernetes, which grants a group access to every file of a volume at each mount (`fsGroup`). PostgreSQL then rejects its data directory (checkDataDir in miscinit.c allows at most 0750) and its TLS key (check_ssl_key_file_permissions in be-secure-common.c requires 0600). */
+/**
+ * Clears the permission bits that are not in `maxMode`, if the path exists. This is needed on Kubernetes, which grants
+ * a group access to every file of a volume at each mount (`fsGroup`). PostgreSQL then rejects its data directory
+ * (checkDataDir in miscinit.c allows at most 0750) and its TLS key (check_ssl_key_file_permissions in
+ * be-secure-common.c requires 0600).
+ */
 export async function restrictMode(path: string, maxMode: number): Promise<void> {
   if (!(await exists(path))) return;
   const { mode } = await stat(path);

@@ -7,7 +7,10 @@ import { postgresEnvironment, spawnOptionsForAccount } from './command.ts';
 
 const OUTPUT_TAIL_CHARS = 500;
 
-/** Runs "$1", and kills its whole process group as soon as standard input closes. Standard input also closes if this Node.js process is killed, so the command cannot outlive it. */
+/**
+ * Runs "$1", and kills its whole process group as soon as standard input closes. Standard input also closes if this
+ * Node.js process is killed, so the command cannot outlive it.
+ */
 const WRAPPER_SCRIPT = 'exec 3<&0; { cat <&3; kill -KILL 0; } >/dev/null 2>&1 & sh -c "$1" 2>&1 </dev/null 3<&-';
 
 /**

@@ -21,23 +21,35 @@ export interface ProcessInfo {
   readonly startedAt: string;
 }
 
-/** Returns all live processes of the server in this data directory: the PostgreSQL processes whose working directory it is, and their descendants, such as archive commands. The working directory also identifies the children of a postmaster that has died. */
+/**
+ * Returns all live processes of the server in this data directory: the PostgreSQL processes whose working directory it
+ * is, and their descendants, such as archive commands. The working directory also identifies the children of a
+ * postmaster that has died.
+ */
 export async function listServerProcesses(dataDirectory: string): Promise<readonly ProcessInfo[]> {
   const directory = await realpath(dataDirectory).catch(() => dataDirectory);
-  const all = await listProcesses();
-  const working =
-    process.platform === 'linux' ? await findPidsByCwd(directory, all) : await findPidsByCwdWithLsof(directory);
-  const found = new Map(all.filter(p => p.command === 'postgres' && working.has(p.pid)).map(p => [p.pid, p]));
-  for (let grown = true; grown; ) {
-    grown = false;
-    for (const candidate of all) {
-      if (found.has(candidate.parentPid) && !found.has(candidate.pid) && candidate.pid !== process.pid) {
-        found.set(candidate.pid, candidate);
-        grown = true;
+  const allProcesses = await listProcesses();
+  const pidsInDirectory =
+    process.platform === 'linux'
+      ? await findPidsByCwd(directory, allProcesses)
+      : await findPidsByCwdWithLsof(directory);
+  const serverProcesses = new Map(
+    allProcesses.filter(p => p.command === 'postgres' && pidsInDirectory.has(p.pid)).map(p => [p.pid, p]),
+  );
+  for (let didAddProcess = true; didAddProcess; ) {
+    didAddProcess = false;
+    for (const candidate of allProcesses) {
+      if (
+        serverProcesses.has(candidate.parentPid) &&
+        !serverProcesses.has(candidate.pid) &&
+        candidate.pid !== process.pid
+      ) {
+        serverProcesses.set(candidate.pid, candidate);
+        didAddProcess = true;
       }
     }
   }
-  return [...found.values()];
+  return [...serverProcesses.values()];
 }
 
 /** Returns the process with this PID, or null if it has exited or is a zombie. */
@@ -58,7 +70,10 @@ async function listProcesses(): Promise<readonly ProcessInfo[]> {
   return found;
 }
 
-/** Reads synchronously, because /proc never blocks on a disk. Asynchronous reads would cost a thread pool round trip per process, which is CPU time that a failover needs. */
+/**
+ * Reads synchronously, because /proc never blocks on a disk. Asynchronous reads would cost a thread pool round trip per
+ * process, which is CPU time that a failover needs.
+ */
 function readProcess(pid: number): ProcessInfo | null {
   try {
     return parseProcStat(readFileSync(`/proc/${pid}/stat`, 'utf8'));

@@ -15,12 +15,12 @@ export async function pollUntil<T>(
   probe: () => Promise<T | null>,
   options: { readonly intervalMs: number; readonly timeoutMs: number; readonly signal?: AbortSignal },
 ): Promise<T | null> {
-  const end = monotonicMs() + options.timeoutMs;
+  const deadlineMs = monotonicMs() + options.timeoutMs;
   for (;;) {
     options.signal?.throwIfAborted();
-    const found = await probe();
-    if (found !== null) return found;
-    if (monotonicMs() + options.intervalMs > end) return null;
+    const result = await probe();
+    if (result !== null) return result;
+    if (monotonicMs() + options.intervalMs > deadlineMs) return null;
     await delay(options.intervalMs, undefined, options.signal ? { signal: options.signal } : {});
   }
 }

@@ -12,7 +12,7 @@ const TRANSACTION = { mask: 0x70, commit: 0x00, commitPrepared: 0x30, abortPrepa
 const STORAGE = { create: 0x10, truncate: 0x20 };
 const DATABASE_FILE_COPY = 0x00;
 /** This flag means that the record changes files in a way that its block references do not show. */
-const SPECIAL_UPDATE = 0x01;
+const XLR_SPECIAL_REL_UPDATE = 0x01;
 
 /** The header IDs at the start of a record's body, and their flags (xlogrecord.h). */
 const BLOCK_ID = { lastBlock: 32, topLevel: 252, origin: 253, longData: 254, shortData: 255 };
@@ -29,14 +29,14 @@ export type RelationKey = string;
 export interface RelationChanges {
   readonly blocks: ReadonlyMap<RelationKey, ReadonlySet<number>>;
   /** For each relation that was created or truncated, the first block from which no old content is valid. */
-  readonly invalidFrom: ReadonlyMap<RelationKey, number>;
+  readonly firstInvalidBlock: ReadonlyMap<RelationKey, number>;
   /** The OIDs of databases that were created, moved or dropped. */
   readonly databases: ReadonlySet<number>;
 }
 
 /** Returns the error for a rewind that would be unsafe. It is thrown before anything has been changed. */
-export function rewindImpossibleError(why: string): PostgresError {
-  return new PostgresError('rewind-impossible', why);
+export function rewindImpossibleError(reason: string): PostgresError {
+  return new PostgresError('rewind-impossible', reason);
 }
 
 export function isCheckpointRecord({ resourceManager, info }: WalRecord): boolean {
@@ -44,19 +44,30 @@ export function isCheckpointRecord({ resourceManager, info }: WalRecord): boolea
 }
 
 /**
- * Throws `rewind-impossible` if the record commits a transaction that began before the checkpoint whose nextXid is `checkpointXid`. Call it for the records after the fork point, which only one of the two servers has.
+ * Throws `rewind-impossible` if the record commits a transaction that began before the checkpoint whose nextXid is
+ * `checkpointXid`. Call it for the records after the fork point, which only one of the two servers has.
  *
- * The two servers may disagree on whether such a transaction committed, and its rows may carry hint bits with the wrong outcome. A standby sets hint bits without writing WAL, so the rewind cannot tell which pages have them. Replay from the checkpoint rewrites the rows written after it, but not those written before (findings/rewind-keeps-a-lost-commit.sh).
+ * The two servers may disagree on whether such a transaction committed, and its rows may carry hint bits with the wrong
+ * outcome. A standby sets hint bits without writing WAL, so the rewind cannot tell which pages have them. Replay from
+ * the checkpoint rewrites the rows written after it, but not those written before
+ * (findings/rewind-keeps-a-lost-commit.sh).
  */
-export function assertNoOldCommit({ resourceManager, info, xid }: WalRecord, checkpointXid: number): void {
+export function assertNotCommitOfPreCheckpointXid(
+  { resourceManager, info, xid }: WalRecord,
+  checkpointXid: number,
+): void {
   if (resourceManager !== RMGR.transaction || (info & TRANSACTION.mask) !== TRANSACTION.commit) return;
   // Transaction IDs wrap around; see TransactionIdPrecedes in transam.c.
   if (((xid - checkpointXid) | 0) < 0)
     throw rewindImpossibleError(`transaction ${xid} committed on one side only, and is older than the last checkpoint`);
 }
 
-/** Throws `rewind-impossible` for a record that cannot be replayed after a rewind. Such records copy or remove whole directories as they are at replay time (dbase_redo, tblspc_redo), and after a rewind the directories no longer have the content that they had when the record was written. */
-export function assertReplayable({ resourceManager, info }: WalRecord): void {
+/**
+ * Throws `rewind-impossible` for a record that cannot be replayed after a rewind. Such records copy or remove whole
+ * directories as they are at replay time (dbase_redo, tblspc_redo), and after a rewind the directories no longer have
+ * the content that they had when the record was written.
+ */
+export function assertReplayableAfterRewind({ resourceManager, info }: WalRecord): void {
   if (resourceManager === RMGR.database && (info & 0xf0) === DATABASE_FILE_COPY)
     throw rewindImpossibleError('a database was copied or moved file by file');
   if (resourceManager === RMGR.tablespace) throw rewindImpossibleError('a tablespace was created or dropped');
@@ -65,11 +76,11 @@ export function assertReplayable({ resourceManager, info }: WalRecord): void {
 /** Collects the changes made by the records that are to be undone. */
 export class ChangeCollector implements RelationChanges {
   readonly blocks: Map<RelationKey, Set<number>> = new Map();
-  readonly invalidFrom: Map<RelationKey, number> = new Map();
+  readonly firstInvalidBlock: Map<RelationKey, number> = new Map();
   readonly databases: Set<number> = new Set();
   readonly #major: number;
   readonly #checkpointXid: number;
-  #count = 0;
+  #blockCount = 0;
 
   /** `checkpointXid` is the nextXid of the last checkpoint before those records. */
   constructor(major: number, checkpointXid: number) {
@@ -81,40 +92,40 @@ export class ChangeCollector implements RelationChanges {
   add(record: WalRecord): void {
     const { blocks, data } = decodeRecordBody(record, this.#major);
     for (const { relation, block } of blocks) this.#addBlock(relation, block);
-    const kind = record.info & 0xf0;
+    const recordType = record.info & 0xf0;
     switch (record.resourceManager) {
       case RMGR.xlog:
-        if (kind === XLOG.parameterChange || kind === XLOG.fullPageWritesChange)
+        if (recordType === XLOG.parameterChange || recordType === XLOG.fullPageWritesChange)
           throw rewindImpossibleError('settings of its WAL were changed');
         return;
       case RMGR.transaction:
-        if ([TRANSACTION.commitPrepared, TRANSACTION.abortPrepared].includes(kind & TRANSACTION.mask))
+        if ([TRANSACTION.commitPrepared, TRANSACTION.abortPrepared].includes(recordType & TRANSACTION.mask))
           throw rewindImpossibleError('a prepared transaction was ended');
-        return assertNoOldCommit(record, this.#checkpointXid);
+        return assertNotCommitOfPreCheckpointXid(record, this.#checkpointXid);
       case RMGR.storage:
-        if (kind === STORAGE.create) return this.#addTruncation(readRelationKey(data, 0), 0);
-        if (kind === STORAGE.truncate) return this.#addTruncation(readRelationKey(data, 4), data.readUInt32LE(0));
+        if (recordType === STORAGE.create) return this.#addTruncation(readRelationKey(data, 0), 0);
+        if (recordType === STORAGE.truncate) return this.#addTruncation(readRelationKey(data, 4), data.readUInt32LE(0));
         throw unknownRecordError(record);
       case RMGR.database:
         this.databases.add(data.readUInt32LE(0));
         return;
       case RMGR.tablespace:
-        return assertReplayable(record);
+        return assertReplayableAfterRewind(record);
       default:
-        if (record.resourceManager >= RMGR.firstCustom || record.info & SPECIAL_UPDATE)
+        if (record.resourceManager >= RMGR.firstCustom || record.info & XLR_SPECIAL_REL_UPDATE)
           throw unknownRecordError(record);
     }
   }
 
   #addBlock(relation: RelationKey, block: number): void {
-    const known = this.blocks.get(relation) ?? new Set<number>();
-    if (known.has(block)) return;
-    this.blocks.set(relation, known.add(block));
-    if (++this.#count > MAX_BLOCKS) throw rewindImpossibleError(`more than ${MAX_BLOCKS} blocks differ`);
+    const relationBlocks = this.blocks.get(relation) ?? new Set<number>();
+    if (relationBlocks.has(block)) return;
+    this.blocks.set(relation, relationBlocks.add(block));
+    if (++this.#blockCount > MAX_BLOCKS) throw rewindImpossibleError(`more than ${MAX_BLOCKS} blocks differ`);
   }
 
   #addTruncation(relation: RelationKey, block: number): void {
-    this.invalidFrom.set(relation, Math.min(block, this.invalidFrom.get(relation) ?? block));
+    this.firstInvalidBlock.set(relation, Math.min(block, this.firstInvalidBlock.get(relation) ?? block));
   }
 }
 
@@ -131,40 +142,44 @@ interface RecordBody {
   readonly data: Buffer;
 }
 
-/** Decodes a record's block references and main data, like DecodeXLogRecord in xlogreader.c. The body starts with a list of headers, each of which declares a payload length. The list ends when the headers and their payloads add up to the record's length. Throws `rewind-impossible`. */
+/**
+ * Decodes a record's block references and main data, like DecodeXLogRecord in xlogreader.c. The body starts with a list
+ * of headers, each of which declares a payload length. The list ends when the headers and their payloads add up to the
+ * record's length. Throws `rewind-impossible`.
+ */
 export function decodeRecordBody(record: WalRecord, major: number): RecordBody {
   const { body, bodyBytes } = record;
   const compressed = major === 14 ? IMAGE.compressedIn14 : IMAGE.compressed;
   const blocks: RecordBody['blocks'][number][] = [];
   let relation = '';
-  let at = 0;
-  for (let announced = 0; at + announced < bodyBytes; ) {
-    const id = body[at++]!;
+  let offset = 0;
+  for (let payloadBytes = 0; offset + payloadBytes < bodyBytes; ) {
+    const id = body[offset++]!;
     if (id === BLOCK_ID.shortData || id === BLOCK_ID.longData)
-      return { blocks, data: body.subarray(at + (id === BLOCK_ID.shortData ? 1 : 4)) };
+      return { blocks, data: body.subarray(offset + (id === BLOCK_ID.shortData ? 1 : 4)) };
     if (id === BLOCK_ID.origin || id === BLOCK_ID.topLevel) {
-      at += id === BLOCK_ID.origin ? 2 : 4;
+      offset += id === BLOCK_ID.origin ? 2 : 4;
       continue;
     }
     if (id > BLOCK_ID.lastBlock) throw unknownRecordError(record);
-    const flags = body[at]!;
-    announced += body.readUInt16LE(at + 1);
-    at += 3;
+    const flags = body[offset]!;
+    payloadBytes += body.readUInt16LE(offset + 1);
+    offset += 3;
     if (flags & BLOCK.hasImage) {
-      const image = body[at + 4]!;
-      announced += body.readUInt16LE(at);
-      at += image & IMAGE.hasHole && image & compressed ? 7 : 5;
+      const imageFlags = body[offset + 4]!;
+      payloadBytes += body.readUInt16LE(offset);
+      offset += imageFlags & IMAGE.hasHole && imageFlags & compressed ? 7 : 5;
     }
     if (!(flags & BLOCK.sameRelation)) {
-      relation = readRelationKey(body, at);
-      at += 12;
+      relation = readRelationKey(body, offset);
+      offset += 12;
     }
-    if ((flags & BLOCK.forkMask) === 0) blocks.push({ relation, block: body.readUInt32LE(at) });
-    at += 4;
+    if ((flags & BLOCK.forkMask) === 0) blocks.push({ relation, block: body.readUInt32LE(offset) });
+    offset += 4;
   }
   return { blocks, data: body.subarray(0, 0) };
 }
 
-function readRelationKey(bytes: Buffer, at: number): RelationKey {
-  return `${bytes.readUInt32LE(at)}/${bytes.readUInt32LE(at + 4)}/${bytes.readUInt32LE(at + 8)}`;
+function readRelationKey(bytes: Buffer, offset: number): RelationKey {
+  return `${bytes.readUInt32LE(offset)}/${bytes.readUInt32LE(offset + 4)}/${bytes.readUInt32LE(offset + 8)}`;
 }

@@ -1,14 +1,16 @@
-// The analysis phase of a rewind. It finds the fork point (where the stopped server's WAL diverges from that of the source, the current primary) and the last checkpoint before it, reads the diverged WAL, and checks the preconditions for rewinding safely.
+// The analysis phase of a rewind. It finds the fork point (where the stopped server's WAL diverges from that of the
+// source, the current primary) and the last checkpoint before it, reads the diverged WAL, and checks the preconditions
+// for rewinding safely.
 
 import { join } from 'node:path';
 import { findLastCommonLsn, formatLsn, type Lsn } from '@understudy/core/cluster';
 import { type ControlFile, readControlFile } from '../formats/control-file.ts';
-import { readDataTimeline, readTimelineHistory } from '../formats/timeline-files.ts';
+import { readDataFilesTimeline, readTimelineHistory } from '../formats/timeline-files.ts';
 import { readWalRecords, WalPageReader, type WalRecord } from '../formats/wal-reader.ts';
 import { exists } from '../os/files.ts';
 import {
-  assertNoOldCommit,
-  assertReplayable,
+  assertNotCommitOfPreCheckpointXid,
+  assertReplayableAfterRewind,
   ChangeCollector,
   decodeRecordBody,
   isCheckpointRecord,
@@ -32,19 +34,22 @@ const MAX_LSN = 2n ** 64n;
 /** The offset of fullPageWrites in struct CheckPoint (pg_control.h). */
 const FULL_PAGE_WRITES_OFFSET = 16;
 
-/** Determines the divergence from the stopped server's WAL. Blocks changed between the checkpoint and the fork need not be collected, because replay overwrites each with its full-page image. Throws `rewind-impossible`. */
-export async function readDivergence(directory: string, major: number, source: RewindSource): Promise<Divergence> {
+/**
+ * Determines the divergence from the stopped server's WAL. Blocks changed between the checkpoint and the fork need not
+ * be collected, because replay overwrites each with its full-page image. Throws `rewind-impossible`.
+ */
+export async function analyzeDivergence(directory: string, major: number, source: RewindSource): Promise<Divergence> {
   const control = await readControlFile(directory);
   const { recovery } = control;
   if (control.systemId !== source.systemId) throw rewindImpossibleError('the source belongs to another cluster');
   if (recovery === null) throw rewindImpossibleError('pg_control of this release of PostgreSQL is not known');
   if (recovery.hasChecksums !== source.hasChecksums)
     throw rewindImpossibleError('only one of the two has data checksums');
-  if (!recovery.logsHints && !source.hasChecksums)
+  if (!recovery.walLogHints && !source.hasChecksums)
     throw rewindImpossibleError('it has neither data checksums nor wal_log_hints');
   if (recovery.isWithinBackup || (await exists(join(directory, 'backup_label'))))
     throw rewindImpossibleError('it never became consistent');
-  const timeline = await readDataTimeline(directory, control);
+  const timeline = await readDataFilesTimeline(directory, control);
   const history = await readTimelineHistory(directory, timeline);
   if (timeline === source.timeline) throw rewindImpossibleError('it is on the timeline of the source');
   const forkLsn = findLastCommonLsn({ timeline, history, lsn: MAX_LSN }, { ...source, lsn: MAX_LSN });
@@ -63,11 +68,11 @@ export async function readDivergence(directory: string, major: number, source: R
   const changes = new ChangeCollector(major, checkpointXid);
   let endLsn = redoLsn;
   for await (const record of readWalRecords(pages, redoLsn)) {
-    if (record.lsn < forkLsn) assertReplayable(record);
+    if (record.lsn < forkLsn) assertReplayableAfterRewind(record);
     else changes.add(record);
-    endLsn = record.next;
+    endLsn = record.nextLsn;
   }
-  if (endLsn < forkLsn || endLsn < recovery.minimumLsn || endLsn <= control.checkpointLsn)
+  if (endLsn < forkLsn || endLsn < recovery.minRecoveryLsn || endLsn <= control.checkpointLsn)
     throw rewindImpossibleError(`its WAL cannot be read beyond ${formatLsn(endLsn)}`);
   return {
     forkLsn,
@@ -92,14 +97,18 @@ export async function verifySourceWal(
   const pages = new WalPageReader(walDirectory, [...history, { timeline, endLsn: null }], systemId, walSegmentBytes);
   let endLsn = forkLsn;
   for await (const record of readWalRecords(pages, forkLsn)) {
-    assertReplayable(record);
-    assertNoOldCommit(record, checkpointXid);
-    endLsn = record.next;
+    assertReplayableAfterRewind(record);
+    assertNotCommitOfPreCheckpointXid(record, checkpointXid);
+    endLsn = record.nextLsn;
   }
   return endLsn;
 }
 
-/** Searches backwards for a checkpoint before the fork whose changes are all in the data files. The search starts at the fork or at the checkpoint in pg_control, whichever is earlier. A standby's WAL may contain later checkpoints than its last restartpoint, but their changes may not have been flushed. */
+/**
+ * Searches backwards for a checkpoint before the fork whose changes are all in the data files. The search starts at the
+ * fork or at the checkpoint in pg_control, whichever is earlier. A standby's WAL may contain later checkpoints than its
+ * last restartpoint, but their changes may not have been flushed.
+ */
 async function findCheckpointBefore(
   pages: WalPageReader,
   { checkpointLsn }: ControlFile,
@@ -107,8 +116,8 @@ async function findCheckpointBefore(
 ): Promise<WalRecord> {
   for (let at = checkpointLsn < forkLsn ? checkpointLsn : forkLsn; ; ) {
     const record = (await readWalRecords(pages, at).next()).value ?? null;
-    if (record === null || record.previous >= at) throw rewindImpossibleError(`its WAL at ${formatLsn(at)} is gone`);
+    if (record === null || record.previousLsn >= at) throw rewindImpossibleError(`its WAL at ${formatLsn(at)} is gone`);
     if (record.lsn < forkLsn && isCheckpointRecord(record)) return record;
-    at = record.previous;
+    at = record.previousLsn;
   }
 }

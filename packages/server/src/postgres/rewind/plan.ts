@@ -1,4 +1,5 @@
-// Computes which files and blocks a rewind must remove, truncate and fetch to make the target (the diverged server) match the source (the primary). All functions here are pure.
+// Computes which files and blocks a rewind must remove, truncate and fetch to make the target (the diverged server)
+// match the source (the primary). All functions here are pure.
 
 import { walSegmentName, walSegmentStart } from '@understudy/core/archive';
 import type { Lsn, TimelineHistory } from '@understudy/core/cluster';
@@ -18,19 +19,22 @@ export interface FileRange {
 export interface RewindPlan {
   readonly remove: readonly string[];
   /** Directories to create, parents first. */
-  readonly directories: readonly string[];
+  readonly createDirectories: readonly string[];
   /** Files to create if they are missing, and to truncate to this many bytes. */
-  readonly cut: ReadonlyMap<string, number>;
+  readonly truncateTo: ReadonlyMap<string, number>;
   readonly fetch: readonly FileRange[];
 }
 
 /** BLCKSZ, and RELSEG_SIZE in bytes. */
 export interface StorageGeometry {
   readonly blockBytes: number;
-  readonly fileBytes: number;
+  readonly relationSegmentBytes: number;
 }
 
-/** The folders of a data directory that are synchronized with the source, in addition to tablespaces. Configuration files and logs are not synchronized. */
+/**
+ * The folders of a data directory that are synchronized with the source, in addition to tablespaces. Configuration
+ * files and logs are not synchronized.
+ */
 export const REWIND_DATA_FOLDERS: readonly string[] = [
   'base',
   'global',
@@ -70,17 +74,17 @@ interface RelationFile {
 }
 
 function parseRelationFile(path: string): RelationFile | null {
-  const parts = RELATION_FILE.exec(path)?.groups;
-  if (!parts) return null;
-  const database = Number(parts['database'] ?? 0);
-  const tablespace = parts['tablespace'] ?? (database === 0 ? GLOBAL_TABLESPACE : DEFAULT_TABLESPACE);
-  const relation = `${tablespace}/${database}/${parts['number']}`;
+  const groups = RELATION_FILE.exec(path)?.groups;
+  if (!groups) return null;
+  const database = Number(groups['database'] ?? 0);
+  const tablespace = groups['tablespace'] ?? (database === 0 ? GLOBAL_TABLESPACE : DEFAULT_TABLESPACE);
+  const relation = `${tablespace}/${database}/${groups['number']}`;
   return {
     relation,
     database,
-    stem: parts['stem']!,
-    fork: parts['fork'] ?? 'main',
-    segment: Number(parts['segment'] ?? 0),
+    stem: groups['stem']!,
+    fork: groups['fork'] ?? 'main',
+    segment: Number(groups['segment'] ?? 0),
   };
 }
 
@@ -92,43 +96,49 @@ export function planRewind(
   local: FileListing,
   source: FileListing,
   changes: RelationChanges,
-  { blockBytes, fileBytes }: StorageGeometry,
+  { blockBytes, relationSegmentBytes }: StorageGeometry,
 ): RewindPlan {
-  const wanted = new Map([...source].filter(([path]) => !TRANSIENT_FILE.test(path) && !isUnlogged(path, source)));
-  const cut = new Map<string, number>();
+  const sourceEntries = new Map(
+    [...source].filter(([path]) => !TRANSIENT_FILE.test(path) && !isUnlogged(path, source)),
+  );
+  const truncateTo = new Map<string, number>();
   const fetch: FileRange[] = [];
-  for (const [path, size] of wanted) {
+  for (const [path, size] of sourceEntries) {
     if (size === null) continue;
     const file = parseRelationFile(path);
     const localSize = local.get(path) ?? null;
-    // Fetch the whole file unless the WAL shows all its changed blocks. It does not for a locally unlogged table, whose file number the source may have given to a different table (findings/rewind-keeps-unlogged-rows.sh).
+    // Fetch the whole file unless the WAL shows all its changed blocks. It does not for a locally unlogged table, whose
+    // file number the source may have given to a different table (findings/rewind-keeps-unlogged-rows.sh).
     if (
       file?.fork !== 'main' ||
       localSize === null ||
       changes.databases.has(file.database) ||
       isUnlogged(path, local)
     ) {
-      cut.set(path, 0);
-      // Request an extra block of a non-relation file, because the source may replace it with a longer one before it is read.
+      truncateTo.set(path, 0);
+      // Request an extra block of a non-relation file, because the source may replace it with a longer one before it is
+      // read.
       fetch.push({ path, offset: 0, length: file === null ? size + blockBytes : size });
       continue;
     }
-    const offsetOf = (block: number): number => block * blockBytes - file.segment * fileBytes;
-    const keptBytes = Math.max(
+    const offsetOf = (block: number): number => block * blockBytes - file.segment * relationSegmentBytes;
+    const reusableBytes = Math.max(
       0,
-      Math.min(size, localSize, offsetOf(changes.invalidFrom.get(file.relation) ?? Number.POSITIVE_INFINITY)),
+      Math.min(size, localSize, offsetOf(changes.firstInvalidBlock.get(file.relation) ?? Number.POSITIVE_INFINITY)),
     );
-    if (keptBytes < localSize) cut.set(path, keptBytes);
+    if (reusableBytes < localSize) truncateTo.set(path, reusableBytes);
     const blocks = changes.blocks.get(file.relation);
-    for (let offset = 0; blocks !== undefined && offset < keptBytes; offset += blockBytes)
-      if (blocks.has((file.segment * fileBytes + offset) / blockBytes))
-        append(fetch, { path, offset, length: blockBytes });
-    if (keptBytes < size) append(fetch, { path, offset: keptBytes, length: size - keptBytes });
+    for (let offset = 0; blocks !== undefined && offset < reusableBytes; offset += blockBytes)
+      if (blocks.has((file.segment * relationSegmentBytes + offset) / blockBytes))
+        appendOrMergeRange(fetch, { path, offset, length: blockBytes });
+    if (reusableBytes < size) appendOrMergeRange(fetch, { path, offset: reusableBytes, length: size - reusableBytes });
   }
   return {
-    remove: [...local.keys()].filter(path => !wanted.has(path)),
-    directories: [...wanted.keys()].filter(path => wanted.get(path) === null && !local.has(path)).sort(),
-    cut,
+    remove: [...local.keys()].filter(path => !sourceEntries.has(path)),
+    createDirectories: [...sourceEntries.keys()]
+      .filter(path => sourceEntries.get(path) === null && !local.has(path))
+      .sort(),
+    truncateTo,
     fetch,
   };
 }
@@ -139,7 +149,7 @@ function isUnlogged(path: string, listing: FileListing): boolean {
   return file !== null && file.fork !== 'init' && listing.has(`${file.stem}_init`);
 }
 
-function append(ranges: FileRange[], range: FileRange): void {
+function appendOrMergeRange(ranges: FileRange[], range: FileRange): void {
   const last = ranges.at(-1);
   if (last?.path === range.path && last.offset + last.length === range.offset)
     ranges[ranges.length - 1] = { ...last, length: last.length + range.length };
@@ -157,18 +167,18 @@ interface WalLayout {
  * Returns the WAL file that recovery reads this position from. A new timeline starts with a copy of the segment in
  * which the old one ends.
  */
-export function walFileAt({ timeline, history, walSegmentBytes }: WalLayout, lsn: Lsn): string {
-  const older = history.find(({ endLsn }) => lsn < walSegmentStart(endLsn, walSegmentBytes));
-  return walSegmentName(older?.timeline ?? timeline, lsn, walSegmentBytes);
+export function walFileNameForLsn({ timeline, history, walSegmentBytes }: WalLayout, lsn: Lsn): string {
+  const ancestor = history.find(({ endLsn }) => lsn < walSegmentStart(endLsn, walSegmentBytes));
+  return walSegmentName(ancestor?.timeline ?? timeline, lsn, walSegmentBytes);
 }
 
 /** Returns the WAL from the start of the segment of `fromLsn` up to `toLsn`, as one range per file. */
-export function walRanges(layout: WalLayout, fromLsn: Lsn, toLsn: Lsn): readonly FileRange[] {
+export function walFileRanges(layout: WalLayout, fromLsn: Lsn, toLsn: Lsn): readonly FileRange[] {
   const { walSegmentBytes } = layout;
   const ranges: FileRange[] = [];
   for (let lsn = walSegmentStart(fromLsn, walSegmentBytes); lsn < toLsn; lsn += BigInt(walSegmentBytes))
     ranges.push({
-      path: `pg_wal/${walFileAt(layout, lsn)}`,
+      path: `pg_wal/${walFileNameForLsn(layout, lsn)}`,
       offset: 0,
       length: Math.min(walSegmentBytes, Number(toLsn - lsn)),
     });
@@ -176,18 +186,18 @@ export function walRanges(layout: WalLayout, fromLsn: Lsn, toLsn: Lsn): readonly
 }
 
 /** Groups ranges into batches of at most `maxBytes`, splitting longer ranges. */
-export function* batchRanges(ranges: readonly FileRange[], maxBytes: number): Generator<readonly FileRange[]> {
+export function* batchFileRanges(ranges: readonly FileRange[], maxBytes: number): Generator<readonly FileRange[]> {
   let batch: FileRange[] = [];
   let bytes = 0;
   for (const { path, offset, length } of ranges) {
-    for (let done = 0; done < length; done += maxBytes) {
-      const part = { path, offset: offset + done, length: Math.min(maxBytes, length - done) };
-      if (bytes + part.length > maxBytes) {
+    for (let batchedBytes = 0; batchedBytes < length; batchedBytes += maxBytes) {
+      const piece = { path, offset: offset + batchedBytes, length: Math.min(maxBytes, length - batchedBytes) };
+      if (bytes + piece.length > maxBytes) {
         yield batch;
         [batch, bytes] = [[], 0];
       }
-      batch.push(part);
-      bytes += part.length;
+      batch.push(piece);
+      bytes += piece.length;
     }
   }
   if (batch.length > 0) yield batch;

@@ -1,11 +1,15 @@
-// Rewinds a stopped server whose WAL has diverged from the primary's, so that it can follow that primary without a full clone. The method is pg_rewind's; docs/internals/rewind.md lists the differences.
+// Rewinds a stopped server whose WAL has diverged from the primary's, so that it can follow that primary without a full
+// clone. The method is pg_rewind's; docs/internals/rewind.md lists the differences.
 //
-// The stopped server's WAL shows which blocks it changed after the fork point. Those blocks, all non-relation files and the primary's WAL since the fork are first fetched into a temporary directory and checked. Only then is the data directory renamed, patched, synced and renamed back. A backup_label makes the next start replay from the last checkpoint before the fork, which brings in the primary's changes.
+// The stopped server's WAL shows which blocks it changed after the fork point. Those blocks, all non-relation files and
+// the primary's WAL since the fork are first fetched into a temporary directory and checked. Only then is the data
+// directory renamed, patched, synced and renamed back. A backup_label makes the next start replay from the last
+// checkpoint before the fork, which brings in the primary's changes.
 
 import { constants, copyFile, mkdir, open, readdir, readFile, rename, rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { walSegmentName } from '@understudy/core/archive';
-import { formatLsn, type Lsn, type SourceAddress } from '@understudy/core/cluster';
+import { formatLsn, type Lsn, type SourceServerAddress } from '@understudy/core/cluster';
 import { openConnection } from '../client/connection.ts';
 import { superuserLogin } from '../client/credentials.ts';
 import { memberTlsFiles } from '../config/settings.ts';
@@ -21,14 +25,14 @@ import { chownToAccount } from '../os/account.ts';
 import { PostgresError } from '../os/errors.ts';
 import { syncDirectory, syncTree, writeFileAtomically } from '../os/files.ts';
 import { rewindImpossibleError } from './changes.ts';
-import { type Divergence, readDivergence, verifySourceWal } from './divergence.ts';
+import { analyzeDivergence, type Divergence, verifySourceWal } from './divergence.ts';
 import {
   planRewind,
   REWIND_DATA_FOLDERS,
   REWIND_EMPTIED_FOLDERS,
   type RewindPlan,
-  walFileAt,
-  walRanges,
+  walFileNameForLsn,
+  walFileRanges,
 } from './plan.ts';
 import {
   inspectRewindSource,
@@ -38,7 +42,7 @@ import {
   readSourceWalPositions,
   type SourceQuery,
 } from './source.ts';
-import { spoolRanges } from './spool.ts';
+import { spoolRangesToFile } from './spool.ts';
 import { applyRewindPlan, listTargetFiles, type RangeReader, type RewindTarget } from './target.ts';
 
 const CONNECT_TIMEOUT_MS = 10_000;
@@ -47,7 +51,7 @@ const CHECKPOINT_TIMEOUT_MS = 300_000;
 
 interface RewindOptions {
   /** The primary to rewind to. The connection uses superuser access. */
-  readonly source: SourceAddress;
+  readonly source: SourceServerAddress;
   /** The physical slot to create on the primary if it is missing, so that WAL after the rewind is retained. */
   readonly slotName: string;
   readonly signal?: AbortSignal;
@@ -57,8 +61,8 @@ interface RewindOptions {
 interface FetchedData {
   readonly source: RewindSource;
   readonly divergence: Divergence;
-  readonly files: RewindPlan;
-  readonly read: RangeReader;
+  readonly filePlan: RewindPlan;
+  readonly readSpooled: RangeReader;
   /** Contains the source's timeline histories, and its WAL from the segment of the fork on. */
   readonly walDirectory: string;
   /** The rewound server is consistent once it has replayed up to this position. */
@@ -82,7 +86,7 @@ export async function rewindServer(
     throw new PostgresError('already-running', `a postmaster is running in ${dataDirectory}`);
   // Children of a dead postmaster may still be writing.
   await fenceServer(dataDirectory, FENCE_TIMEOUT_MS);
-  const withTimeout = (timeoutMs: number) => ({
+  const connectionOptions = (timeoutMs: number) => ({
     timeoutMs,
     applicationName: 'understudy_rewind',
     ...(signal ? { signal } : {}),
@@ -93,15 +97,15 @@ export async function rewindServer(
     ...superuserLogin(spec.credentials),
     tls: memberTlsFiles(spec.settings),
   };
-  const connection = await openConnection(endpoint, withTimeout(CONNECT_TIMEOUT_MS));
+  const connection = await openConnection(endpoint, connectionOptions(CONNECT_TIMEOUT_MS));
   const query: SourceQuery = async text =>
-    (await connection.runWithTimeout(withTimeout(QUERY_TIMEOUT_MS), () => connection.query(text)))[0] ?? [];
+    (await connection.runWithTimeout(connectionOptions(QUERY_TIMEOUT_MS), () => connection.query(text)))[0] ?? [];
   try {
     // JIT-compiling the file listing query would take longer than all the rest.
     await query('SET jit = off');
     const source = await inspectRewindSource(query);
-    const divergence = await readDivergence(dataDirectory, spec.provider.version.major, source);
-    await connection.runWithTimeout(withTimeout(CHECKPOINT_TIMEOUT_MS), async () => {
+    const divergence = await analyzeDivergence(dataDirectory, spec.provider.version.major, source);
+    await connection.runWithTimeout(connectionOptions(CHECKPOINT_TIMEOUT_MS), async () => {
       await ensureSlot(connection, slotName);
       // The source's files must contain every change from before the point at which replay starts.
       await connection.query('CHECKPOINT');
@@ -123,31 +127,31 @@ async function fetchAndApply(
     throw rewindImpossibleError('the source has other tablespaces');
   const folders = [
     ...REWIND_DATA_FOLDERS,
-    ...source.tablespaces.map(oid => `pg_tblspc/${oid}/${source.releaseFolder}`),
+    ...source.tablespaces.map(oid => `pg_tblspc/${oid}/${source.tablespaceVersionDirectory}`),
   ];
   const [localFiles, sourceFiles] = await Promise.all([
     listTargetFiles(dataDirectory, folders),
     listSourceFiles(query, folders),
   ]);
-  const files = planRewind(localFiles, sourceFiles, divergence.changes, source);
+  const filePlan = planRewind(localFiles, sourceFiles, divergence.changes, source);
   // Fail early if the source no longer has the WAL, before fetching a lot of data.
-  await planWal(query, source, divergence);
+  await planWalFetch(query, source, divergence);
   const directory = `${dataDirectory}.fetched`;
   await rm(directory, { recursive: true, force: true });
   await mkdir(directory, { mode: 0o700 });
-  const file = await open(join(directory, 'blocks'), 'ax+', 0o600);
+  const spoolFile = await open(join(directory, 'blocks'), 'ax+', 0o600);
   try {
     const fetch: RangeReader = ranges => readSourceRanges(query, ranges);
-    const read = await spoolRanges(file, files.fetch, fetch);
-    const { wal, lastCheckpointLsn } = await planWal(query, source, divergence);
+    const readSpooled = await spoolRangesToFile(spoolFile, filePlan.fetch, fetch);
+    const { wal, lastCheckpointLsn } = await planWalFetch(query, source, divergence);
     const walBytes = await applyRewindPlan({ account: null, directory }, wal, fetch);
     const walDirectory = join(directory, 'pg_wal');
     const endLsn = await verifySourceWal(walDirectory, source, divergence);
     if (walBytes < wal.fetch.reduce((sum, { length }) => sum + length, 0) || endLsn <= lastCheckpointLsn)
       throw rewindImpossibleError('the WAL of the source cannot be read to its end');
-    return walBytes + (await applyInStaging(spec, { source, divergence, files, read, walDirectory, endLsn }));
+    return walBytes + (await applyInStaging(spec, { source, divergence, filePlan, readSpooled, walDirectory, endLsn }));
   } finally {
-    await file.close();
+    await spoolFile.close();
     await rm(directory, { recursive: true, force: true });
   }
 }
@@ -155,21 +159,24 @@ async function fetchAndApply(
 /**
  * Plans the fetch of the source's timeline histories and its WAL from the fork up to now. Throws `rewind-impossible`.
  */
-async function planWal(
+async function planWalFetch(
   query: SourceQuery,
   source: RewindSource,
   { forkLsn }: Divergence,
 ): Promise<{ wal: RewindPlan; lastCheckpointLsn: Lsn }> {
   const { flushLsn, lastCheckpointLsn } = await readSourceWalPositions(query);
   const sourceFiles = await listSourceFiles(query, ['pg_wal']);
-  const segments = walRanges(source, forkLsn, flushLsn);
+  const segments = walFileRanges(source, forkLsn, flushLsn);
   const missing = segments.find(({ path }) => !sourceFiles.has(path));
   if (missing) throw rewindImpossibleError(`the source has removed ${missing.path}`);
   const histories = [...sourceFiles]
     .filter(([path]) => path.endsWith('.history'))
     .map(([path, size]) => ({ path, offset: 0, length: size! }));
-  const cut = new Map(segments.map(({ path }) => [path, source.walSegmentBytes]));
-  return { wal: { remove: [], directories: ['pg_wal'], cut, fetch: [...histories, ...segments] }, lastCheckpointLsn };
+  const truncateTo = new Map(segments.map(({ path }) => [path, source.walSegmentBytes]));
+  return {
+    wal: { remove: [], createDirectories: ['pg_wal'], truncateTo, fetch: [...histories, ...segments] },
+    lastCheckpointLsn,
+  };
 }
 
 /** Applies the changes under the staging name, so that a half-rewound directory is never mistaken for a member. */
@@ -193,32 +200,33 @@ async function applyInStaging({ account, paths }: ServerSpec, fetched: FetchedDa
 
 async function applyChanges(
   target: RewindTarget,
-  { source, divergence, files, read, walDirectory, endLsn }: FetchedData,
+  { source, divergence, filePlan, readSpooled, walDirectory, endLsn }: FetchedData,
 ): Promise<number> {
   const { account, directory } = target;
   const transientFiles = [...(await listTargetFiles(directory, REWIND_EMPTIED_FOLDERS)).keys()].filter(
     path => !REWIND_EMPTIED_FOLDERS.includes(path),
   );
-  const forkSegment = walFileAt(source, divergence.forkLsn).slice(8);
-  const diverged = [...(await listTargetFiles(directory, ['pg_wal'])).keys()].filter(
+  const forkSegment = walFileNameForLsn(source, divergence.forkLsn).slice(8);
+  const divergedWalFiles = [...(await listTargetFiles(directory, ['pg_wal'])).keys()].filter(
     path => path.includes('.history') || (/\/[0-9A-F]{8}([0-9A-F]{16})/.exec(path)?.[1] ?? '') >= forkSegment,
   );
   const bytes = await applyRewindPlan(
     target,
-    { ...files, remove: [...files.remove, ...transientFiles, ...diverged] },
-    read,
+    { ...filePlan, remove: [...filePlan.remove, ...transientFiles, ...divergedWalFiles] },
+    readSpooled,
   );
   for (const name of await readdir(walDirectory)) {
     const path = join(directory, 'pg_wal', name);
     await copyFile(join(walDirectory, name), path, constants.COPYFILE_EXCL);
     await chownToAccount(account, path);
   }
-  // The plan has replaced pg_control with the source's copy. Change it to that of a standby, which becomes consistent at `endLsn`.
-  const control = join(directory, 'global', 'pg_control');
+  // The plan has replaced pg_control with the source's copy. Change it to that of a standby, which becomes consistent
+  // at `endLsn`.
+  const controlFilePath = join(directory, 'global', 'pg_control');
   await writeFileAtomically(
     account,
-    control,
-    withMinRecoveryPoint(await readFile(control), { timeline: source.timeline, lsn: endLsn }),
+    controlFilePath,
+    withMinRecoveryPoint(await readFile(controlFilePath), { timeline: source.timeline, lsn: endLsn }),
   );
   await writeFileAtomically(account, join(directory, 'backup_label'), backupLabel(source, divergence));
   await writeFileAtomically(account, join(directory, 'standby.signal'), '');

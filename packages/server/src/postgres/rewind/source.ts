@@ -2,13 +2,13 @@
 
 import { type Lsn, parseLsn, type TimelineHistory } from '@understudy/core/cluster';
 import pg from 'pg';
-import type { Row } from '../client/connection.ts';
+import type { QueryRow } from '../client/connection.ts';
 import { parseTimelineHistory } from '../formats/timeline-files.ts';
 import { rewindImpossibleError } from './changes.ts';
 import type { FileListing, FileRange, StorageGeometry } from './plan.ts';
 
 /** Runs a query on the source as a superuser, with a timeout. */
-export type SourceQuery = (text: string) => Promise<readonly Row[]>;
+export type SourceQuery = (text: string) => Promise<readonly QueryRow[]>;
 
 /** The primary that a server is rewound to. */
 export interface RewindSource extends StorageGeometry {
@@ -19,8 +19,11 @@ export interface RewindSource extends StorageGeometry {
   readonly hasChecksums: boolean;
   /** The OIDs of its tablespaces, sorted. */
   readonly tablespaces: readonly string[];
-  /** The name of the subdirectory, `PG_<major>_<catalog version>`, that this cluster uses in each tablespace. Other subdirectories there belong to other clusters. */
-  readonly releaseFolder: string;
+  /**
+   * The name of the subdirectory, `PG_<major>_<catalog version>`, that this cluster uses in each tablespace. Other
+   * subdirectories there belong to other clusters.
+   */
+  readonly tablespaceVersionDirectory: string;
 }
 
 /**
@@ -28,26 +31,26 @@ export interface RewindSource extends StorageGeometry {
  * without full_page_writes.
  */
 export async function inspectRewindSource(query: SourceQuery): Promise<RewindSource> {
-  const [facts = {}] = await query(
+  const [controlData = {}] = await query(
     `SELECT *, pg_is_in_recovery() AS is_standby, current_setting('full_page_writes') AS images, current_setting('data_checksums') AS checksums,
       current_setting('server_version_num')::int / 10000 AS major FROM pg_control_init(), pg_control_system()`,
   );
-  if (facts['is_standby'] !== 'f') throw rewindImpossibleError('the source is not a primary');
-  if (facts['images'] !== 'on') throw rewindImpossibleError('the source runs without full_page_writes');
+  if (controlData['is_standby'] !== 'f') throw rewindImpossibleError('the source is not a primary');
+  if (controlData['images'] !== 'on') throw rewindImpossibleError('the source runs without full_page_writes');
   const [system = {}] = await query('IDENTIFY_SYSTEM');
   const timeline = Number(system['timeline']);
-  const [file] = timeline === 1 ? [] : await query(`TIMELINE_HISTORY ${timeline}`);
-  const blockBytes = Number(facts['database_block_size']);
+  const [historyFile] = timeline === 1 ? [] : await query(`TIMELINE_HISTORY ${timeline}`);
+  const blockBytes = Number(controlData['database_block_size']);
   return {
     systemId: system['systemid']!,
     timeline,
-    history: parseTimelineHistory(file?.['content'] ?? ''),
+    history: parseTimelineHistory(historyFile?.['content'] ?? ''),
     blockBytes,
-    fileBytes: blockBytes * Number(facts['blocks_per_segment']),
-    walSegmentBytes: Number(facts['bytes_per_wal_segment']),
-    hasChecksums: facts['checksums'] === 'on',
+    relationSegmentBytes: blockBytes * Number(controlData['blocks_per_segment']),
+    walSegmentBytes: Number(controlData['bytes_per_wal_segment']),
+    hasChecksums: controlData['checksums'] === 'on',
     tablespaces: (await query(`SELECT pg_ls_dir('pg_tblspc') AS oid`)).map(({ oid }) => oid!).sort(),
-    releaseFolder: `PG_${facts['major']}_${facts['catalog_version_no']}`,
+    tablespaceVersionDirectory: `PG_${controlData['major']}_${controlData['catalog_version_no']}`,
   };
 }
 

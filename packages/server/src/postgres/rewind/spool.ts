@@ -2,32 +2,32 @@
 // untouched.
 
 import type { FileHandle } from 'node:fs/promises';
-import { batchRanges, type FileRange } from './plan.ts';
+import { batchFileRanges, type FileRange } from './plan.ts';
 import { FETCH_BATCH_BYTES, type RangeReader } from './target.ts';
 
 /**
  * Fetches the ranges into an empty file. Returns a reader that yields the same batches again, once and in the same
  * order.
  */
-export async function spoolRanges(
+export async function spoolRangesToFile(
   file: FileHandle,
   ranges: readonly FileRange[],
   read: RangeReader,
 ): Promise<RangeReader> {
-  const batches: (readonly (number | null)[])[] = [];
-  for (const batch of batchRanges(ranges, FETCH_BATCH_BYTES)) {
+  const batchLengths: (readonly (number | null)[])[] = [];
+  for (const batch of batchFileRanges(ranges, FETCH_BATCH_BYTES)) {
     const contents = await read(batch);
     await file.appendFile(Buffer.concat(contents.filter(content => content !== null)));
-    batches.push(contents.map(content => content?.length ?? null));
+    batchLengths.push(contents.map(content => content?.length ?? null));
   }
   let position = 0;
   return async () => {
-    const lengths = batches.shift()!;
+    const lengths = batchLengths.shift()!;
     const bytes = lengths.reduce<number>((sum, length) => sum + (length ?? 0), 0);
     const { buffer, bytesRead } = await file.read(Buffer.allocUnsafe(bytes), 0, bytes, position);
     if (bytesRead < bytes) throw new Error('the fetched data cannot be read back');
     position += bytes;
-    let at = 0;
-    return lengths.map(length => (length === null ? null : buffer.subarray(at, (at += length))));
+    let offset = 0;
+    return lengths.map(length => (length === null ? null : buffer.subarray(offset, (offset += length))));
   };
 }

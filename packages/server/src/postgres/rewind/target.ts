@@ -5,7 +5,7 @@ import { type FileHandle, open, readdir, rm, stat } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Account } from '../os/account.ts';
 import { exists, makePrivateDirectory } from '../os/files.ts';
-import { batchRanges, type FileListing, type FileRange, type RewindPlan } from './plan.ts';
+import { batchFileRanges, type FileListing, type FileRange, type RewindPlan } from './plan.ts';
 
 /** The amount that is fetched at once, and therefore held in memory. */
 export const FETCH_BATCH_BYTES: number = 2 * 1024 * 1024;
@@ -28,9 +28,9 @@ export async function listTargetFiles(directory: string, folders: readonly strin
     if (!(await exists(join(directory, folder)))) continue;
     listing.set(folder, null);
     await forEachConcurrently(await readdir(join(directory, folder)), async name => {
-      const found = await stat(join(directory, folder, name));
-      if (found.isDirectory()) pendingFolders.push(`${folder}/${name}`);
-      else listing.set(`${folder}/${name}`, found.size);
+      const entryStat = await stat(join(directory, folder, name));
+      if (entryStat.isDirectory()) pendingFolders.push(`${folder}/${name}`);
+      else listing.set(`${folder}/${name}`, entryStat.size);
     });
   }
   return listing;
@@ -40,10 +40,12 @@ export async function listTargetFiles(directory: string, folders: readonly strin
 export async function applyRewindPlan(target: RewindTarget, plan: RewindPlan, read: RangeReader): Promise<number> {
   const { account, directory } = target;
   for (const path of plan.remove) await rm(join(directory, path), { recursive: true, force: true });
-  for (const path of plan.directories) await makePrivateDirectory(account, join(directory, path));
-  await forEachConcurrently([...plan.cut], ([path, bytes]) => withFile(target, path, file => file.truncate(bytes)));
+  for (const path of plan.createDirectories) await makePrivateDirectory(account, join(directory, path));
+  await forEachConcurrently([...plan.truncateTo], ([path, bytes]) =>
+    withFile(target, path, file => file.truncate(bytes)),
+  );
   let fetchedBytes = 0;
-  for (const batch of batchRanges(plan.fetch, FETCH_BATCH_BYTES)) {
+  for (const batch of batchFileRanges(plan.fetch, FETCH_BATCH_BYTES)) {
     const contents = await read(batch);
     const byFile = new Map<string, FileChunk[]>(batch.map(({ path }) => [path, []]));
     for (const [i, { path, offset }] of batch.entries())
@@ -68,13 +70,18 @@ async function writeChunks(target: RewindTarget, path: string, chunks: readonly 
   await withFile(target, path, file =>
     forEachConcurrently(chunks, async ({ offset, content }) => {
       // A nearly full disk may cause a short write.
-      for (let done = 0; done < content!.length; )
-        done += (await file.write(content!, done, content!.length - done, offset + done)).bytesWritten;
+      for (let writtenBytes = 0; writtenBytes < content!.length; )
+        writtenBytes += (
+          await file.write(content!, writtenBytes, content!.length - writtenBytes, offset + writtenBytes)
+        ).bytesWritten;
     }),
   );
 }
 
-/** Opens or creates a file in the target, and runs `use` on it. The file must not be a symbolic link: this process may be root, and PostgreSQL's account, which owns the directory, could use a link to redirect the write. */
+/**
+ * Opens or creates a file in the target, and runs `use` on it. The file must not be a symbolic link: this process may
+ * be root, and PostgreSQL's account, which owns the directory, could use a link to redirect the write.
+ */
 async function withFile(
   { account, directory }: RewindTarget,
   path: string,

@@ -1,7 +1,7 @@
 // The proxy's admin console, similar to PgBouncer's SHOW commands.
 
-import type { RouterTable } from '@understudy/core/sql';
-import type { LocalResult } from '@understudy/router';
+import type { RouterShowTable } from '@understudy/core/sql';
+import type { LocalStatementResult } from '@understudy/router';
 import type { WorkerContext } from '../workers/worker-context.ts';
 import { type AdminTableSources, collectTableRows, formatAdminTable } from './tables.ts';
 
@@ -11,23 +11,23 @@ import { type AdminTableSources, collectTableRows, formatAdminTable } from './ta
  */
 export class AdminConsole {
   readonly #sources: AdminTableSources;
-  readonly #worker: Pick<WorkerContext, 'slots' | 'request'>;
+  readonly #worker: Pick<WorkerContext, 'workerCount' | 'request'>;
 
-  constructor(sources: AdminTableSources, workerContext: Pick<WorkerContext, 'slots' | 'request'>) {
+  constructor(sources: AdminTableSources, workerContext: Pick<WorkerContext, 'workerCount' | 'request'>) {
     this.#sources = sources;
     this.#worker = workerContext;
   }
 
-  localRows(table: RouterTable): ReturnType<typeof collectTableRows> {
+  localRows(table: RouterShowTable): ReturnType<typeof collectTableRows> {
     return collectTableRows(table, this.#sources);
   }
 
-  show(table: RouterTable): LocalResult | Promise<LocalResult> {
-    if (this.#worker.slots === 1) return formatAdminTable(table, [this.localRows(table)]);
-    return this.#showAll(table);
+  show(table: RouterShowTable): LocalStatementResult | Promise<LocalStatementResult> {
+    if (this.#worker.workerCount === 1) return formatAdminTable(table, [this.localRows(table)]);
+    return this.#showForAllWorkers(table);
   }
 
-  async #showAll(table: RouterTable): Promise<LocalResult> {
+  async #showForAllWorkers(table: RouterShowTable): Promise<LocalStatementResult> {
     const responses = await this.#worker.request({ kind: 'table', table });
     return formatAdminTable(table, [
       this.localRows(table),

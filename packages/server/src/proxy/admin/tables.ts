@@ -1,7 +1,7 @@
 // Row types and formatting of the admin tables `SHOW understudy.clients`, `servers`, `pools` and `stats`.
 
-import type { RouterTable } from '@understudy/core/sql';
-import type { ClientActivity, LocalResult, PoolReport } from '@understudy/router';
+import type { RouterShowTable } from '@understudy/core/sql';
+import type { ClientActivity, LocalStatementResult, PoolStatsRow } from '@understudy/router';
 
 /** One row of `SHOW understudy.clients`. */
 export interface ClientTableRow {
@@ -9,7 +9,7 @@ export interface ClientTableRow {
   readonly database: string;
   readonly applicationName: string;
   /** `address:port`. */
-  readonly from: string;
+  readonly clientAddress: string;
   readonly tls: boolean;
   readonly connectedMs: number;
   readonly state: ClientActivity | 'replication';
@@ -29,34 +29,37 @@ export interface ServerTableRow {
 }
 
 /** The row type of each table, before formatting. */
-export interface AdminTableRows {
+export interface AdminRowByTable {
   readonly clients: ClientTableRow;
   readonly servers: ServerTableRow;
-  readonly pools: PoolReport;
+  readonly pools: PoolStatsRow;
   readonly stats: readonly [name: string, value: number];
 }
 
 /** Functions that produce one worker's rows for each table on demand. */
-export type AdminTableSources = { readonly [T in RouterTable]: () => Iterable<AdminTableRows[T]> };
+export type AdminTableSources = { readonly [T in RouterShowTable]: () => Iterable<AdminRowByTable[T]> };
 
 /** Maximum number of rows in a table. Further rows are dropped, because the result is built in memory. */
 const MAX_ROWS = 10_000;
 
 /** Returns one worker's rows for a table. */
-export function collectTableRows(table: RouterTable, sources: AdminTableSources): AdminTableRows[RouterTable][] {
-  const collected: AdminTableRows[RouterTable][] = [];
+export function collectTableRows(
+  table: RouterShowTable,
+  sources: AdminTableSources,
+): AdminRowByTable[RouterShowTable][] {
+  const collected: AdminRowByTable[RouterShowTable][] = [];
   for (const row of sources[table]()) if (collected.push(row) >= MAX_ROWS) break;
   return collected;
 }
 
 /** Combines the rows from all workers into the result of `SHOW understudy.<table>`. */
 export function formatAdminTable(
-  table: RouterTable,
-  rowsByWorker: readonly (readonly AdminTableRows[RouterTable][])[],
-): LocalResult {
+  table: RouterShowTable,
+  rowsByWorker: readonly (readonly AdminRowByTable[RouterShowTable][])[],
+): LocalStatementResult {
   switch (table) {
     case 'clients':
-      return rows(
+      return toShowResult(
         ['user', 'database', 'application_name', 'from', 'tls', 'connected_s', 'state', 'last_route', 'worker'],
         (rowsByWorker as readonly ClientTableRow[][])
           .flat()
@@ -64,16 +67,16 @@ export function formatAdminTable(
             c.user,
             c.database,
             c.applicationName,
-            c.from,
+            c.clientAddress,
             c.tls ? 'on' : 'off',
-            seconds(c.connectedMs),
+            formatSeconds(c.connectedMs),
             c.state,
             c.lastRoute,
             String(c.worker),
           ]),
       );
     case 'servers':
-      return rows(
+      return toShowResult(
         ['member', 'role', 'address', 'timeline', 'reads'],
         mergeByKey(
           (rowsByWorker as readonly ServerTableRow[][]).flat(),
@@ -82,9 +85,9 @@ export function formatAdminTable(
         ).map(s => [s.member, s.role, s.address, String(s.timeline), String(s.reads)]),
       );
     case 'pools':
-      return rows(
+      return toShowResult(
         ['member', 'role', 'user', 'database', 'connections', 'idle', 'waiting'],
-        mergeByKey((rowsByWorker as readonly PoolReport[][]).flat(), poolKey, (a, b) => ({
+        mergeByKey((rowsByWorker as readonly PoolStatsRow[][]).flat(), poolKey, (a, b) => ({
           ...a,
           connections: a.connections + b.connections,
           idle: a.idle + b.idle,
@@ -92,10 +95,10 @@ export function formatAdminTable(
         })).map(p => [p.server, p.role, p.user, p.database, String(p.connections), String(p.idle), String(p.waiting)]),
       );
     case 'stats':
-      return rows(
+      return toShowResult(
         ['name', 'value'],
         mergeByKey(
-          (rowsByWorker as readonly AdminTableRows['stats'][][]).flat(),
+          (rowsByWorker as readonly AdminRowByTable['stats'][][]).flat(),
           ([name]) => name,
           ([name, a], [, b]) => [name, a + b] as const,
         ).map(([name, value]) => [name, String(value)]),
@@ -105,21 +108,21 @@ export function formatAdminTable(
   }
 }
 
-const poolKey = ({ server, role, user, database }: PoolReport): string =>
+const poolKey = ({ server, role, user, database }: PoolStatsRow): string =>
   JSON.stringify([server, role, user, database]);
 
 /** Merges items that have the same key using `combine`. The result is in order of first appearance. */
-function mergeByKey<T>(all: readonly T[], key: (item: T) => string, add: (a: T, b: T) => T): readonly T[] {
-  const found = new Map<string, T>();
-  for (const item of all) {
-    const before = found.get(key(item));
-    found.set(key(item), before === undefined ? item : add(before, item));
+function mergeByKey<T>(items: readonly T[], key: (item: T) => string, combine: (a: T, b: T) => T): readonly T[] {
+  const merged = new Map<string, T>();
+  for (const item of items) {
+    const existing = merged.get(key(item));
+    merged.set(key(item), existing === undefined ? item : combine(existing, item));
   }
-  return [...found.values()];
+  return [...merged.values()];
 }
 
-const seconds = (ms: number): string => (ms / 1000).toFixed(1);
+const formatSeconds = (ms: number): string => (ms / 1000).toFixed(1);
 
-function rows(columns: readonly string[], collected: readonly (readonly string[])[]): LocalResult {
+function toShowResult(columns: readonly string[], collected: readonly (readonly string[])[]): LocalStatementResult {
   return { columns, rows: collected.slice(0, MAX_ROWS), tag: 'SHOW' };
 }

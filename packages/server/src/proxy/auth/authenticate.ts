@@ -5,9 +5,16 @@ import { randomBytes } from 'node:crypto';
 import type { Socket } from 'node:net';
 import { TLSSocket } from 'node:tls';
 import type { ClientIdentity, LoginProfile } from '@understudy/router';
-import { authUnavailableError, protocolViolationError, readNextChunk } from '@understudy/router';
-import { backend, Frontend, frontend, HEADER_BYTES, ProtocolError, ScramServer } from '@understudy/wire';
-import type { VerifierStore } from './verifier-store.ts';
+import { authUnavailableError, protocolViolationError, readNextSocketChunk } from '@understudy/router';
+import {
+  backend,
+  FRAME_HEADER_BYTES,
+  FrontendMessageType,
+  frontend,
+  ProtocolError,
+  ScramServer,
+} from '@understudy/wire';
+import type { ScramVerifierStore } from './verifier-store.ts';
 
 /** No legitimate password message is larger than this. */
 const MAX_PASSWORD_BYTES = 10_000;
@@ -18,7 +25,7 @@ export interface AuthenticationResult {
   /** The role's connection limit, or -1 for none. */
   readonly connectionLimit: number;
   /** Bytes received after the last password message. */
-  readonly rest: Buffer;
+  readonly unreadBytes: Buffer;
 }
 
 /**
@@ -31,28 +38,28 @@ export interface AuthenticationResult {
 export async function authenticateClient(
   socket: Socket,
   { user, database }: { readonly user: string; readonly database: string },
-  verifiers: VerifierStore,
+  verifiers: ScramVerifierStore,
   certificateBinding: Buffer | null,
   buffered: Buffer,
 ): Promise<AuthenticationResult | 'refused' | null> {
   const messages = new PasswordMessageReader(socket, buffered);
-  const binding = socket instanceof TLSSocket ? certificateBinding : null;
+  const channelBinding = socket instanceof TLSSocket ? certificateBinding : null;
   const { secret, connectionLimit, login } = await verifiers.lookup(user, database).catch((error: Error) => {
     throw authUnavailableError(error.message);
   });
-  const server = new ScramServer(secret, randomBytes(18).toString('base64'), binding);
+  const scramServer = new ScramServer(secret, randomBytes(18).toString('base64'), channelBinding);
   try {
-    socket.write(backend.authenticationSasl(ScramServer.mechanisms(binding)));
-    const first = await messages.next();
-    if (first === null) return null;
-    const { mechanism, data } = frontend.readSaslInitialResponse(first);
-    socket.write(backend.authenticationSaslContinue(server.challenge(mechanism, data)));
-    const final = await messages.next();
-    if (final === null) return null;
-    const outcome = server.verify(frontend.readSaslResponse(final));
+    socket.write(backend.authenticationSasl(ScramServer.mechanisms(channelBinding)));
+    const clientFirstMessage = await messages.next();
+    if (clientFirstMessage === null) return null;
+    const { mechanism, data } = frontend.readSaslInitialResponse(clientFirstMessage);
+    socket.write(backend.authenticationSaslContinue(scramServer.challenge(mechanism, data)));
+    const clientFinalMessage = await messages.next();
+    if (clientFinalMessage === null) return null;
+    const outcome = scramServer.verify(frontend.readSaslResponse(clientFinalMessage));
     if (outcome.kind === 'refused') return 'refused';
-    socket.write(Buffer.concat([backend.authenticationSaslFinal(outcome.final), backend.AUTHENTICATION_OK]));
-    return { identity: { user, keys: outcome.keys }, login, connectionLimit, rest: messages.rest() };
+    socket.write(Buffer.concat([backend.authenticationSaslFinal(outcome.serverFinal), backend.AUTHENTICATION_OK]));
+    return { identity: { user, keys: outcome.keys }, login, connectionLimit, unreadBytes: messages.unreadBytes() };
   } catch (error) {
     if (error instanceof ProtocolError) throw protocolViolationError(error.message);
     throw error;
@@ -77,22 +84,22 @@ class PasswordMessageReader {
     for (;;) {
       const frame = this.#takeMessage();
       if (frame !== null) return frame;
-      const chunk = await readNextChunk(this.#socket);
+      const chunk = await readNextSocketChunk(this.#socket);
       if (chunk === null) return null;
       this.#data = Buffer.concat([this.#data, chunk]);
     }
   }
 
-  rest(): Buffer {
+  unreadBytes(): Buffer {
     return this.#data;
   }
 
   #takeMessage(): Buffer | null {
-    if (this.#data.length < HEADER_BYTES) return null;
-    if (this.#data[0] !== Frontend.password)
+    if (this.#data.length < FRAME_HEADER_BYTES) return null;
+    if (this.#data[0] !== FrontendMessageType.password)
       throw new ProtocolError(`expected SASL response, got message type ${this.#data[0]}`);
     const bytes = 1 + this.#data.readInt32BE(1);
-    if (bytes < HEADER_BYTES || bytes > MAX_PASSWORD_BYTES)
+    if (bytes < FRAME_HEADER_BYTES || bytes > MAX_PASSWORD_BYTES)
       throw new ProtocolError('a password message of impossible length');
     if (this.#data.length < bytes) return null;
     const frame = this.#data.subarray(0, bytes);

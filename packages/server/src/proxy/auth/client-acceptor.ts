@@ -8,7 +8,7 @@ import {
   invalidStartupParameterError,
   type LoginSettingsResult,
   missingUserError,
-  noServerError,
+  noServerAvailableError,
   RouterFailure,
   resolveLoginSettings,
   roleConnectionLimitError,
@@ -16,14 +16,14 @@ import {
   tooManyFailedLoginsError,
   wrongPasswordError,
 } from '@understudy/router';
-import { type BackendKey, backend, negotiateProtocol } from '@understudy/wire';
+import { type BackendCancelKey, backend, negotiateProtocol } from '@understudy/wire';
 import { sleep } from '../../waiting.ts';
 import type { ProxyOptions } from '../options.ts';
 import { type AuthenticationResult, authenticateClient } from './authenticate.ts';
 import type { ClientTls } from './client-tls.ts';
 import { type HandshakeResult, performHandshake } from './handshake.ts';
 import { DEFAULT_LOGIN_THROTTLE, LoginThrottle } from './login-throttle.ts';
-import type { VerifierStore } from './verifier-store.ts';
+import type { ScramVerifierStore } from './verifier-store.ts';
 
 /** A client that has authenticated. */
 export interface AuthenticatedClient {
@@ -31,23 +31,26 @@ export interface AuthenticatedClient {
   readonly identity: ClientIdentity;
   readonly login: LoginProfile;
   /** The negotiated minor version of protocol 3. */
-  readonly minor: number;
+  readonly protocolMinorVersion: number;
   /** Startup parameters to pass to the servers. Router settings and protocol options are removed. */
   readonly parameters: ReadonlyMap<string, string>;
   /** The router settings requested at login. */
-  readonly requested: Extract<LoginSettingsResult, { ok: true }>;
+  readonly requestedSettings: Extract<LoginSettingsResult, { ok: true }>;
   /** Bytes received after the last login message. */
-  readonly rest: Buffer;
+  readonly unreadBytes: Buffer;
 }
 
 /** The outcome for a new connection. With `closed`, the client has been sent any error and disconnected. */
 export type AcceptResult =
   | ({ readonly kind: 'session' } & AuthenticatedClient)
   | ({ readonly kind: 'replication' } & AuthenticatedClient)
-  | { readonly kind: 'cancel'; readonly socket: Socket; readonly key: BackendKey }
+  | { readonly kind: 'cancel'; readonly socket: Socket; readonly key: BackendCancelKey }
   | { readonly kind: 'closed' };
 
-/** Up to this many clients beyond `maxClients` may still authenticate. Whether a role may use a reserved connection is known only after its login. */
+/**
+ * Up to this many clients beyond `maxClients` may still authenticate. Whether a role may use a reserved connection is
+ * known only after its login.
+ */
 const MAX_RESERVED_SLOTS = 10;
 
 const CLOSED: AcceptResult = { kind: 'closed' };
@@ -55,9 +58,9 @@ const CLOSED: AcceptResult = { kind: 'closed' };
 export interface ClientAcceptorOptions {
   readonly options: ProxyOptions;
   readonly tls: ClientTls | null;
-  readonly verifiers: VerifierStore;
+  readonly verifiers: ScramVerifierStore;
   /** Current client counts, in total and by role. */
-  readonly clients: { readonly total: number; countByRole(user: string): Promise<number> };
+  readonly clients: { readonly totalAcrossWorkers: number; countByRole(user: string): Promise<number> };
   readonly onRefusedLogin: (address: string, user: string) => void;
 }
 
@@ -65,7 +68,7 @@ export interface ClientAcceptorOptions {
 export class ClientAcceptor {
   readonly #options: ProxyOptions;
   #tls: ClientTls | null;
-  readonly #verifiers: VerifierStore;
+  readonly #verifiers: ScramVerifierStore;
   readonly #clients: ClientAcceptorOptions['clients'];
   readonly #onRefusedLogin: ClientAcceptorOptions['onRefusedLogin'];
   readonly #throttle: LoginThrottle;
@@ -81,7 +84,10 @@ export class ClientAcceptor {
     this.#throttle = new LoginThrottle({ ...DEFAULT_LOGIN_THROTTLE, delayMs: options.failureDelayMs });
   }
 
-  /** Runs the handshake and authentication. If the client misbehaves, the promise resolves to `closed` instead of rejecting. */
+  /**
+   * Runs the handshake and authentication. If the client misbehaves, the promise resolves to `closed` instead of
+   * rejecting.
+   */
   async accept(socket: Socket): Promise<AcceptResult> {
     this.#evictOldestIfFull();
     this.#pendingLogins.add(socket);
@@ -98,43 +104,49 @@ export class ClientAcceptor {
   /** Stalled logins must not lock other clients out, so at the limit the oldest one is dropped. */
   #evictOldestIfFull(): void {
     if (this.#pendingLogins.size < this.#options.maxClients) return;
-    const [slowest] = this.#pendingLogins;
-    slowest?.destroy();
-    if (slowest !== undefined) this.#pendingLogins.delete(slowest);
+    const [oldest] = this.#pendingLogins;
+    oldest?.destroy();
+    if (oldest !== undefined) this.#pendingLogins.delete(oldest);
   }
 
   async #login(handshake: Extract<HandshakeResult, { kind: 'startup' }>): Promise<AcceptResult> {
     const { socket, parameters } = handshake;
     try {
-      const negotiated = negotiateProtocol(handshake.minor, parameters);
+      const negotiated = negotiateProtocol(handshake.protocolMinorVersion, parameters);
       if (negotiated.mustNotifyClient)
         socket.write(backend.negotiateProtocolVersion(negotiated.minor, negotiated.unknownOptions));
       const kind = isReplication(parameters.get('replication')) ? 'replication' : 'session';
       const user = parameters.get('user');
       if (user === undefined || user === '') throw missingUserError();
-      if (this.#clients.total >= this.#options.maxClients + MAX_RESERVED_SLOTS) throw tooManyClientsError();
-      const result = await this.#authenticate(socket, user, parameters.get('database') ?? user, handshake.rest);
+      if (this.#clients.totalAcrossWorkers >= this.#options.maxClients + MAX_RESERVED_SLOTS)
+        throw tooManyClientsError();
+      const result = await this.#authenticate(socket, user, parameters.get('database') ?? user, handshake.unreadBytes);
       if (result === null) return CLOSED;
-      const { identity, login, rest, connectionLimit } = result;
-      if (this.#clients.total >= this.#options.maxClients + Math.min(login.reservedSlots, MAX_RESERVED_SLOTS))
+      const { identity, login, unreadBytes, connectionLimit } = result;
+      if (
+        this.#clients.totalAcrossWorkers >=
+        this.#options.maxClients + Math.min(login.reservedSlots, MAX_RESERVED_SLOTS)
+      )
         throw tooManyClientsError();
       if (connectionLimit >= 0 && (await this.#clients.countByRole(user)) >= connectionLimit)
         throw roleConnectionLimitError(user);
-      const requested = resolveLoginSettings(parameters, this.#options, login.routerSettings);
-      if (!requested.ok) throw invalidStartupParameterError(requested.message);
-      const minor = kind === 'replication' ? 0 : negotiated.minor;
+      const requestedSettings = resolveLoginSettings(parameters, this.#options, login.routerSettings);
+      if (!requestedSettings.ok) throw invalidStartupParameterError(requestedSettings.message);
+      const protocolMinorVersion = kind === 'replication' ? 0 : negotiated.minor;
       return {
         kind,
         socket,
         identity,
         login,
-        minor,
+        protocolMinorVersion,
         parameters: filterServerParameters(parameters, kind),
-        requested,
-        rest,
+        requestedSettings,
+        unreadBytes,
       };
     } catch (error) {
-      socket.end((error instanceof RouterFailure ? error : noServerError((error as Error).message)).frame());
+      socket.end(
+        (error instanceof RouterFailure ? error : noServerAvailableError((error as Error).message)).toErrorResponse(),
+      );
       return CLOSED;
     }
   }
@@ -177,9 +189,9 @@ function toAcceptResult(handshake: Exclude<HandshakeResult, { kind: 'startup' }>
     case 'cancel':
       return handshake;
     case 'refused':
-      handshake.socket.end(handshake.failure.frame());
+      handshake.socket.end(handshake.failure.toErrorResponse());
       return CLOSED;
-    case 'gone':
+    case 'disconnected':
       return CLOSED;
     default:
       return handshake satisfies never;

@@ -22,7 +22,7 @@ export class ClientTls {
    */
   readonly channelBinding: Buffer | null;
   readonly #server: Server;
-  readonly #pendingHandshakes = new Map<string, (secured: TLSSocket) => void>();
+  readonly #pendingHandshakes = new Map<string, (tlsSocket: TLSSocket) => void>();
 
   private constructor({ cert, key, clientCa, required }: ClientTlsOptions, channelBinding: Buffer | null) {
     this.required = required || clientCa !== null;
@@ -36,8 +36,10 @@ export class ClientTls {
       pauseOnConnect: true,
       ...(clientCa === null ? {} : { ca: clientCa, requestCert: true, rejectUnauthorized: true }),
     });
-    this.#server.on('secureConnection', secured => this.#pendingHandshakes.get(connectionKey(secured))?.(secured));
-    this.#server.on('tlsClientError', (_error, secured) => secured.destroy());
+    this.#server.on('secureConnection', tlsSocket =>
+      this.#pendingHandshakes.get(connectionKey(tlsSocket))?.(tlsSocket),
+    );
+    this.#server.on('tlsClientError', (_error, tlsSocket) => tlsSocket.destroy());
   }
 
   /** Rejects if the certificate or key is invalid. */
@@ -51,24 +53,24 @@ export class ClientTls {
    * Upgrades the connection to TLS. `buffered` holds handshake bytes that were already read. Resolves to null if the
    * handshake fails.
    */
-  upgrade(raw: Socket, buffered: Buffer, alpn: 'alpn-required' | 'alpn-optional'): Promise<TLSSocket | null> {
-    const name = connectionKey(raw);
-    if (buffered.length > 0) raw.unshift(buffered);
+  upgrade(plainSocket: Socket, buffered: Buffer, alpn: 'alpn-required' | 'alpn-optional'): Promise<TLSSocket | null> {
+    const handshakeKey = connectionKey(plainSocket);
+    if (buffered.length > 0) plainSocket.unshift(buffered);
     return new Promise(resolve => {
-      const settle = (secured: TLSSocket | null): void => {
-        this.#pendingHandshakes.delete(name);
-        raw.off('close', onClose);
-        resolve(secured);
+      const finish = (tlsSocket: TLSSocket | null): void => {
+        this.#pendingHandshakes.delete(handshakeKey);
+        plainSocket.off('close', onClose);
+        resolve(tlsSocket);
       };
-      const onClose = (): void => settle(null);
-      raw.once('close', onClose);
-      this.#pendingHandshakes.set(name, secured => {
-        secured.on('error', () => secured.destroy());
-        if (alpn === 'alpn-optional' || secured.alpnProtocol === 'postgresql') return settle(secured);
-        secured.destroy();
-        settle(null);
+      const onClose = (): void => finish(null);
+      plainSocket.once('close', onClose);
+      this.#pendingHandshakes.set(handshakeKey, tlsSocket => {
+        tlsSocket.on('error', () => tlsSocket.destroy());
+        if (alpn === 'alpn-optional' || tlsSocket.alpnProtocol === 'postgresql') return finish(tlsSocket);
+        tlsSocket.destroy();
+        finish(null);
       });
-      this.#server.emit('connection', raw);
+      this.#server.emit('connection', plainSocket);
     });
   }
 }

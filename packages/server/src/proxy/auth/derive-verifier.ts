@@ -2,7 +2,7 @@
 
 import { randomBytes } from 'node:crypto';
 import type { ServerAddress } from '@understudy/router';
-import { connectAsRouter, LoginRefused } from '@understudy/router';
+import { connectAsRouterRole, LoginRefused } from '@understudy/router';
 import { makeVerifier, type ScramVerifier } from '@understudy/wire';
 import type { ProxyOptions } from '../options.ts';
 
@@ -15,7 +15,12 @@ const SALT_BYTES = 16;
 /** The SQLSTATE class for invalid authorization. */
 const INVALID_AUTHORIZATION = '28';
 
-/** Derives a verifier for `password`, using the salt that the PostgreSQL servers store for the role. The SCRAM keys from a client's login depend on the salt, and the proxy uses those keys to log in to the servers. The salt is obtained by logging in to the first server that responds. Returns null if that server rejects the password, and throws if no server responds. */
+/**
+ * Derives a verifier for `password`, using the salt that the PostgreSQL servers store for the role. The SCRAM keys from
+ * a client's login depend on the salt, and the proxy uses those keys to log in to the servers. The salt is obtained by
+ * logging in to the first server that responds. Returns null if that server rejects the password, and throws if no
+ * server responds.
+ */
 export async function deriveVerifierWithServerSalt(
   servers: readonly ServerAddress[],
   user: string,
@@ -25,7 +30,7 @@ export async function deriveVerifierWithServerSalt(
   let failure: Error = new Error('no server is known');
   for (const address of servers) {
     try {
-      const connection = await connectAsRouter(address, {
+      const connection = await connectAsRouterRole(address, {
         router: { ...router, user, password, otherPasswords: [] },
         serverTls,
         connectTimeoutMs,

@@ -5,15 +5,15 @@ import type { Socket } from 'node:net';
 import {
   protocolViolationError,
   type RouterFailure,
-  readNextChunk,
+  readNextSocketChunk,
   tlsRequiredError,
   unsupportedProtocolError,
 } from '@understudy/router';
 import {
-  type BackendKey,
+  type BackendCancelKey,
   InvalidStartupPacket,
   ProtocolError,
-  readStartup,
+  readStartupPacket,
   TLS_HANDSHAKE_BYTE,
   UnsupportedProtocol,
 } from '@understudy/wire';
@@ -24,43 +24,44 @@ export type HandshakeResult =
   | {
       readonly kind: 'startup';
       readonly socket: Socket;
-      readonly minor: number;
+      readonly protocolMinorVersion: number;
       readonly parameters: ReadonlyMap<string, string>;
       /** Bytes received after the startup message. */
-      readonly rest: Buffer;
+      readonly unreadBytes: Buffer;
     }
-  | { readonly kind: 'cancel'; readonly socket: Socket; readonly key: BackendKey }
+  | { readonly kind: 'cancel'; readonly socket: Socket; readonly key: BackendCancelKey }
   /** The client violated the protocol or the TLS requirement. */
   | { readonly kind: 'refused'; readonly socket: Socket; readonly failure: RouterFailure }
   /** The client disconnected or timed out. */
-  | { readonly kind: 'gone' };
+  | { readonly kind: 'disconnected' };
 
 const ENCRYPTION_DENIED = Buffer.from('N');
 const SSL_ACCEPTED = Buffer.from('S');
 
 /** Negotiates TLS and reads the startup message or cancel request. The caller is responsible for the timeout. */
-export async function performHandshake(raw: Socket, tls: ClientTls | null): Promise<HandshakeResult> {
-  let socket = raw;
+export async function performHandshake(plainSocket: Socket, tls: ClientTls | null): Promise<HandshakeResult> {
+  let socket = plainSocket;
   let data: Buffer = Buffer.alloc(0);
   /** Each kind of encryption request is allowed only once, so that a client cannot loop forever. */
   const seenRequests = new Set<string>();
   for (;;) {
-    if (socket === raw && tls !== null && data[0] === TLS_HANDSHAKE_BYTE && seenRequests.size === 0) {
+    if (socket === plainSocket && tls !== null && data[0] === TLS_HANDSHAKE_BYTE && seenRequests.size === 0) {
       // Direct TLS (PostgreSQL 17): there is no SSLRequest, and ALPN identifies the protocol.
-      const secured = await tls.upgrade(raw, data, 'alpn-required');
-      if (secured === null) return { kind: 'gone' };
-      socket = secured;
+      const tlsSocket = await tls.upgrade(plainSocket, data, 'alpn-required');
+      if (tlsSocket === null) return { kind: 'disconnected' };
+      socket = tlsSocket;
       data = Buffer.alloc(0);
     }
-    let read: ReturnType<typeof readStartup>;
+    let parsed: ReturnType<typeof readStartupPacket>;
     try {
-      read = readStartup(data);
+      parsed = readStartupPacket(data);
     } catch (error) {
       if (!(error instanceof ProtocolError)) throw error;
       if (error instanceof InvalidStartupPacket) {
-        // Close without an error message. Such bytes are sent by node-postgres, for example, when a client is ended before it has connected.
+        // Close without an error message. Such bytes are sent by node-postgres, for example, when a client is ended
+        // before it has connected.
         socket.end();
-        return { kind: 'gone' };
+        return { kind: 'disconnected' };
       }
       const failure =
         error instanceof UnsupportedProtocol
@@ -68,28 +69,34 @@ export async function performHandshake(raw: Socket, tls: ClientTls | null): Prom
           : protocolViolationError(error.message);
       return { kind: 'refused', socket, failure };
     }
-    if (read.kind === 'partial') {
-      const more = await readNextChunk(socket);
-      if (more === null) return { kind: 'gone' };
-      data = data.length === 0 ? more : Buffer.concat([data, more]);
+    if (parsed.kind === 'partial') {
+      const chunk = await readNextSocketChunk(socket);
+      if (chunk === null) return { kind: 'disconnected' };
+      data = data.length === 0 ? chunk : Buffer.concat([data, chunk]);
       continue;
     }
-    const { packet } = read;
-    const rest = data.subarray(read.bytes);
+    const { packet } = parsed;
+    const unreadBytes = data.subarray(parsed.bytes);
     switch (packet.kind) {
       case 'startup':
-        if (socket === raw && tls?.required) return { kind: 'refused', socket, failure: tlsRequiredError() };
-        return { kind: 'startup', socket, minor: packet.minor, parameters: packet.parameters, rest };
+        if (socket === plainSocket && tls?.required) return { kind: 'refused', socket, failure: tlsRequiredError() };
+        return {
+          kind: 'startup',
+          socket,
+          protocolMinorVersion: packet.minor,
+          parameters: packet.parameters,
+          unreadBytes,
+        };
       case 'cancel':
         return { kind: 'cancel', socket, key: packet.key };
       case 'ssl':
       case 'gssenc': {
-        if (seenRequests.has(packet.kind) || socket !== raw)
+        if (seenRequests.has(packet.kind) || socket !== plainSocket)
           return { kind: 'refused', socket, failure: protocolViolationError(`unexpected ${packet.kind} request`) };
         seenRequests.add(packet.kind);
         // Bytes after the request were sent unencrypted, before the response, and may have been injected by an attacker
         // (CVE-2021-23222).
-        if (rest.length > 0)
+        if (unreadBytes.length > 0)
           return {
             kind: 'refused',
             socket,
@@ -97,13 +104,13 @@ export async function performHandshake(raw: Socket, tls: ClientTls | null): Prom
           };
         data = Buffer.alloc(0);
         if (packet.kind === 'gssenc' || tls === null) {
-          raw.write(ENCRYPTION_DENIED);
+          plainSocket.write(ENCRYPTION_DENIED);
           continue;
         }
-        raw.write(SSL_ACCEPTED);
-        const secured = await tls.upgrade(raw, data, 'alpn-optional');
-        if (secured === null) return { kind: 'gone' };
-        socket = secured;
+        plainSocket.write(SSL_ACCEPTED);
+        const tlsSocket = await tls.upgrade(plainSocket, data, 'alpn-optional');
+        if (tlsSocket === null) return { kind: 'disconnected' };
+        socket = tlsSocket;
       }
     }
   }

@@ -23,7 +23,7 @@ export const DEFAULT_LOGIN_THROTTLE: Omit<LoginThrottleOptions, 'delayMs'> = {
   maxEntries: 10_000,
 };
 
-interface Entry {
+interface FailureBucket {
   failures: number;
   atMs: number;
 }
@@ -34,43 +34,47 @@ interface Entry {
  */
 export class LoginThrottle {
   readonly #options: LoginThrottleOptions;
-  readonly #entries = new Map<string, Entry>();
+  readonly #buckets = new Map<string, FailureBucket>();
 
   constructor(options: LoginThrottleOptions) {
     this.#options = options;
   }
 
   get size(): number {
-    return this.#entries.size;
+    return this.#buckets.size;
   }
 
   /** True if the attempt must be rejected without checking the password. */
   isBlocked(address: string, user: string, nowMs: number): boolean {
-    const entry = this.#entries.get(bucketKey(address, user));
-    return entry !== undefined && this.#remainingFailures(entry, nowMs) >= this.#options.maxFailures;
+    const bucket = this.#buckets.get(bucketKey(address, user));
+    return bucket !== undefined && this.#remainingFailures(bucket, nowMs) >= this.#options.maxFailures;
   }
 
   /** Records a failure and returns the delay for its response, in milliseconds. */
   recordFailure(address: string, user: string, nowMs: number): number {
     const key = bucketKey(address, user);
-    const entry = this.#entries.get(key);
-    const failures = (entry === undefined ? 0 : this.#remainingFailures(entry, nowMs)) + 1;
+    const bucket = this.#buckets.get(key);
+    const failures = (bucket === undefined ? 0 : this.#remainingFailures(bucket, nowMs)) + 1;
     // Delete and reinsert, so that the map stays ordered by the time of the last failure.
-    this.#entries.delete(key);
-    this.#entries.set(key, { failures, atMs: nowMs });
-    if (this.#entries.size > this.#options.maxEntries)
-      this.#entries.delete(this.#entries.keys().next().value as string);
+    this.#buckets.delete(key);
+    this.#buckets.set(key, { failures, atMs: nowMs });
+    if (this.#buckets.size > this.#options.maxEntries)
+      this.#buckets.delete(this.#buckets.keys().next().value as string);
     return Math.min(this.#options.maxDelayMs, this.#options.delayMs * 2 ** Math.min(Math.ceil(failures) - 1, 20));
   }
 
-  #remainingFailures(entry: Entry, nowMs: number): number {
-    return Math.max(0, entry.failures - (nowMs - entry.atMs) / this.#options.decayMs);
+  #remainingFailures(bucket: FailureBucket, nowMs: number): number {
+    return Math.max(0, bucket.failures - (nowMs - bucket.atMs) / this.#options.decayMs);
   }
 }
 
-/** Returns the key of the bucket for an address and a role. An IPv6 address is cut to its first four colon-separated fields, which approximates its /64 prefix (a single customer usually has the whole prefix). `::` is not expanded, so if it stands for part of the prefix, as in `2001:db8::1`, addresses in the same /64 can get different keys. */
+/**
+ * Returns the key of the bucket for an address and a role. An IPv6 address is cut to its first four colon-separated
+ * fields, which approximates its /64 prefix (a single customer usually has the whole prefix). `::` is not expanded, so
+ * if it stands for part of the prefix, as in `2001:db8::1`, addresses in the same /64 can get different keys.
+ */
 function bucketKey(address: string, user: string): string {
-  const plain = address.startsWith('::ffff:') ? address.slice(7) : address;
-  const network = plain.includes(':') ? plain.split(':').slice(0, 4).join(':') : plain;
+  const unmappedAddress = address.startsWith('::ffff:') ? address.slice(7) : address;
+  const network = unmappedAddress.includes(':') ? unmappedAddress.split(':').slice(0, 4).join(':') : unmappedAddress;
   return `${network} ${user}`;
 }

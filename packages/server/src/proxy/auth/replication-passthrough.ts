@@ -2,32 +2,37 @@
 
 import { connect, type Socket } from 'node:net';
 import type { ServerAddress } from '@understudy/router';
-import { BackendLogin, type ServerTls, startBackendTls } from '@understudy/router';
+import { BackendLogin, type BackendTlsCredentials, startBackendTls } from '@understudy/router';
 import { FrameScanner, type ScramCredential, startupMessage } from '@understudy/wire';
 
-/** Logs in to the primary and then pipes bytes unchanged in both directions. Replication commands and bidirectional COPY cannot be routed, so the client's connection does not survive a failover: it closes when the connection to the primary does. Resolves with the server socket once the two are connected. Rejects with LoginRefused or the socket's error. */
-export async function pipeToPrimary(request: {
+/**
+ * Logs in to the primary and then pipes bytes unchanged in both directions. Replication commands and bidirectional COPY
+ * cannot be routed, so the client's connection does not survive a failover: it closes when the connection to the
+ * primary does. Resolves with the server socket once the two are connected. Rejects with LoginRefused or the socket's
+ * error.
+ */
+export async function pipeReplicationClientToPrimary(request: {
   readonly client: Socket;
   readonly buffered: Buffer;
   readonly server: ServerAddress;
   readonly parameters: ReadonlyMap<string, string>;
   readonly credential: ScramCredential;
   /** Null for an unencrypted connection. */
-  readonly tls: ServerTls | null;
+  readonly tls: BackendTlsCredentials | null;
   readonly timeoutMs: number;
 }): Promise<Socket> {
-  const raw = connect({ host: request.server.host, port: request.server.port, noDelay: true, keepAlive: true });
+  const plainSocket = connect({ host: request.server.host, port: request.server.port, noDelay: true, keepAlive: true });
   const login = new BackendLogin(request.credential);
   const timer = setTimeout(
-    () => raw.destroy(new Error('the server did not answer the login in time')),
+    () => plainSocket.destroy(new Error('the server did not answer the login in time')),
     request.timeoutMs,
   );
   // Everything after authentication is forwarded to the client: parameters, the server's own cancel key and
   // ReadyForQuery.
-  const forClient: Buffer[] = [];
-  let server: Socket = raw;
+  const messagesForClient: Buffer[] = [];
+  let server: Socket = plainSocket;
   try {
-    if (request.tls !== null) server = await startBackendTls(raw, request.tls);
+    if (request.tls !== null) server = await startBackendTls(plainSocket, request.tls);
     await new Promise<void>((resolve, reject) => {
       const scanner = new FrameScanner(
         {
@@ -35,12 +40,12 @@ export async function pipeToPrimary(request: {
             const frame = chunk.subarray(start, end);
             const step = login.handleMessage(type, frame);
             if (step.kind === 'send') server.write(step.bytes);
-            if (type !== AUTHENTICATION) forClient.push(frame);
+            if (type !== AUTHENTICATION) messagesForClient.push(frame);
             if (step.kind === 'ready') resolve();
           },
-          onPart: () => undefined,
+          onFramePart: () => undefined,
         },
-        { streamed: new Set(), streamedFromBytes: 0, maxAssembledBytes: 1024 * 1024 },
+        { streamedTypes: new Set(), minStreamedBytes: 0, maxAssembledBytes: 1024 * 1024 },
       );
       server.on('data', chunk => {
         try {
@@ -54,7 +59,7 @@ export async function pipeToPrimary(request: {
       server.write(startupMessage(request.parameters));
     });
   } catch (error) {
-    raw.destroy();
+    plainSocket.destroy();
     throw error;
   } finally {
     clearTimeout(timer);
@@ -63,7 +68,7 @@ export async function pipeToPrimary(request: {
   server.removeAllListeners('error');
   server.removeAllListeners('close');
   pipeBothWays(request.client, server);
-  request.client.write(Buffer.concat(forClient));
+  request.client.write(Buffer.concat(messagesForClient));
   if (request.buffered.length > 0) server.write(request.buffered);
   return server;
 }
@@ -74,11 +79,11 @@ const AUTHENTICATION = 0x52;
 function pipeBothWays(client: Socket, server: Socket): void {
   client.pipe(server);
   server.pipe(client);
-  for (const [one, other] of [
+  for (const [socket, peerSocket] of [
     [client, server],
     [server, client],
   ] as const) {
-    one.on('error', () => one.destroy());
-    one.on('close', () => other.destroy());
+    socket.on('error', () => socket.destroy());
+    socket.on('close', () => peerSocket.destroy());
   }
 }

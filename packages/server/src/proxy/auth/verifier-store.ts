@@ -4,7 +4,7 @@ import { createHash, randomBytes } from 'node:crypto';
 import { performance } from 'node:perf_hooks';
 import type { BackendConnection, ServerAddress } from '@understudy/router';
 import {
-  connectAsRouter,
+  connectAsRouterRole,
   LOGIN_PROFILE_COLUMNS,
   type LoginProfile,
   parseLoginProfile,
@@ -25,7 +25,7 @@ const VERIFIER_SOURCES: Readonly<Record<'function' | 'catalog', (user: string) =
         FROM pg_catalog.pg_authid WHERE rolname OPERATOR(pg_catalog.=) ${user}::pg_catalog.name)`,
 };
 
-const rolesAndDatabase = (user: string, database: string): string =>
+const roleAndDatabaseFromClause = (user: string, database: string): string =>
   `pg_catalog.pg_roles AS r LEFT JOIN pg_catalog.pg_database AS d ON d.datname OPERATOR(pg_catalog.=) ${quoteUntrusted(database)}::pg_catalog.name
     WHERE r.rolname OPERATOR(pg_catalog.=) ${quoteUntrusted(user)}::pg_catalog.name`;
 
@@ -36,11 +36,11 @@ const rolesAndDatabase = (user: string, database: string): string =>
  */
 const secretQuery = (user: string, database: string, kind: 'function' | 'catalog'): string =>
   `SELECT s.verifier, CASE WHEN r.rolsuper THEN -1 ELSE r.rolconnlimit END, ${LOGIN_PROFILE_COLUMNS}
-     FROM ${VERIFIER_SOURCES[kind](quoteUntrusted(user))} AS s, ${rolesAndDatabase(user, database)}
+     FROM ${VERIFIER_SOURCES[kind](quoteUntrusted(user))} AS s, ${roleAndDatabaseFromClause(user, database)}
       AND (s.valid_until IS NULL OR s.valid_until OPERATOR(pg_catalog.>) pg_catalog.now())`;
 
 const profileQuery = (user: string, database: string): string =>
-  `SELECT ${LOGIN_PROFILE_COLUMNS} FROM ${rolesAndDatabase(user, database)}`;
+  `SELECT ${LOGIN_PROFILE_COLUMNS} FROM ${roleAndDatabaseFromClause(user, database)}`;
 
 /** Quotes untrusted text with every character as a Unicode escape, so that none can have a special meaning. */
 function quoteUntrusted(text: string): string {
@@ -48,21 +48,21 @@ function quoteUntrusted(text: string): string {
 }
 
 /** A role's verifier and login properties, as stored on the servers. */
-interface Role {
+interface RoleRecord {
   readonly verifier: ScramVerifier;
   readonly connectionLimit: number;
   readonly login: LoginProfile;
 }
 
 interface CacheEntry {
-  readonly role: Role | null;
+  readonly role: RoleRecord | null;
   /** The password from the users file from which the verifier was derived. */
   readonly password?: string;
   readonly atMs: number;
 }
 
 /** The data that a login is checked against. */
-export interface RoleSecret {
+export interface RoleAuthInfo {
   readonly secret: ScramSecret;
   /** The role's connection limit, or -1 for none. */
   readonly connectionLimit: number;
@@ -70,19 +70,19 @@ export interface RoleSecret {
 }
 
 /** Fetches role verifiers from the servers, and caches them for use while no server is reachable. */
-export class VerifierStore {
+export class ScramVerifierStore {
   readonly #options: ProxyOptions;
   /** Returns the servers to query, in order of preference. */
   readonly #servers: () => readonly ServerAddress[];
   readonly #cache = new Map<string, CacheEntry>();
   readonly #pendingLookups = new Map<
     string,
-    { readonly result: Promise<Role | null>; next: Promise<Role | null> | null }
+    { readonly result: Promise<RoleRecord | null>; next: Promise<RoleRecord | null> | null }
   >();
   /** Seeds the mock salt of nonexistent roles, so that it is the same on every attempt, like a real one. */
   readonly #mockSecret: Buffer = randomBytes(32);
   #connection: BackendConnection | null = null;
-  readonly #opening = new Set<AbortController>();
+  readonly #pendingConnects = new Set<AbortController>();
   #term = 0;
 
   constructor(options: ProxyOptions, servers: () => readonly ServerAddress[]) {
@@ -95,8 +95,8 @@ export class VerifierStore {
    * every login, so that new roles and passwords work immediately. If no server is reachable, a recently cached value
    * is used; without one, the promise rejects.
    */
-  async lookup(user: string, database: string): Promise<RoleSecret> {
-    const role = await this.#lookupShared(user, database).catch((error: unknown) =>
+  async lookup(user: string, database: string): Promise<RoleAuthInfo> {
+    const role = await this.#lookupCoalesced(user, database).catch((error: unknown) =>
       this.#getCachedOrThrow(user, database, error as Error),
     );
     if (role !== null) {
@@ -107,13 +107,16 @@ export class VerifierStore {
     return { secret: { kind: 'mock', salt }, connectionLimit: -1, login: UNKNOWN_LOGIN_PROFILE };
   }
 
-  /** Drops the connections when a new term begins (a new primary was elected), so that a query stuck on a hung server is retried on another. */
-  onTerm(term: number): void {
+  /**
+   * Drops the connections when a new term begins (a new primary was elected), so that a query stuck on a hung server is
+   * retried on another.
+   */
+  onTermChange(term: number): void {
     if (term === this.#term) return;
     this.#term = term;
     this.#connection?.destroy(new Error('a new term has begun'));
     this.#connection = null;
-    for (const abort of this.#opening) abort.abort();
+    for (const abort of this.#pendingConnects) abort.abort();
   }
 
   end(): void {
@@ -121,54 +124,61 @@ export class VerifierStore {
     this.#connection = null;
   }
 
-  #getCachedOrThrow(user: string, database: string, failure: Error): Role | null {
+  #getCachedOrThrow(user: string, database: string, failure: Error): RoleRecord | null {
     const cached = this.#cache.get(cacheKey(user, database));
     if (cached === undefined || performance.now() - cached.atMs > this.#options.secretTtlMs) throw failure;
     return cached.role;
   }
 
-  /** Coalesces concurrent lookups of the same role and database. A caller that arrives during a lookup does not join it, because that lookup may have started before the password was changed. All such callers share one follow-up lookup instead. */
-  #lookupShared(user: string, database: string): Promise<Role | null> {
-    const name = cacheKey(user, database);
-    const pending = this.#pendingLookups.get(name);
+  /**
+   * Coalesces concurrent lookups of the same role and database. A caller that arrives during a lookup does not join it,
+   * because that lookup may have started before the password was changed. All such callers share one follow-up lookup
+   * instead.
+   */
+  #lookupCoalesced(user: string, database: string): Promise<RoleRecord | null> {
+    const lookupKey = cacheKey(user, database);
+    const pending = this.#pendingLookups.get(lookupKey);
     if (pending !== undefined) {
       pending.next ??= pending.result.then(
-        () => this.#lookupShared(user, database),
-        () => this.#lookupShared(user, database),
+        () => this.#lookupCoalesced(user, database),
+        () => this.#lookupCoalesced(user, database),
       );
       return pending.next;
     }
-    const result = this.#fetch(user, database).finally(() => this.#pendingLookups.delete(name));
-    this.#pendingLookups.set(name, { result, next: null });
+    const result = this.#fetch(user, database).finally(() => this.#pendingLookups.delete(lookupKey));
+    this.#pendingLookups.set(lookupKey, { result, next: null });
     return result;
   }
 
-  async #fetch(user: string, database: string): Promise<Role | null> {
+  async #fetch(user: string, database: string): Promise<RoleRecord | null> {
     const { secrets } = this.#options;
-    const name = cacheKey(user, database);
+    const entryKey = cacheKey(user, database);
     const role =
       secrets.kind === 'users'
         ? await this.#fetchFromUsersFile(user, database, secrets.passwords)
-        : await this.#fetchStored(secretQuery(user, database, secrets.kind));
+        : await this.#fetchFromServer(secretQuery(user, database, secrets.kind));
     if (this.#cache.size >= this.#options.maxSecrets) this.#cache.delete(this.#cache.keys().next().value as string);
     const password = secrets.kind === 'users' ? secrets.passwords[user] : undefined;
-    this.#cache.set(name, { role, atMs: performance.now(), ...(password === undefined ? {} : { password }) });
+    this.#cache.set(entryKey, { role, atMs: performance.now(), ...(password === undefined ? {} : { password }) });
     return role;
   }
 
-  async #fetchStored(sql: string): Promise<Role | null> {
+  async #fetchFromServer(sql: string): Promise<RoleRecord | null> {
     const [row] = await this.#query(sql);
     const [text, limit] = row ?? [];
     const verifier = typeof text === 'string' ? parseVerifier(text) : null;
     return verifier === null ? null : { verifier, connectionLimit: Number(limit ?? -1), login: parseLoginProfile(row) };
   }
 
-  /** Looks up a role in the users file. The verifier is derived with the servers' salt, so that the keys from the client's login also work on the servers. The role's connection limit is left to the servers to enforce. */
+  /**
+   * Looks up a role in the users file. The verifier is derived with the servers' salt, so that the keys from the
+   * client's login also work on the servers. The role's connection limit is left to the servers to enforce.
+   */
   async #fetchFromUsersFile(
     user: string,
     database: string,
     passwords: Readonly<Record<string, string>>,
-  ): Promise<Role | null> {
+  ): Promise<RoleRecord | null> {
     const password = Object.hasOwn(passwords, user) ? passwords[user] : undefined;
     if (password === undefined) return null;
     const verifier = await this.#deriveVerifier(user, database, password);
@@ -187,9 +197,13 @@ export class VerifierStore {
   }
 
   async #query(sql: string): Promise<(string | null)[][]> {
-    const [best] = this.#servers();
+    const [preferredServer] = this.#servers();
     // Reconnect to the preferred server: a replica that was used while there was no primary may be behind.
-    if (this.#connection !== null && best !== undefined && !isConnectedTo(this.#connection, best)) {
+    if (
+      this.#connection !== null &&
+      preferredServer !== undefined &&
+      !isConnectedTo(this.#connection, preferredServer)
+    ) {
       this.#connection.end();
       this.#connection = null;
     }
@@ -231,9 +245,9 @@ export class VerifierStore {
 
   async #open(address: ServerAddress): Promise<BackendConnection> {
     const abort = new AbortController();
-    this.#opening.add(abort);
-    return await connectAsRouter(address, this.#options, { signal: abort.signal }).finally(() =>
-      this.#opening.delete(abort),
+    this.#pendingConnects.add(abort);
+    return await connectAsRouterRole(address, this.#options, { signal: abort.signal }).finally(() =>
+      this.#pendingConnects.delete(abort),
     );
   }
 }

@@ -1,4 +1,5 @@
-// Confirms that a server is still the primary, without using the store. While the store is unreachable, a router relies on this check to keep serving reads that must see every committed write.
+// Confirms that a server is still the primary, without using the store. While the store is unreachable, a router relies
+// on this check to keep serving reads that must see every committed write.
 
 import type { RoutableServer } from '@understudy/core/routing';
 import { BackendConnection, tryEachPassword } from '@understudy/router';
@@ -7,12 +8,15 @@ import type { ProxyOptions } from '../options.ts';
 /**
  * Commits a WAL message that the synchronous standbys must acknowledge, and returns their names.
  *
- * Each standby name contains the term (election number) in which that standby follows the primary. A newer primary can be elected only after so many standbys have stopped following the old one that it can no longer commit. If the names are those of the expected term and the commit succeeds, the server was therefore still the primary when the commit was sent.
+ * Each standby name contains the term (election number) in which that standby follows the primary. A newer primary can
+ * be elected only after so many standbys have stopped following the old one that it can no longer commit. If the names
+ * are those of the expected term and the commit succeeds, the server was therefore still the primary when the commit
+ * was sent.
  */
-const PROOF_SQL = `SELECT pg_catalog.pg_logical_emit_message(true, 'understudy', ''), pg_catalog.current_setting('synchronous_standby_names')`;
+const LEADERSHIP_CHECK_SQL = `SELECT pg_catalog.pg_logical_emit_message(true, 'understudy', ''), pg_catalog.current_setting('synchronous_standby_names')`;
 
 /** Runs the check on a dedicated connection, one at a time. */
-export class LeadershipProver {
+export class PrimaryLeadershipCheck {
   readonly #options: () => ProxyOptions;
   #connection: { readonly key: string; readonly open: Promise<BackendConnection> } | null = null;
   #isBusy = false;
@@ -22,20 +26,23 @@ export class LeadershipProver {
     this.#options = options;
   }
 
-  /** Resolves to true if the check shows that the server is still the primary of `term`. False means only that the check did not succeed in time; the server may still be the primary. */
-  async prove(server: RoutableServer, term: number, timeoutMs: number): Promise<boolean> {
+  /**
+   * Resolves to true if the check shows that the server is still the primary of `term`. False means only that the check
+   * did not succeed in time; the server may still be the primary.
+   */
+  async isStillPrimary(server: RoutableServer, term: number, timeoutMs: number): Promise<boolean> {
     if (this.#isBusy) return false;
     this.#isBusy = true;
-    const address = `${server.host}:${server.port} ${term}`;
+    const connectionKey = `${server.host}:${server.port} ${term}`;
     let timer: NodeJS.Timeout | undefined;
     try {
-      if (this.#connection?.key !== address) {
+      if (this.#connection?.key !== connectionKey) {
         this.end();
-        this.#connection = { key: address, open: this.#open(server, term, timeoutMs) };
+        this.#connection = { key: connectionKey, open: this.#open(server, term, timeoutMs) };
       }
       const connection = await this.#connection!.open;
       timer = setTimeout(() => connection.destroy(new Error('no proof in time')), timeoutMs);
-      const [row] = await connection.query(PROOF_SQL);
+      const [row] = await connection.query(LEADERSHIP_CHECK_SQL);
       return standbyNamesMatchTerm(String(row?.[1] ?? ''), term);
     } catch {
       this.#connection = null;
@@ -50,7 +57,7 @@ export class LeadershipProver {
     const connection = this.#connection;
     this.#connection = null;
     connection?.open.then(
-      open => open.end(),
+      opened => opened.end(),
       () => undefined,
     );
   }

@@ -5,11 +5,11 @@ import type { FailoverConfig, MemberId, MemberReport, Store, VersionedState } fr
 import {
   buildTopology,
   type DrainDeadline,
-  findDrainingIntent,
+  findOperationRequiringDrain,
   type RoutableServer,
   type Topology,
 } from '@understudy/core/routing';
-import type { ManagedTopologySource } from '@understudy/router';
+import type { ProxyTopologySource } from '@understudy/router';
 import { withUnixSockets } from './local-sockets.ts';
 
 const INITIAL_TOPOLOGY: Topology = {
@@ -20,11 +20,14 @@ const INITIAL_TOPOLOGY: Topology = {
 };
 
 /** Specifies how a router confirms that its view (its copy of the cluster state) is still valid. */
-export interface ViewConfirmation {
+export interface TopologyConfirmationOptions {
   /** A view that has not been confirmed for this long is stale. */
   readonly ttlMs: number;
-  /** Checks with the server itself that it is still the primary of the term (election number). Called only while the store is unresponsive. */
-  readonly prove: (server: RoutableServer, term: number, timeoutMs: number) => Promise<boolean>;
+  /**
+   * Checks with the server itself that it is still the primary of the term (election number). Called only while the
+   * store is unresponsive.
+   */
+  readonly isStillPrimary: (server: RoutableServer, term: number, timeoutMs: number) => Promise<boolean>;
 }
 
 /** The options that differ between a single-machine cluster and a router on a separate machine. */
@@ -32,26 +35,29 @@ export interface StoreTopologyOptions {
   /** The directory of this machine's members. If null, servers are reached over TCP only. */
   readonly membersDirectory: string | null;
   /** Null if the store is on this machine and so cannot become unreachable. */
-  readonly confirmation: ViewConfirmation | null;
+  readonly confirmation: TopologyConfirmationOptions | null;
 }
 
-/** The primary is checked directly once the view is older than the TTL divided by this number. The view's age is checked `CHECKS_PER_TTL` times per TTL. */
-const PROVE_AFTER_TTL_DIVISOR = 3;
+/**
+ * The primary is checked directly once the view is older than the TTL divided by this number. The view's age is checked
+ * `CHECKS_PER_TTL` times per TTL.
+ */
+const LEADERSHIP_CHECK_TTL_DIVISOR = 3;
 const CHECKS_PER_TTL = 10;
 
 /** Derives the topology from the store. All times are on this process's clock. */
-export class StoreTopology implements ManagedTopologySource {
+export class StoreTopologySource implements ProxyTopologySource {
   readonly #config: FailoverConfig;
   readonly #now: () => number;
   readonly #listeners = new Set<(topology: Topology) => void>();
   readonly #reports = new Map<MemberId, MemberReport>();
   readonly #unwatch: () => void;
   readonly #membersDirectory: string | null;
-  readonly #confirmation: ViewConfirmation | null;
+  readonly #confirmation: TopologyConfirmationOptions | null;
   readonly #ageTimer: NodeJS.Timeout | null;
   #confirmedAtMs: number;
-  #versioned: VersionedState | null = null;
-  #drain: DrainDeadline | null = null;
+  #versionedState: VersionedState | null = null;
+  #drainDeadline: DrainDeadline | null = null;
   #topology: Topology = INITIAL_TOPOLOGY;
   #signature = '';
   #onSourcePosition: (lsn: bigint, atMs: number) => void = () => undefined;
@@ -71,12 +77,12 @@ export class StoreTopology implements ManagedTopologySource {
       ? setInterval(() => this.#checkAge(confirmation), confirmation.ttlMs / CHECKS_PER_TTL)
       : null;
     this.#unwatch = store.watch({
-      state: versioned => {
-        this.#versioned = versioned;
+      onState: versioned => {
+        this.#versionedState = versioned;
         this.#updateDrain();
         this.#update();
       },
-      report: report => {
+      onReport: report => {
         this.#reports.set(report.id, report);
         this.#emitSourcePosition(report);
         this.#update();
@@ -88,9 +94,12 @@ export class StoreTopology implements ManagedTopologySource {
     return this.#topology;
   }
 
-  /** ID of the switchover request (the `intent` in the cluster state) for which the router is draining transactions from the primary, or null. */
-  get drainingFor(): string | null {
-    return this.#topology.primary.kind === 'draining' ? (this.#drain?.intentId ?? null) : null;
+  /**
+   * ID of the switchover request (the `intent` in the cluster state) for which the router is draining transactions from
+   * the primary, or null.
+   */
+  get drainingSwitchoverId(): string | null {
+    return this.#topology.primary.kind === 'draining' ? (this.#drainDeadline?.intentId ?? null) : null;
   }
 
   subscribe(listener: (topology: Topology) => void): () => void {
@@ -98,12 +107,12 @@ export class StoreTopology implements ManagedTopologySource {
     return () => this.#listeners.delete(listener);
   }
 
-  onSourcePosition(listener: (lsn: bigint, atMs: number) => void): void {
+  onUpstreamPosition(listener: (lsn: bigint, atMs: number) => void): void {
     this.#onSourcePosition = listener;
   }
 
   #emitSourcePosition({ id, source }: MemberReport): void {
-    const state = this.#versioned?.state;
+    const state = this.#versionedState?.state;
     if (!state?.standby || state.rule?.primary !== id || !source?.newest) return;
     this.#onSourcePosition(source.newest.lsn, this.#now() - source.newest.ageMs);
   }
@@ -114,7 +123,7 @@ export class StoreTopology implements ManagedTopologySource {
   }
 
   /** Records that all updates up to `atMs` (on this process's clock) have been received. */
-  confirm(atMs: number): void {
+  confirmUpToDate(atMs: number): void {
     this.#confirmedAtMs = Math.max(this.#confirmedAtMs, atMs);
     if (this.#topology.isStale) this.#update();
   }
@@ -125,24 +134,27 @@ export class StoreTopology implements ManagedTopologySource {
   }
 
   #updateDrain(): void {
-    const intent = this.#versioned ? findDrainingIntent(this.#versioned.state) : null;
-    if (intent === null) this.#drain = null;
-    else if (this.#drain?.intentId !== intent.id)
-      this.#drain = { intentId: intent.id, untilMs: this.#now() + this.#config.drainTimeoutMs };
+    const intent = this.#versionedState ? findOperationRequiringDrain(this.#versionedState.state) : null;
+    if (intent === null) this.#drainDeadline = null;
+    else if (this.#drainDeadline?.intentId !== intent.id)
+      this.#drainDeadline = { intentId: intent.id, untilMs: this.#now() + this.#config.drainTimeoutMs };
   }
 
   get #isStale(): boolean {
     return this.#confirmation !== null && this.#now() - this.#confirmedAtMs > this.#confirmation.ttlMs;
   }
 
-  /** If the store has not confirmed the view recently, checks with the primary instead. Marks the view stale when the TTL expires. */
-  #checkAge({ ttlMs, prove }: ViewConfirmation): void {
+  /**
+   * If the store has not confirmed the view recently, checks with the primary instead. Marks the view stale when the
+   * TTL expires.
+   */
+  #checkAge({ ttlMs, isStillPrimary }: TopologyConfirmationOptions): void {
     const startedAtMs = this.#now();
-    const rule = this.#versioned?.state.rule;
+    const rule = this.#versionedState?.state.rule;
     const { primary } = this.#topology;
-    if (rule && primary.kind !== 'absent' && startedAtMs - this.#confirmedAtMs > ttlMs / PROVE_AFTER_TTL_DIVISOR) {
-      void prove(primary.server, rule.term, ttlMs / 2).then(proved => {
-        if (proved && this.#versioned?.state.rule?.term === rule.term) this.confirm(startedAtMs);
+    if (rule && primary.kind !== 'absent' && startedAtMs - this.#confirmedAtMs > ttlMs / LEADERSHIP_CHECK_TTL_DIVISOR) {
+      void isStillPrimary(primary.server, rule.term, ttlMs / 2).then(isConfirmed => {
+        if (isConfirmed && this.#versionedState?.state.rule?.term === rule.term) this.confirmUpToDate(startedAtMs);
       });
     }
     if (this.#isStale && !this.#topology.isStale) this.#update();
@@ -150,10 +162,10 @@ export class StoreTopology implements ManagedTopologySource {
 
   /** Notifies listeners only if the topology has changed. Most reports only update WAL positions. */
   #update(): void {
-    if (!this.#versioned) return;
-    const derived = buildTopology(this.#versioned.state, this.#reports, this.#drain);
-    const current = this.#membersDirectory === null ? derived : withUnixSockets(derived, this.#membersDirectory);
-    const topology = this.#isStale ? markStale(current) : current;
+    if (!this.#versionedState) return;
+    const derived = buildTopology(this.#versionedState.state, this.#reports, this.#drainDeadline);
+    const withSockets = this.#membersDirectory === null ? derived : withUnixSockets(derived, this.#membersDirectory);
+    const topology = this.#isStale ? markStale(withSockets) : withSockets;
     const signature = serializeTopology(topology);
     if (signature === this.#signature) return;
     this.#signature = signature;
@@ -162,11 +174,15 @@ export class StoreTopology implements ManagedTopologySource {
   }
 }
 
-/** Marks the topology as stale and its primary as unconfirmed, so that the router makes new requests for the primary wait. The server may no longer be the primary, or may be unable to get commits acknowledged. */
+/**
+ * Marks the topology as stale and its primary as unconfirmed, so that the router makes new requests for the primary
+ * wait. The server may no longer be the primary, or may be unable to get commits acknowledged.
+ */
 function markStale(topology: Topology): Topology {
   const { primary } = topology;
-  const held = primary.kind === 'absent' ? primary : ({ kind: 'unconfirmed', server: primary.server } as const);
-  return { ...topology, primary: held, isStale: true };
+  const unconfirmedPrimary =
+    primary.kind === 'absent' ? primary : ({ kind: 'unconfirmed', server: primary.server } as const);
+  return { ...topology, primary: unconfirmedPrimary, isStale: true };
 }
 
 function serializeTopology(topology: Topology): string {

@@ -5,12 +5,12 @@ import net from 'node:net';
 import { getSystemErrorName } from 'node:util';
 
 /** A bound operating system socket, as node:cluster creates for its workers. */
-export interface BoundHandle {
+export interface BoundSocketHandle {
   readonly fd: number;
   /** Fills in the address and returns 0, or returns the negative errno of a failed bind. */
-  getsockname(into: Partial<BoundAddress>): number;
+  getsockname(out: Partial<BoundAddress>): number;
   /** Returns 0 if the socket is connected to a peer. */
-  getpeername(into: object): number;
+  getpeername(out: object): number;
   close(): void;
 }
 
@@ -19,27 +19,35 @@ export interface BoundAddress {
   readonly port: number;
 }
 
-type CreateHandle = (address: string | null, port: number, family: 4 | 6 | null, fd?: number) => BoundHandle | number;
+type CreateHandle = (
+  address: string | null,
+  port: number,
+  family: 4 | 6 | null,
+  fd?: number,
+) => BoundSocketHandle | number;
 
 /** Binds a new socket to the address. Throws if the port is in use. */
-export function bindHandle(address: string, port: number, family: 4 | 6): BoundHandle {
+export function bindSocketHandle(address: string, port: number, family: 4 | 6): BoundSocketHandle {
   const handleOrErrno = getHandleFactory()(address, port, family);
-  const failure = typeof handleOrErrno === 'number' ? handleOrErrno : handleOrErrno.getsockname({});
-  if (typeof handleOrErrno !== 'number' && failure === 0) return handleOrErrno;
-  throw new Error(`the router cannot listen on port ${port} of ${address}: ${getSystemErrorName(failure)}`);
+  const errno = typeof handleOrErrno === 'number' ? handleOrErrno : handleOrErrno.getsockname({});
+  if (typeof handleOrErrno !== 'number' && errno === 0) return handleOrErrno;
+  throw new Error(`the router cannot listen on port ${port} of ${address}: ${getSystemErrorName(errno)}`);
 }
 
 /**
  * Wraps an inherited descriptor and returns it with its address. Throws, with the reason, if it is not a socket that
  * clients can connect to.
  */
-export function openHandle(fd: number): { readonly handle: BoundHandle; readonly address: BoundAddress } {
+export function openInheritedSocketHandle(fd: number): {
+  readonly handle: BoundSocketHandle;
+  readonly address: BoundAddress;
+} {
   const handle = getHandleFactory()(null, 0, null, fd);
   if (typeof handle === 'number' || typeof handle.getsockname !== 'function')
     throw new Error(`descriptor ${fd} is not a TCP socket`);
   const bound: Partial<BoundAddress> = {};
-  const failure = handle.getsockname(bound);
-  if (failure !== 0) throw new Error(`descriptor ${fd} has no address (${getSystemErrorName(failure)})`);
+  const errno = handle.getsockname(bound);
+  if (errno !== 0) throw new Error(`descriptor ${fd} has no address (${getSystemErrorName(errno)})`);
   if (handle.getpeername({}) === 0) throw new Error(`descriptor ${fd} is a connection, not a port`);
   const { address, port } = bound;
   if (address === undefined || !port) throw new Error(`descriptor ${fd} is bound to no port`);

@@ -8,10 +8,10 @@ import { RemoteStore } from '../../store/remote.ts';
 import { serveStore } from '../../store/serve.ts';
 import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../messages.ts';
 import { divideLimitsAmongWorkers, type ProxyOptions } from '../options.ts';
-import { DrainTracker, EventDeduplicator, StatsAggregator } from './aggregate.ts';
-import { ListeningSocket } from './listening-socket.ts';
+import { WorkerDrainTracker, WorkerEventDeduplicator, WorkerStatsAggregator } from './aggregate.ts';
+import { SharedListeningSocket } from './listening-socket.ts';
 import { PeerRequestTracker } from './peer-requests.ts';
-import { portLink } from './port-link.ts';
+import { createMessagePortLink } from './port-link.ts';
 import { PerWorkerCounter } from './shared-counts.ts';
 import type { MessageFromHub, MessageToHub, WorkerThreadData } from './thread-context.ts';
 
@@ -34,12 +34,12 @@ interface RunningWorker {
 }
 
 export interface WorkerHubOptions {
-  readonly begin: ProxyStartMessage;
+  readonly startMessage: ProxyStartMessage;
   readonly link: IpcLink;
   /** Number of workers. */
-  readonly slots: number;
+  readonly workerCount: number;
   /** The module that each thread runs. */
-  readonly program: URL;
+  readonly threadModuleUrl: URL;
   /** Exits this process. */
   readonly exit: (code: number) => void;
 }
@@ -50,34 +50,34 @@ export interface WorkerHubOptions {
  * Client and server traffic never passes through it.
  */
 export class WorkerHub {
-  readonly #begin: ProxyStartMessage;
-  readonly #program: URL;
+  readonly #startMessage: ProxyStartMessage;
+  readonly #threadModuleUrl: URL;
   readonly #exit: (code: number) => void;
   readonly #control: IpcLink;
   readonly #store: RemoteStore;
-  readonly #slots: number;
-  readonly #commits: SharedArrayBuffer = SharedCommitCounter.memory();
-  readonly #counts: SharedArrayBuffer;
+  readonly #workerCount: number;
+  readonly #commitCounterMemory: SharedArrayBuffer = SharedCommitCounter.allocateMemory();
+  readonly #clientCountMemory: SharedArrayBuffer;
   readonly #workers = new Map<number, RunningWorker>();
-  readonly #stats = new StatsAggregator();
-  readonly #events = new EventDeduplicator();
-  readonly #drains = new DrainTracker(() => [...this.#workers.keys()]);
+  readonly #stats = new WorkerStatsAggregator();
+  readonly #eventDeduplicator = new WorkerEventDeduplicator();
+  readonly #drainTracker = new WorkerDrainTracker(() => [...this.#workers.keys()]);
   readonly #peerRequests = new PeerRequestTracker();
-  readonly #restartMs = new Map<number, number>();
-  #socket: ListeningSocket | null = null;
+  readonly #restartDelayMsByWorker = new Map<number, number>();
+  #socket: SharedListeningSocket | null = null;
   #statsTimer: NodeJS.Timeout | undefined;
   #options: ProxyOptions;
-  #watched = false;
-  #announced = false;
+  #isSamplingStatements = false;
+  #hasReportedListening = false;
   #stopping = false;
 
-  constructor({ begin, link, slots, program, exit }: WorkerHubOptions) {
-    this.#begin = begin;
-    this.#options = begin.options;
-    this.#slots = slots;
-    this.#program = program;
+  constructor({ startMessage, link, workerCount, threadModuleUrl, exit }: WorkerHubOptions) {
+    this.#startMessage = startMessage;
+    this.#options = startMessage.options;
+    this.#workerCount = workerCount;
+    this.#threadModuleUrl = threadModuleUrl;
     this.#exit = exit;
-    this.#counts = PerWorkerCounter.memory(slots);
+    this.#clientCountMemory = PerWorkerCounter.allocateMemory(workerCount);
     this.#control = openChannel(link, 'control');
     this.#store = new RemoteStore(openChannel(link, 'store'));
     this.#control.onMessage(message => this.#onSupervisorMessage(message as MessageToProxy));
@@ -86,11 +86,14 @@ export class WorkerHub {
 
   async start(): Promise<void> {
     const { host, port } = this.#options;
-    const { listenFd } = this.#begin;
+    const { listenFd } = this.#startMessage;
     try {
-      this.#socket = listenFd === null ? await ListeningSocket.bind(host, port) : ListeningSocket.adopt(listenFd);
-      const descriptors = await this.#socket.descriptors(this.#slots);
-      descriptors.forEach((fd, slot) => this.#startWorker(slot, fd));
+      this.#socket =
+        listenFd === null
+          ? await SharedListeningSocket.bind(host, port)
+          : SharedListeningSocket.fromInheritedDescriptor(listenFd);
+      const descriptors = await this.#socket.duplicateDescriptors(this.#workerCount);
+      descriptors.forEach((fd, workerIndex) => this.#startWorker(workerIndex, fd));
       this.#statsTimer = setInterval(() => this.#sendStats(), STATS_INTERVAL_MS);
     } catch (error) {
       this.#fail((error as Error).message);
@@ -113,11 +116,14 @@ export class WorkerHub {
         return;
       case 'reload':
         this.#options = incoming.options;
-        return this.#broadcast({ kind: 'reload', options: divideLimitsAmongWorkers(incoming.options, this.#slots) });
+        return this.#broadcast({
+          kind: 'reload',
+          options: divideLimitsAmongWorkers(incoming.options, this.#workerCount),
+        });
       case 'view-confirmed':
         return this.#broadcast(incoming);
       case 'watch':
-        this.#watched = incoming.active;
+        this.#isSamplingStatements = incoming.active;
         return this.#broadcast(incoming);
       case 'stop':
         this.#stopping = true;
@@ -150,19 +156,22 @@ export class WorkerHub {
 
   // ---- Worker lifecycle
 
-  #startWorker(slot: number, listenFd: number): void {
-    const begin: ProxyStartMessage = { ...this.#begin, options: divideLimitsAmongWorkers(this.#options, this.#slots) };
-    const start: WorkerThreadData = {
-      begin,
-      slot,
-      slots: this.#slots,
-      listenFd,
-      commits: this.#commits,
-      counts: this.#counts,
+  #startWorker(workerIndex: number, listenFd: number): void {
+    const startMessage: ProxyStartMessage = {
+      ...this.#startMessage,
+      options: divideLimitsAmongWorkers(this.#options, this.#workerCount),
     };
-    const thread = new Worker(this.#program, { workerData: start, name: `worker ${slot + 1}` });
-    const link = portLink(thread);
-    const running: RunningWorker = {
+    const threadData: WorkerThreadData = {
+      startMessage,
+      workerIndex,
+      workerCount: this.#workerCount,
+      listenFd,
+      commitCounterMemory: this.#commitCounterMemory,
+      clientCountMemory: this.#clientCountMemory,
+    };
+    const thread = new Worker(this.#threadModuleUrl, { workerData: threadData, name: `worker ${workerIndex + 1}` });
+    const link = createMessagePortLink(thread);
+    const worker: RunningWorker = {
       thread,
       control: openChannel(link, 'control'),
       peers: openChannel(link, 'peers'),
@@ -170,47 +179,47 @@ export class WorkerHub {
       listening: false,
       failure: null,
     };
-    this.#workers.set(slot, running);
+    this.#workers.set(workerIndex, worker);
     const stopServingStore = serveStore(this.#store, openChannel(link, 'store'));
-    running.control.onMessage(message => this.#onWorkerMessage(slot, running, message as MessageFromProxy));
-    running.peers.onMessage(message => this.#relay(slot, message as MessageToHub));
+    worker.control.onMessage(message => this.#onWorkerMessage(workerIndex, worker, message as MessageFromProxy));
+    worker.peers.onMessage(message => this.#relay(workerIndex, message as MessageToHub));
     thread.on('error', error => {
-      running.failure = error.message;
+      worker.failure = error.message;
     });
     thread.once('exit', () => {
       stopServingStore();
-      this.#workers.delete(slot);
-      this.#onWorkerExit(slot, running);
+      this.#workers.delete(workerIndex);
+      this.#onWorkerExit(workerIndex, worker);
     });
-    if (this.#watched) running.control.send({ kind: 'watch', active: true } satisfies MessageToProxy);
+    if (this.#isSamplingStatements) worker.control.send({ kind: 'watch', active: true } satisfies MessageToProxy);
   }
 
-  #onWorkerExit(slot: number, { startedAtMs, failure }: RunningWorker): void {
-    new PerWorkerCounter(this.#counts).set(slot, 0);
-    this.#stats.onWorkerExit(slot);
-    this.#events.onWorkerExit(slot);
-    this.#peerRequests.onWorkerExit(slot);
-    const drained = this.#drains.onWorkerExit(slot);
-    if (drained !== null) this.#sendToSupervisor({ kind: 'drained', intentId: drained });
+  #onWorkerExit(workerIndex: number, { startedAtMs, failure }: RunningWorker): void {
+    new PerWorkerCounter(this.#clientCountMemory).set(workerIndex, 0);
+    this.#stats.onWorkerExit(workerIndex);
+    this.#eventDeduplicator.onWorkerExit(workerIndex);
+    this.#peerRequests.onWorkerExit(workerIndex);
+    const drainedIntentId = this.#drainTracker.onWorkerExit(workerIndex);
+    if (drainedIntentId !== null) this.#sendToSupervisor({ kind: 'drained', intentId: drainedIntentId });
     if (this.#stopping) return this.#exitWhenStopped();
     const reason = failure ?? 'it has ended';
-    if (!this.#announced) return this.#fail(reason);
+    if (!this.#hasReportedListening) return this.#fail(reason);
     const waitMs =
       performance.now() - startedAtMs > BACKOFF_RESET_MS
         ? MIN_RESTART_DELAY_MS
-        : (this.#restartMs.get(slot) ?? MIN_RESTART_DELAY_MS);
-    this.#restartMs.set(slot, Math.min(waitMs * 2, MAX_RESTART_DELAY_MS));
+        : (this.#restartDelayMsByWorker.get(workerIndex) ?? MIN_RESTART_DELAY_MS);
+    this.#restartDelayMsByWorker.set(workerIndex, Math.min(waitMs * 2, MAX_RESTART_DELAY_MS));
     this.#warn(
-      `Worker ${slot + 1} of the router ended (${reason}); its clients are disconnected, and it is started again.`,
+      `Worker ${workerIndex + 1} of the router ended (${reason}); its clients are disconnected, and it is started again.`,
     );
-    setTimeout(() => void this.#restart(slot), waitMs);
+    setTimeout(() => void this.#restart(workerIndex), waitMs);
   }
 
-  async #restart(slot: number): Promise<void> {
+  async #restart(workerIndex: number): Promise<void> {
     if (this.#stopping || this.#socket === null) return;
     try {
-      const [fd] = await this.#socket.descriptors(1);
-      if (!this.#stopping && fd !== undefined) this.#startWorker(slot, fd);
+      const [fd] = await this.#socket.duplicateDescriptors(1);
+      if (!this.#stopping && fd !== undefined) this.#startWorker(workerIndex, fd);
     } catch (error) {
       this.#fail((error as Error).message);
     }
@@ -225,25 +234,29 @@ export class WorkerHub {
 
   // ---- Messages from workers
 
-  #onWorkerMessage(slot: number, worker: RunningWorker, incoming: MessageFromProxy): void {
+  #onWorkerMessage(workerIndex: number, worker: RunningWorker, incoming: MessageFromProxy): void {
     switch (incoming.kind) {
       case 'listening':
         worker.listening = true;
-        if (this.#announced || this.#workers.size < this.#slots || ![...this.#workers.values()].every(w => w.listening))
+        if (
+          this.#hasReportedListening ||
+          this.#workers.size < this.#workerCount ||
+          ![...this.#workers.values()].every(w => w.listening)
+        )
           return;
-        this.#announced = true;
+        this.#hasReportedListening = true;
         return this.#sendToSupervisor(incoming);
       case 'stats':
-        return this.#stats.record(slot, incoming.stats);
+        return this.#stats.record(workerIndex, incoming.stats);
       case 'statements':
         return this.#sendToSupervisor(incoming);
       case 'event': {
-        const event = this.#events.filter(slot, incoming.event);
+        const event = this.#eventDeduplicator.filter(workerIndex, incoming.event);
         if (event !== null) this.#sendToSupervisor({ kind: 'event', event });
         return;
       }
       case 'drained':
-        if (this.#drains.record(slot, incoming.intentId)) this.#sendToSupervisor(incoming);
+        if (this.#drainTracker.record(workerIndex, incoming.intentId)) this.#sendToSupervisor(incoming);
         return;
       case 'failed':
         worker.failure = incoming.message;
@@ -256,31 +269,33 @@ export class WorkerHub {
   }
 
   /** Relays a request, response or notification between workers. */
-  #relay(from: number, incoming: MessageToHub): void {
+  #relay(senderIndex: number, incoming: MessageToHub): void {
     switch (incoming.kind) {
       case 'request': {
-        const others = [...this.#workers.keys()].filter(
-          slot => slot !== from && (incoming.slot === null || slot === incoming.slot),
+        const recipients = [...this.#workers.keys()].filter(
+          workerIndex =>
+            workerIndex !== senderIndex && (incoming.workerIndex === null || workerIndex === incoming.workerIndex),
         );
-        const send: Parameters<PeerRequestTracker['request']>[2] = (slot, id, request) =>
-          this.#sendToWorker(slot, { kind: 'peer-request', id, request });
-        return this.#peerRequests.request(others, incoming.request, send, responses =>
-          this.#sendToWorker(from, { kind: 'responses', id: incoming.id, responses }),
+        const send: Parameters<PeerRequestTracker['request']>[2] = (workerIndex, id, request) =>
+          this.#sendToWorker(workerIndex, { kind: 'peer-request', id, request });
+        return this.#peerRequests.request(recipients, incoming.request, send, responses =>
+          this.#sendToWorker(senderIndex, { kind: 'responses', id: incoming.id, responses }),
         );
       }
       case 'response':
-        return this.#peerRequests.onResponse(incoming.id, from, incoming.response);
+        return this.#peerRequests.onResponse(incoming.id, senderIndex, incoming.response);
       case 'broadcast':
-        for (const slot of this.#workers.keys())
-          if (slot !== from) this.#sendToWorker(slot, { kind: 'notification', notification: incoming.notification });
+        for (const workerIndex of this.#workers.keys())
+          if (workerIndex !== senderIndex)
+            this.#sendToWorker(workerIndex, { kind: 'notification', notification: incoming.notification });
         return;
       default:
         incoming satisfies never;
     }
   }
 
-  #sendToWorker(slot: number, message: MessageFromHub): void {
-    this.#workers.get(slot)?.peers.send(message);
+  #sendToWorker(workerIndex: number, message: MessageFromHub): void {
+    this.#workers.get(workerIndex)?.peers.send(message);
   }
 }
 

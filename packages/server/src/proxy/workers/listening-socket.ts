@@ -3,37 +3,44 @@
 import { type ChildProcess, spawn } from 'node:child_process';
 import { lookup } from 'node:dns/promises';
 import { isIP, type Server } from 'node:net';
-import { type BoundHandle, bindHandle, openHandle } from './bound-handle.ts';
+import { type BoundSocketHandle, bindSocketHandle, openInheritedSocketHandle } from './bound-handle.ts';
 
 const DUPLICATE_TIMEOUT_MS = 10_000;
 /** A child program that sends back every handle that it receives. The kernel gives each copy a new descriptor. */
 const ECHO_SCRIPT = "process.on('message', (message, handle) => process.send(message, handle));";
 
-/** A bound port with one file descriptor per worker thread. Threads cannot share a descriptor, because Node.js closes it when a thread that listens on it exits. Node.js has no `dup`, and no SO_REUSEPORT before version 22, so the descriptor is duplicated by passing the socket to a child process and back. */
-export class ListeningSocket {
-  readonly #handle: BoundHandle;
-  /** The handles of the descriptors that were given to worker threads, which own and close them. Kept here so that they are not garbage-collected, which would close a descriptor number that may have been reused. */
-  readonly #duplicates: BoundHandle[] = [];
+/**
+ * A bound port with one file descriptor per worker thread. Threads cannot share a descriptor, because Node.js closes it
+ * when a thread that listens on it exits. Node.js has no `dup`, and no SO_REUSEPORT before version 22, so the
+ * descriptor is duplicated by passing the socket to a child process and back.
+ */
+export class SharedListeningSocket {
+  readonly #handle: BoundSocketHandle;
+  /**
+   * The handles of the descriptors that were given to worker threads, which own and close them. Kept here so that they
+   * are not garbage-collected, which would close a descriptor number that may have been reused.
+   */
+  readonly #duplicates: BoundSocketHandle[] = [];
 
-  private constructor(handle: BoundHandle) {
+  private constructor(handle: BoundSocketHandle) {
     this.#handle = handle;
   }
 
   /** Rejects if the port is in use. */
-  static async bind(host: string, port: number): Promise<ListeningSocket> {
+  static async bind(host: string, port: number): Promise<SharedListeningSocket> {
     const { address, family } = isIP(host) > 0 ? { address: host, family: isIP(host) } : await lookup(host);
-    const handle = bindHandle(address, port, family === 6 ? 6 : 4);
+    const handle = bindSocketHandle(address, port, family === 6 ? 6 : 4);
     if (handle.fd < 0) throw new Error('this system cannot share a port among threads: set proxy.workers to 1');
-    return new ListeningSocket(handle);
+    return new SharedListeningSocket(handle);
   }
 
   /** Wraps an inherited descriptor. Throws if it is not a bound TCP socket. */
-  static adopt(fd: number): ListeningSocket {
-    return new ListeningSocket(openHandle(fd).handle);
+  static fromInheritedDescriptor(fd: number): SharedListeningSocket {
+    return new SharedListeningSocket(openInheritedSocketHandle(fd).handle);
   }
 
   /** Returns `count` new descriptors for the port. Each belongs to the thread that listens on it. */
-  async descriptors(count: number): Promise<number[]> {
+  async duplicateDescriptors(count: number): Promise<number[]> {
     const child = spawn(process.execPath, ['-e', ECHO_SCRIPT], { stdio: ['ignore', 'ignore', 'ignore', 'ipc'] });
     try {
       const copies = await duplicateHandle(child, this.#handle, count);
@@ -49,9 +56,9 @@ export class ListeningSocket {
   }
 }
 
-function duplicateHandle(child: ChildProcess, handle: BoundHandle, count: number): Promise<BoundHandle[]> {
+function duplicateHandle(child: ChildProcess, handle: BoundSocketHandle, count: number): Promise<BoundSocketHandle[]> {
   return new Promise((resolve, reject) => {
-    const copies: BoundHandle[] = [];
+    const copies: BoundSocketHandle[] = [];
     const timer = setTimeout(() => reject(new Error('the port could not be shared in time')), DUPLICATE_TIMEOUT_MS);
     const fail = (error: Error): void => {
       clearTimeout(timer);
@@ -60,7 +67,7 @@ function duplicateHandle(child: ChildProcess, handle: BoundHandle, count: number
     child.once('error', fail);
     child.once('exit', () => fail(new Error('the port could not be shared')));
     child.on('message', (_message, copy) => {
-      copies.push(copy as unknown as BoundHandle);
+      copies.push(copy as unknown as BoundSocketHandle);
       if (copies.length < count) return;
       clearTimeout(timer);
       resolve(copies);

@@ -4,10 +4,15 @@ import type { SessionContext } from '@understudy/router';
 import type { AdminConsole } from '../admin/console.ts';
 import type { ClientAcceptor } from '../auth/client-acceptor.ts';
 import type { ClientRegistry } from '../client-registry.ts';
-import type { PeerHandler, PeerNotification, PeerRequest, PeerResponse } from './worker-context.ts';
+import type {
+  PeerMessageHandler,
+  WorkerPeerNotification,
+  WorkerPeerRequest,
+  WorkerPeerResponse,
+} from './worker-context.ts';
 
 /** Applies messages from other workers to this worker's clients, pools, caches and login throttle. */
-export class WorkerPeerHandler implements PeerHandler {
+export class WorkerPeerHandler implements PeerMessageHandler {
   readonly #clients: ClientRegistry;
   readonly #context: Pick<SessionContext, 'databases' | 'pools'>;
   readonly #adminConsole: AdminConsole;
@@ -25,7 +30,7 @@ export class WorkerPeerHandler implements PeerHandler {
     this.#acceptor = acceptor;
   }
 
-  async handleRequest(request: PeerRequest): Promise<PeerResponse> {
+  async handleRequest(request: WorkerPeerRequest): Promise<WorkerPeerResponse> {
     switch (request.kind) {
       case 'table':
         return { kind: 'table', rows: this.#adminConsole.localRows(request.table) };
@@ -39,7 +44,7 @@ export class WorkerPeerHandler implements PeerHandler {
     }
   }
 
-  handleNotification(notification: PeerNotification): void {
+  handleNotification(notification: WorkerPeerNotification): void {
     switch (notification.kind) {
       case 'definition-changed':
         this.#context.databases.onSchemaChange(notification.database);
@@ -48,8 +53,8 @@ export class WorkerPeerHandler implements PeerHandler {
         this.#context.databases.recordPreparedTransaction(notification.name, notification.hasChangedCatalog);
         return;
       case 'close-idle':
-        this.#context.pools.closeIdle();
-        this.#context.databases.closeIdle();
+        this.#context.pools.invalidateAllConnections();
+        this.#context.databases.closeCatalogConnections();
         return;
       case 'login-failed':
         this.#acceptor.recordPeerLoginFailure(notification.address, notification.user);

@@ -1,6 +1,7 @@
-// Tracks requests from one proxy worker to others. It runs in the hub (the proxy's main thread), which relays all messages between workers.
+// Tracks requests from one proxy worker to others. It runs in the hub (the proxy's main thread), which relays all
+// messages between workers.
 
-import type { PeerRequest, PeerResponse } from './worker-context.ts';
+import type { WorkerPeerRequest, WorkerPeerResponse } from './worker-context.ts';
 
 /** A worker that does not respond within this time is omitted from the result. */
 const RESPONSE_TIMEOUT_MS = 2_000;
@@ -9,8 +10,8 @@ const MAX_PENDING = 10_000;
 
 interface PendingRequest {
   readonly waitingFor: Set<number>;
-  readonly responses: PeerResponse[];
-  readonly done: (responses: readonly PeerResponse[]) => void;
+  readonly responses: WorkerPeerResponse[];
+  readonly onComplete: (responses: readonly WorkerPeerResponse[]) => void;
   readonly timer: NodeJS.Timeout;
 }
 
@@ -21,29 +22,29 @@ export class PeerRequestTracker {
 
   /** Sends the request to these workers. `onComplete` is called once, with the responses that arrived. */
   request(
-    slots: readonly number[],
-    request: PeerRequest,
-    send: (slot: number, id: number, request: PeerRequest) => void,
-    done: PendingRequest['done'],
+    workerIndexes: readonly number[],
+    request: WorkerPeerRequest,
+    send: (workerIndex: number, id: number, request: WorkerPeerRequest) => void,
+    onComplete: PendingRequest['onComplete'],
   ): void {
-    if (slots.length === 0 || this.#pending.size >= MAX_PENDING) return done([]);
+    if (workerIndexes.length === 0 || this.#pending.size >= MAX_PENDING) return onComplete([]);
     this.#lastId += 1;
     const id = this.#lastId;
     const timer = setTimeout(() => this.#complete(id), RESPONSE_TIMEOUT_MS);
-    this.#pending.set(id, { waitingFor: new Set(slots), responses: [], done, timer });
-    for (const slot of slots) send(slot, id, request);
+    this.#pending.set(id, { waitingFor: new Set(workerIndexes), responses: [], onComplete, timer });
+    for (const workerIndex of workerIndexes) send(workerIndex, id, request);
   }
 
-  onResponse(id: number, slot: number, response: PeerResponse | null): void {
+  onResponse(id: number, workerIndex: number, response: WorkerPeerResponse | null): void {
     const pending = this.#pending.get(id);
-    if (pending === undefined || !pending.waitingFor.delete(slot)) return;
+    if (pending === undefined || !pending.waitingFor.delete(workerIndex)) return;
     if (response !== null) pending.responses.push(response);
     if (pending.waitingFor.size === 0) this.#complete(id);
   }
 
   /** Stops waiting for a worker that has exited. */
-  onWorkerExit(slot: number): void {
-    for (const id of this.#pending.keys()) this.onResponse(id, slot, null);
+  onWorkerExit(workerIndex: number): void {
+    for (const id of this.#pending.keys()) this.onResponse(id, workerIndex, null);
   }
 
   #complete(id: number): void {
@@ -51,6 +52,6 @@ export class PeerRequestTracker {
     if (pending === undefined) return;
     this.#pending.delete(id);
     clearTimeout(pending.timer);
-    pending.done(pending.responses);
+    pending.onComplete(pending.responses);
   }
 }

@@ -4,7 +4,7 @@ import type { MessagePort, Worker } from 'node:worker_threads';
 import type { IpcLink } from '../../store/link.ts';
 
 /** Returns one end of the link between a thread and its parent. Messages in each direction stay in order. */
-export function portLink(port: MessagePort | Worker): IpcLink {
+export function createMessagePortLink(port: MessagePort | Worker): IpcLink {
   return {
     send: (message, onSent) => {
       port.postMessage(message);

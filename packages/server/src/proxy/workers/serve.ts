@@ -1,15 +1,16 @@
-// Runs one proxy worker, as a process or as a thread. It connects a `ProxyServer` to its topology source and to the control channel of its parent: the supervisor, or the hub (the main thread of a proxy with several workers).
+// Runs one proxy worker, as a process or as a thread. It connects a `ProxyServer` to its topology source and to the
+// control channel of its parent: the supervisor, or the hub (the main thread of a proxy with several workers).
 
-import type { EventDraft } from '@understudy/core/cluster';
-import type { ManagedTopologySource, RouterEvent, StatementSampler } from '@understudy/router';
-import { createPolledTopology, formatInterruptedCounts } from '@understudy/router';
+import type { UnsavedEvent } from '@understudy/core/cluster';
+import type { ProxyTopologySource, RouterEvent, StatementSampler } from '@understudy/router';
+import { createPolledTopology, formatFailoverOutcomeCounts } from '@understudy/router';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { RemoteStore } from '../../store/remote.ts';
 import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../messages.ts';
 import type { ProxyOptions } from '../options.ts';
 import { ProxyServer } from '../proxy-server.ts';
-import { LeadershipProver } from '../topology/leadership-proof.ts';
-import { StoreTopology } from '../topology/store-topology.ts';
+import { PrimaryLeadershipCheck } from '../topology/leadership-proof.ts';
+import { StoreTopologySource } from '../topology/store-topology.ts';
 import type { WorkerContext } from './worker-context.ts';
 
 const STATS_INTERVAL_MS = 500;
@@ -20,10 +21,10 @@ const DRAIN_POLL_MS = 5;
 const monotonicMs = (): number => performance.now();
 
 /** Serves clients until told to stop or until the link closes, then calls `exit` to end this process or thread. */
-export function serveProxy(
+export function runProxyWorker(
   startMessage: ProxyStartMessage,
   link: IpcLink,
-  place: WorkerContext,
+  workerContext: WorkerContext,
   exit: (code: number) => void = code => process.exit(code),
 ): void {
   const control = openChannel(link, 'control');
@@ -31,8 +32,8 @@ export function serveProxy(
   const sampling: SamplingControl = { active: false, apply: (_active: boolean): void => undefined };
   let { options } = startMessage;
   const topology = createTopologySource(startMessage, link, () => options);
-  const running = startProxy(startMessage, topology, place, send, sampling);
-  running.catch((error: Error) => {
+  const runningProxy = startProxy(startMessage, topology, workerContext, send, sampling);
+  runningProxy.catch((error: Error) => {
     send({ kind: 'failed', message: error.message });
     setTimeout(() => exit(1), 50);
   });
@@ -45,19 +46,19 @@ export function serveProxy(
         return;
       case 'reload':
         options = incoming.options;
-        running
+        runningProxy
           .then(server => server.reload(incoming.options))
           .catch((error: Error) => send({ kind: 'reload-failed', message: error.message }));
         return;
       case 'view-confirmed':
-        topology.confirm(monotonicMs() - ageMs(incoming.atNs));
+        topology.confirmUpToDate(monotonicMs() - ageMs(incoming.atNs));
         return;
       case 'watch':
         sampling.active = incoming.active;
         sampling.apply(incoming.active);
         return;
       case 'stop':
-        void running.then(server => server.stop(incoming.drainMs)).finally(() => exit(0));
+        void runningProxy.then(server => server.stop(incoming.drainMs)).finally(() => exit(0));
         return;
       default:
         incoming satisfies never;
@@ -65,7 +66,10 @@ export function serveProxy(
   });
 }
 
-/** Returns the milliseconds since `atNs`. That timestamp comes from another process, so it is on the `hrtime` clock, the only monotonic clock that all threads and processes of a machine share. */
+/**
+ * Returns the milliseconds since `atNs`. That timestamp comes from another process, so it is on the `hrtime` clock, the
+ * only monotonic clock that all threads and processes of a machine share.
+ */
 function ageMs(atNs: bigint): number {
   return Number(process.hrtime.bigint() - atNs) / 1e6;
 }
@@ -79,7 +83,7 @@ function createTopologySource(
   startMessage: ProxyStartMessage,
   link: IpcLink,
   options: () => ProxyOptions,
-): ManagedTopologySource {
+): ProxyTopologySource {
   switch (startMessage.kind) {
     case 'begin':
       return createStoreTopology(startMessage, new RemoteStore(openChannel(link, 'store')), options);
@@ -90,17 +94,21 @@ function createTopologySource(
   }
 }
 
-/** Creates the topology source that reads the store. `viewTtlMs` is set if the store can become unreachable while this process runs. The topology then counts as stale unless it is confirmed within that time. */
+/**
+ * Creates the topology source that reads the store. `viewTtlMs` is set if the store can become unreachable while this
+ * process runs. The topology then counts as stale unless it is confirmed within that time.
+ */
 function createStoreTopology(
   { failover, viewTtlMs, membersDirectory }: Extract<ProxyStartMessage, { kind: 'begin' }>,
   store: RemoteStore,
   options: () => ProxyOptions,
-): StoreTopology {
-  const prover = new LeadershipProver(options);
-  const prove: LeadershipProver['prove'] = (server, term, timeoutMs) => prover.prove(server, term, timeoutMs);
-  return new StoreTopology(store, failover, monotonicMs, {
+): StoreTopologySource {
+  const leadershipCheck = new PrimaryLeadershipCheck(options);
+  const isStillPrimary: PrimaryLeadershipCheck['isStillPrimary'] = (server, term, timeoutMs) =>
+    leadershipCheck.isStillPrimary(server, term, timeoutMs);
+  return new StoreTopologySource(store, failover, monotonicMs, {
     membersDirectory,
-    confirmation: viewTtlMs === null ? null : { ttlMs: viewTtlMs, prove },
+    confirmation: viewTtlMs === null ? null : { ttlMs: viewTtlMs, isStillPrimary },
   });
 }
 
@@ -123,27 +131,27 @@ function startStatsReports(server: ProxyServer, send: (message: MessageFromProxy
 
 async function startProxy(
   { options }: ProxyStartMessage,
-  topology: ManagedTopologySource,
-  place: WorkerContext,
+  topology: ProxyTopologySource,
+  workerContext: WorkerContext,
   send: (message: MessageFromProxy) => void,
   sampling: SamplingControl,
 ): Promise<RunningProxy> {
   const onEvent = (event: RouterEvent): void =>
     send({ kind: 'event', event: toEventDraft(event, topology.current().term) });
-  const server = new ProxyServer(options, topology, onEvent, place);
+  const server = new ProxyServer(options, topology, onEvent, workerContext);
   await topology.start();
   const address = await server.start();
   send({ kind: 'listening', ...address });
   const statsTimer = startStatsReports(server, send);
-  const stopDrainWatch = watchDrain(topology, server, send);
-  const unwatch = startStatementReports(server.statements, sampling, send);
+  const stopDrainReports = startDrainReports(topology, server, send);
+  const stopStatementReports = startStatementReports(server.statements, sampling, send);
   return {
     reload: next => server.reload(next),
     stop: async drainMs => {
       await server.drain(drainMs);
       clearInterval(statsTimer);
-      unwatch();
-      stopDrainWatch();
+      stopStatementReports();
+      stopDrainReports();
       topology.stop();
       await server.stop();
     },
@@ -170,34 +178,37 @@ function startStatementReports(
   return () => clearInterval(timer);
 }
 
-/** During a switchover, sends `drained` once, as soon as no client has a transaction open on the primary. `intentId` identifies the switchover request. */
-function watchDrain(
-  topology: ManagedTopologySource,
+/**
+ * During a switchover, sends `drained` once, as soon as no client has a transaction open on the primary. `intentId`
+ * identifies the switchover request.
+ */
+function startDrainReports(
+  topology: ProxyTopologySource,
   server: ProxyServer,
   send: (message: MessageFromProxy) => void,
 ): () => void {
   let timer: NodeJS.Timeout | null = null;
-  let lastSent: string | null = null;
+  let lastReportedIntentId: string | null = null;
   const check = (): void => {
-    const intentId = topology.drainingFor;
-    if (intentId === null || intentId === lastSent) {
+    const intentId = topology.drainingSwitchoverId;
+    if (intentId === null || intentId === lastReportedIntentId) {
       if (timer) clearInterval(timer);
       timer = null;
       return;
     }
-    if (server.busyOnPrimary > 0) {
+    if (server.countBusyOnPrimary > 0) {
       timer ??= setInterval(check, DRAIN_POLL_MS);
       return;
     }
-    lastSent = intentId;
+    lastReportedIntentId = intentId;
     send({ kind: 'drained', intentId });
     check();
   };
   return topology.subscribe(check);
 }
 
-function toEventDraft(event: RouterEvent, term: number): EventDraft {
-  const draft = (kind: EventDraft['kind'], message: string, member: string | null = null): EventDraft => ({
+function toEventDraft(event: RouterEvent, term: number): UnsavedEvent {
+  const draft = (kind: UnsavedEvent['kind'], message: string, member: string | null = null): UnsavedEvent => ({
     kind,
     message,
     member,
@@ -221,7 +232,7 @@ function toEventDraft(event: RouterEvent, term: number): EventDraft {
       );
     case 'interrupted':
       return {
-        ...draft('work-interrupted', formatInterruptedCounts(event.counts)),
+        ...draft('work-interrupted', formatFailoverOutcomeCounts(event.counts)),
         term: event.term,
         inputs: event.counts,
       };

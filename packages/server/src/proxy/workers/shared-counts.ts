@@ -9,17 +9,18 @@ export class PerWorkerCounter {
   }
 
   /** Allocates the shared memory. Call it once and pass the result to every worker. */
-  static memory(slots: number): SharedArrayBuffer {
-    return new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT * slots);
+  static allocateMemory(workerCount: number): SharedArrayBuffer {
+    return new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT * workerCount);
   }
 
-  set(slot: number, count: number): void {
-    Atomics.store(this.#counts, slot, count);
+  set(workerIndex: number, count: number): void {
+    Atomics.store(this.#counts, workerIndex, count);
   }
 
   get total(): number {
     let total = 0;
-    for (let slot = 0; slot < this.#counts.length; slot++) total += Atomics.load(this.#counts, slot);
+    for (let workerIndex = 0; workerIndex < this.#counts.length; workerIndex++)
+      total += Atomics.load(this.#counts, workerIndex);
     return total;
   }
 }

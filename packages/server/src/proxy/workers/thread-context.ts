@@ -1,68 +1,89 @@
-// The `WorkerContext` of a worker thread, and the messages that it exchanges with other workers through the hub (the proxy's main thread).
+// The `WorkerContext` of a worker thread, and the messages that it exchanges with other workers through the hub (the
+// proxy's main thread).
 
 import type { IpcLink } from '../../store/link.ts';
 import type { ProxyStartMessage } from '../messages.ts';
 import { PerWorkerCounter } from './shared-counts.ts';
-import type { PeerHandler, PeerNotification, PeerRequest, PeerResponse, WorkerContext } from './worker-context.ts';
+import type {
+  PeerMessageHandler,
+  WorkerContext,
+  WorkerPeerNotification,
+  WorkerPeerRequest,
+  WorkerPeerResponse,
+} from './worker-context.ts';
 
 /** The `workerData` of a worker thread. */
 export interface WorkerThreadData {
-  readonly begin: ProxyStartMessage;
-  readonly slot: number;
-  readonly slots: number;
+  readonly startMessage: ProxyStartMessage;
+  readonly workerIndex: number;
+  readonly workerCount: number;
   readonly listenFd: number;
-  readonly commits: SharedArrayBuffer;
-  readonly counts: SharedArrayBuffer;
+  readonly commitCounterMemory: SharedArrayBuffer;
+  readonly clientCountMemory: SharedArrayBuffer;
 }
 
 /** A message from a worker to the hub. */
 export type MessageToHub =
-  | { readonly kind: 'request'; readonly id: number; readonly slot: number | null; readonly request: PeerRequest }
-  | { readonly kind: 'response'; readonly id: number; readonly response: PeerResponse | null }
-  | { readonly kind: 'broadcast'; readonly notification: PeerNotification };
+  | {
+      readonly kind: 'request';
+      readonly id: number;
+      readonly workerIndex: number | null;
+      readonly request: WorkerPeerRequest;
+    }
+  | { readonly kind: 'response'; readonly id: number; readonly response: WorkerPeerResponse | null }
+  | { readonly kind: 'broadcast'; readonly notification: WorkerPeerNotification };
 
 /** A message from the hub to a worker. */
 export type MessageFromHub =
-  | { readonly kind: 'peer-request'; readonly id: number; readonly request: PeerRequest }
-  | { readonly kind: 'responses'; readonly id: number; readonly responses: readonly PeerResponse[] }
-  | { readonly kind: 'notification'; readonly notification: PeerNotification };
+  | { readonly kind: 'peer-request'; readonly id: number; readonly request: WorkerPeerRequest }
+  | { readonly kind: 'responses'; readonly id: number; readonly responses: readonly WorkerPeerResponse[] }
+  | { readonly kind: 'notification'; readonly notification: WorkerPeerNotification };
 
 /** Reaches the other workers by sending messages through the hub. */
 export class ThreadWorkerContext implements WorkerContext {
-  readonly slot: number;
-  readonly slots: number;
+  readonly workerIndex: number;
+  readonly workerCount: number;
   readonly listenFd: number;
-  readonly commits: SharedArrayBuffer;
-  readonly clients: PerWorkerCounter;
+  readonly commitCounterMemory: SharedArrayBuffer;
+  readonly clientCounts: PerWorkerCounter;
   readonly #hub: IpcLink;
-  readonly #pendingRequests = new Map<number, (responses: readonly PeerResponse[]) => void>();
-  #handler: PeerHandler | null = null;
+  readonly #pendingRequests = new Map<number, (responses: readonly WorkerPeerResponse[]) => void>();
+  #handler: PeerMessageHandler | null = null;
   #lastId = 0;
 
-  constructor({ slot, slots, listenFd, commits, counts }: Omit<WorkerThreadData, 'begin'>, hub: IpcLink) {
-    this.slot = slot;
-    this.slots = slots;
+  constructor(
+    {
+      workerIndex,
+      workerCount,
+      listenFd,
+      commitCounterMemory,
+      clientCountMemory,
+    }: Omit<WorkerThreadData, 'startMessage'>,
+    hub: IpcLink,
+  ) {
+    this.workerIndex = workerIndex;
+    this.workerCount = workerCount;
     this.listenFd = listenFd;
-    this.commits = commits;
-    this.clients = new PerWorkerCounter(counts);
+    this.commitCounterMemory = commitCounterMemory;
+    this.clientCounts = new PerWorkerCounter(clientCountMemory);
     this.#hub = hub;
     hub.onMessage(message => this.#onMessage(message as MessageFromHub));
   }
 
-  setPeerHandler(handler: PeerHandler): void {
+  setPeerHandler(handler: PeerMessageHandler): void {
     this.#handler = handler;
   }
 
-  request(request: PeerRequest, slot: number | null = null): Promise<readonly PeerResponse[]> {
+  request(request: WorkerPeerRequest, workerIndex: number | null = null): Promise<readonly WorkerPeerResponse[]> {
     this.#lastId += 1;
     const id = this.#lastId;
     return new Promise(resolve => {
       this.#pendingRequests.set(id, resolve);
-      this.#send({ kind: 'request', id, slot, request });
+      this.#send({ kind: 'request', id, workerIndex, request });
     });
   }
 
-  broadcast(notification: PeerNotification): void {
+  broadcast(notification: WorkerPeerNotification): void {
     this.#send({ kind: 'broadcast', notification });
   }
 
@@ -89,7 +110,7 @@ export class ThreadWorkerContext implements WorkerContext {
     }
   }
 
-  async #respondTo(request: PeerRequest): Promise<PeerResponse | null> {
+  async #respondTo(request: WorkerPeerRequest): Promise<WorkerPeerResponse | null> {
     try {
       return (await this.#handler?.handleRequest(request)) ?? null;
     } catch {

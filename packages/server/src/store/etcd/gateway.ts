@@ -20,7 +20,7 @@ export interface EtcdOptions {
   /** Credentials for etcd's own authentication. */
   readonly login: { readonly user: string; readonly password: string } | null;
   /** Timeout for one node, after which the next node is tried. */
-  readonly attemptMs: number;
+  readonly attemptTimeoutMs: number;
 }
 
 /**
@@ -45,7 +45,10 @@ const GRPC_INVALID_ARGUMENT = 3;
 export const GRPC_NOT_FOUND = 5;
 const GRPC_UNAUTHENTICATED = 16;
 const NON_RETRYABLE_CODES: ReadonlySet<number> = new Set([GRPC_INVALID_ARGUMENT, GRPC_NOT_FOUND, 6, 7, 9, 11, 12]);
-/** Matches etcd's errors for an auth token that the node does not recognize, or that was issued before the users or roles last changed. */
+/**
+ * Matches etcd's errors for an auth token that the node does not recognize, or that was issued before the users or
+ * roles last changed.
+ */
 const STALE_TOKEN_ERROR = /auth token|revision of auth store is old|user name is empty/;
 
 const MAX_RESPONSE_BYTES = 8 * 1024 * 1024;
@@ -112,16 +115,19 @@ export class EtcdGateway {
     return secure ? new HttpsAgent({ ...limits, ...tlsOptions(this.#tls) }) : new HttpAgent(limits);
   }
 
-  /** Tests whether a node accepts the certificates. Any HTTP response counts as success, because a node that rejects them closes the connection without responding. */
+  /**
+   * Tests whether a node accepts the certificates. Any HTTP response counts as success, because a node that rejects
+   * them closes the connection without responding.
+   */
   #tryTls(endpoint: string, tls: EtcdTls): Promise<void> {
     return new Promise((resolve, reject) => {
-      const options = { ...tlsOptions(tls), agent: false as const, timeout: this.#options.attemptMs };
+      const options = { ...tlsOptions(tls), agent: false as const, timeout: this.#options.attemptTimeoutMs };
       const request = httpsRequest(new URL('/version', endpoint), options, response => {
         response.resume();
         response.on('error', () => undefined);
         resolve();
       });
-      request.on('timeout', () => request.destroy(new Error(`no answer within ${this.#options.attemptMs} ms`)));
+      request.on('timeout', () => request.destroy(new Error(`no answer within ${this.#options.attemptTimeoutMs} ms`)));
       request.on('error', cause =>
         reject(new EtcdError('unreachable', `${endpoint}: ${cause.message}`, null, { cause })),
       );
@@ -154,11 +160,11 @@ export class EtcdGateway {
       {},
     );
     const configured = this.#options.endpoints;
-    const found = new Set(
+    const advertised = new Set(
       (members ?? []).flatMap(({ clientURLs = [] }) => clientURLs).filter(url => isUsableEndpoint(url, configured[0]!)),
     );
-    const known = this.#endpoints.filter(endpoint => configured.includes(endpoint) || found.has(endpoint));
-    this.#endpoints = [...known, ...[...found].filter(endpoint => !known.includes(endpoint))];
+    const retained = this.#endpoints.filter(endpoint => configured.includes(endpoint) || advertised.has(endpoint));
+    this.#endpoints = [...retained, ...[...advertised].filter(endpoint => !retained.includes(endpoint))];
   }
 
   /**
@@ -168,7 +174,7 @@ export class EtcdGateway {
   async stream(path: string, body: object, handlers: EtcdStreamHandlers): Promise<EtcdStream> {
     const endpoint = this.#endpoints[0]!;
     if (this.#options.login && this.#token === null) await this.#withAuthToken(endpoint, () => Promise.resolve(null));
-    const request = this.#open(endpoint, path, this.#token, false);
+    const request = this.#createRequest(endpoint, path, this.#token, false);
     let ended = false;
     const end = (error: Error): void => {
       if (ended) return;
@@ -193,7 +199,10 @@ export class EtcdGateway {
     return stream;
   }
 
-  /** Moves an unresponsive node to the end of the list and closes the streams to it. They would otherwise stay open for a long time without delivering data. */
+  /**
+   * Moves an unresponsive node to the end of the list and closes the streams to it. They would otherwise stay open for
+   * a long time without delivering data.
+   */
   deprioritize(endpoint: string): void {
     this.#endpoints = [...this.#endpoints.filter(each => each !== endpoint), endpoint];
     for (const stream of this.#streams)
@@ -209,10 +218,10 @@ export class EtcdGateway {
   async #withAuthToken<Result>(endpoint: string, send: (token: string | null) => Promise<Result>): Promise<Result> {
     const { login } = this.#options;
     if (!login) return await send(null);
-    const known = this.#token;
-    if (known !== null) {
+    const cachedToken = this.#token;
+    if (cachedToken !== null) {
       try {
-        return await send(known);
+        return await send(cachedToken);
       } catch (error) {
         const { status, message } = error as EtcdError;
         if (status !== GRPC_UNAUTHENTICATED && !STALE_TOKEN_ERROR.test(message)) throw error;
@@ -231,8 +240,8 @@ export class EtcdGateway {
   #post<Result>(endpoint: string, path: string, body: object, token: string | null): Promise<Result> {
     if (this.#closed) return Promise.reject(new EtcdError('unreachable', 'the store is closed'));
     return new Promise((resolve, reject) => {
-      const request = this.#open(endpoint, path, token, true);
-      const timeoutMs = path === LOGIN_PATH ? LOGIN_TIMEOUT_MS : this.#options.attemptMs;
+      const request = this.#createRequest(endpoint, path, token, true);
+      const timeoutMs = path === LOGIN_PATH ? LOGIN_TIMEOUT_MS : this.#options.attemptTimeoutMs;
       const fail = (error: Error): void => {
         clearTimeout(timer);
         request.destroy();
@@ -263,7 +272,7 @@ export class EtcdGateway {
     });
   }
 
-  #open(endpoint: string, path: string, token: string | null, pooled: boolean): ClientRequest {
+  #createRequest(endpoint: string, path: string, token: string | null, pooled: boolean): ClientRequest {
     const url = new URL(`/v3/${path}`, endpoint);
     const secure = url.protocol === 'https:';
     // With `hasleader`, a node that has lost its leader rejects requests and ends streams instead of hanging.
@@ -280,11 +289,12 @@ export class EtcdGateway {
 /** Hosts that a node advertises by default. From another machine, they would refer to the wrong node. */
 const LOOPBACK = /^(localhost|127\..*|\[::1\]|0\.0\.0\.0|\[::\])$/;
 
-function isUsableEndpoint(url: string, reference: string): boolean {
+function isUsableEndpoint(url: string, configuredUrl: string): boolean {
   if (!URL.canParse(url)) return false;
   const { hostname, protocol } = new URL(url);
   return (
-    protocol === new URL(reference).protocol && (!LOOPBACK.test(hostname) || LOOPBACK.test(new URL(reference).hostname))
+    protocol === new URL(configuredUrl).protocol &&
+    (!LOOPBACK.test(hostname) || LOOPBACK.test(new URL(configuredUrl).hostname))
   );
 }
 

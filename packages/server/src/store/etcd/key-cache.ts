@@ -7,7 +7,10 @@ import { notifyListeners } from '../listeners.ts';
 import { decodeEtcdValue, type EtcdKeyValue, fromBase64, type StampedValue, type WriteStamp } from './values.ts';
 import type { EtcdKeyEvent } from './watch.ts';
 
-/** A message that a router or a machine publishes through the store, other than a member report. `from` identifies the publisher. `content` is null once the publishing process has exited. */
+/**
+ * A message that a router or a machine publishes through the store, other than a member report. `from` identifies the
+ * publisher. `content` is null once the publishing process has exited.
+ */
 export interface StoreNotice {
   readonly topic: string;
   readonly from: string;
@@ -31,7 +34,9 @@ export class EtcdKeyCache {
   readonly #prefix: string;
   readonly #notices = new Map<string, StoreNotice>();
   readonly #listeners = new Set<NoticeListener>();
-  /** The stamp (writer ID and sequence number) of each key's latest value, used to ignore puts that arrive out of order. */
+  /**
+   * The stamp (writer ID and sequence number) of each key's latest value, used to ignore puts that arrive out of order.
+   */
   readonly #stamps = new Map<string, WriteStamp>();
 
   constructor(prefix: string) {
@@ -55,57 +60,62 @@ export class EtcdKeyCache {
    * Replaces the cache with a full listing of the keys. In the first listing, broadcasts are skipped, because they were
    * sent before this process started watching.
    */
-  applySnapshot(pairs: readonly EtcdKeyValue[], isFirst: boolean): void {
-    const present = new Set(pairs.map(pair => this.#relativeKey(pair)));
-    const removed = [...[...this.cache.reporters].map(id => `members/${id}`), ...this.#notices.keys()].filter(
-      name => !present.has(name),
+  applySnapshot(keyValues: readonly EtcdKeyValue[], isFirst: boolean): void {
+    const presentKeys = new Set(keyValues.map(keyValue => this.#relativeKey(keyValue)));
+    const removed = [...[...this.cache.reportedMemberIds].map(id => `members/${id}`), ...this.#notices.keys()].filter(
+      relativeKey => !presentKeys.has(relativeKey),
     );
-    for (const name of removed) this.#remove(name);
-    for (const pair of pairs) {
-      const name = this.#relativeKey(pair);
-      if (isFirst && name.startsWith('news/')) this.#stamps.set(name, decodeEtcdValue(pair.value ?? '').stamp);
-      else this.applyEvent({ pair, deleted: false });
+    for (const relativeKey of removed) this.#remove(relativeKey);
+    for (const keyValue of keyValues) {
+      const relativeKey = this.#relativeKey(keyValue);
+      if (isFirst && relativeKey.startsWith('news/'))
+        this.#stamps.set(relativeKey, decodeEtcdValue(keyValue.value ?? '').stamp);
+      else this.applyEvent({ keyValue, deleted: false });
     }
   }
 
-  /** Applies one watch event. A value that cannot be decoded is logged and ignored, so a running process continues with the last state that it could read. The exception is a state with a newer schema when no state is cached yet, which throws `state-newer`. */
-  applyEvent({ pair, deleted }: EtcdKeyEvent): void {
-    const name = this.#relativeKey(pair);
+  /**
+   * Applies one watch event. A value that cannot be decoded is logged and ignored, so a running process continues with
+   * the last state that it could read. The exception is a state with a newer schema when no state is cached yet, which
+   * throws `state-newer`.
+   */
+  applyEvent({ keyValue, deleted }: EtcdKeyEvent): void {
+    const relativeKey = this.#relativeKey(keyValue);
     try {
-      if (deleted) this.#remove(name);
-      else if (name === 'state') this.cache.applyState(this.readState(pair));
-      else this.#applyValue(name, decodeEtcdValue(pair.value ?? ''));
+      if (deleted) this.#remove(relativeKey);
+      else if (relativeKey === 'state') this.cache.applyState(this.readState(keyValue));
+      else this.#applyValue(relativeKey, decodeEtcdValue(keyValue.value ?? ''));
     } catch (error) {
       const isNewerSchema = error instanceof UnderstudyError;
       if (isNewerSchema && this.cache.state === null) throw error;
       const message = isNewerSchema
         ? `${error.message} ${error.action}`
-        : `the store holds something unreadable under ${name}: ${(error as Error).message}`;
+        : `the store holds something unreadable under ${relativeKey}: ${(error as Error).message}`;
       process.stderr.write(`${message}\n`);
     }
   }
 
   /** Decodes the state key. Throws `state-newer` or `ZodError`. */
-  readState(pair: EtcdKeyValue): VersionedState {
-    const { state } = decodeEtcdValue(pair.value ?? '').content as { state: { schema?: unknown } };
+  readState(keyValue: EtcdKeyValue): VersionedState {
+    const { state } = decodeEtcdValue(keyValue.value ?? '').content as { state: { schema?: unknown } };
     if (typeof state.schema === 'number' && state.schema > 1)
       throw new UnderstudyError('state-newer', { path: `${this.#prefix}state`, found: state.schema });
-    return { revision: Number(pair.mod_revision), state: parseClusterState(state) };
+    return { revision: Number(keyValue.mod_revision), state: parseClusterState(state) };
   }
 
   #relativeKey({ key }: EtcdKeyValue): string {
     return fromBase64(key).slice(this.#prefix.length);
   }
 
-  #applyValue(name: string, { stamp, content }: StampedValue<unknown>): void {
-    const previous = this.#stamps.get(name);
+  #applyValue(relativeKey: string, { stamp, content }: StampedValue<unknown>): void {
+    const previous = this.#stamps.get(relativeKey);
     if (previous?.by === stamp.by && previous.n >= stamp.n) return;
-    this.#stamps.set(name, stamp);
-    const [kind, topic, from] = name.split('/') as [string, string | undefined, string | undefined];
+    this.#stamps.set(relativeKey, stamp);
+    const [kind, topic, from] = relativeKey.split('/') as [string, string | undefined, string | undefined];
     if (kind === 'members') this.cache.applyReport(content as MemberReport);
     else if (kind === 'notices' && topic !== undefined && from !== undefined) {
       const notice = { topic, from, content };
-      this.#notices.set(name, notice);
+      this.#notices.set(relativeKey, notice);
       this.#notify(notice);
     } else if (kind === 'news' && topic !== undefined)
       for (const each of content as readonly unknown[]) this.#notify({ topic: 'news', from: topic, content: each });
@@ -115,9 +125,9 @@ export class EtcdKeyCache {
     notifyListeners(this.#listeners, listener => listener(notice));
   }
 
-  #remove(name: string): void {
-    if (name.startsWith('members/')) this.cache.removeReport(name.slice('members/'.length));
-    const notice = this.#notices.get(name);
-    if (notice && this.#notices.delete(name)) this.#notify({ ...notice, content: null });
+  #remove(relativeKey: string): void {
+    if (relativeKey.startsWith('members/')) this.cache.removeReport(relativeKey.slice('members/'.length));
+    const notice = this.#notices.get(relativeKey);
+    if (notice && this.#notices.delete(relativeKey)) this.#notify({ ...notice, content: null });
   }
 }

@@ -21,7 +21,7 @@ export async function callEtcd<Result>(
   path: string,
   body: object,
 ): Promise<Result> {
-  const gateway = new EtcdGateway({ endpoints, tls, login: null, attemptMs: ATTEMPT_TIMEOUT_MS });
+  const gateway = new EtcdGateway({ endpoints, tls, login: null, attemptTimeoutMs: ATTEMPT_TIMEOUT_MS });
   try {
     return await gateway.call<Result>(path, body);
   } finally {

@@ -1,7 +1,7 @@
 // Lets a writer wait until the etcd watch has delivered its write.
 
 /** Tracks the revision up to which the watch has delivered all changes, and wakes the callers that wait for one. */
-export class WatchProgress {
+export class WatchRevisionTracker {
   readonly #waiters = new Set<{ readonly revision: number; readonly resolve: () => void }>();
   #revision = 0;
 
@@ -12,20 +12,20 @@ export class WatchProgress {
 
   advance(revision: number): void {
     this.#revision = Math.max(this.#revision, revision);
-    for (const each of this.#waiters) if (each.revision <= this.#revision) each.resolve();
+    for (const waiter of this.#waiters) if (waiter.revision <= this.#revision) waiter.resolve();
   }
 
   /** Resolves to true once the watch has reached the revision, or to false after the timeout. */
   waitFor(revision: number, timeoutMs: number): Promise<boolean> {
     if (this.#revision >= revision) return Promise.resolve(true);
     return new Promise(resolve => {
-      const settle = (isReached: boolean): void => {
+      const finish = (isReached: boolean): void => {
         clearTimeout(timer);
         this.#waiters.delete(waiter);
         resolve(isReached);
       };
-      const waiter = { revision, resolve: () => settle(true) };
-      const timer = setTimeout(() => settle(false), timeoutMs);
+      const waiter = { revision, resolve: () => finish(true) };
+      const timer = setTimeout(() => finish(false), timeoutMs);
       this.#waiters.add(waiter);
     });
   }

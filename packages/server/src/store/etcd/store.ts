@@ -1,8 +1,11 @@
 // The store of a multi-machine cluster, backed by etcd.
 //
-// One key holds the cluster state, and changes are compare-and-swap transactions on its `mod_revision`. Each member writes its report to a separate key, under a lease. A single watch on the prefix feeds all listeners.
+// One key holds the cluster state, and changes are compare-and-swap transactions on its `mod_revision`. Each member
+// writes its report to a separate key, under a lease. A single watch on the prefix feeds all listeners.
 //
-// A report counts as stored only once it has come back through that watch. By then the process has also received everything that other members wrote earlier. Agents measure the absence of other members' reports only up to their own last stored report, so a delayed watch cannot make another member appear unresponsive.
+// A report counts as stored only once it has come back through that watch. By then the process has also received
+// everything that other members wrote earlier. Agents measure the absence of other members' reports only up to their
+// own last stored report, so a delayed watch cannot make another member appear unresponsive.
 
 import { randomUUID } from 'node:crypto';
 import { setTimeout as pause } from 'node:timers/promises';
@@ -18,7 +21,7 @@ import { CoalescingWriter } from './coalescing-writer.ts';
 import { EtcdError, EtcdGateway, type EtcdOptions, type EtcdStream, type EtcdTls } from './gateway.ts';
 import { EtcdKeyCache, type NoticeListener, type StoredState } from './key-cache.ts';
 import { EtcdLease } from './lease.ts';
-import { WatchProgress } from './progress.ts';
+import { WatchRevisionTracker } from './progress.ts';
 import {
   decodeEtcdValue,
   type EtcdKeyValue,
@@ -31,12 +34,18 @@ import { type EtcdKeyEvent, watchPrefix } from './watch.ts';
 
 /** A process's leased keys are deleted this many seconds after it has exited. */
 const LEASE_TTL_S = 5;
-/** A watch that has not delivered this process's write within this multiple of `attemptTimeoutMs` is considered stuck, for example on a partitioned node, and is replaced. */
-const WATCH_LAG_ATTEMPTS = 2;
+/**
+ * A watch that has not delivered this process's write within this multiple of `attemptTimeoutMs` is considered stuck,
+ * for example on a partitioned node, and is replaced.
+ */
+const WATCH_LAG_TIMEOUT_FACTOR = 2;
 /** How often etcd's member list is refreshed. */
 const ENDPOINTS_INTERVAL_MS = 30_000;
 const MIN_BACKOFF_MS = 50;
-/** The backoff stays short. etcd nodes reject requests while they elect a new etcd leader, and a PostgreSQL failover may be waiting for the store to return. */
+/**
+ * The backoff stays short. etcd nodes reject requests while they elect a new etcd leader, and a PostgreSQL failover may
+ * be waiting for the store to return.
+ */
 const MAX_BACKOFF_MS = 250;
 /** Maximum number of broadcasts that are queued while etcd is unreachable. */
 const MAX_QUEUED_BROADCASTS = 1000;
@@ -66,42 +75,49 @@ export class EtcdStore implements Store {
   readonly #options: EtcdStoreOptions;
   readonly #gateway: EtcdGateway;
   readonly #lease: EtcdLease;
-  readonly #keys: EtcdKeyCache;
-  readonly #progress = new WatchProgress();
+  readonly #keyCache: EtcdKeyCache;
+  readonly #progress = new WatchRevisionTracker();
   readonly #writers = new Map<string, CoalescingWriter<unknown>>();
   readonly #instanceId = randomUUID();
   #writeCount = 0;
   #stream: EtcdStream | null = null;
-  #broadcasts: unknown[] = [];
-  #endpointsAtMs = Number.NEGATIVE_INFINITY;
-  #contactAtMs = Number.NEGATIVE_INFINITY;
+  #queuedBroadcasts: unknown[] = [];
+  #endpointsRefreshedAtMs = Number.NEGATIVE_INFINITY;
+  #syncedAtMs = Number.NEGATIVE_INFINITY;
   #receivedAtMs = Number.NEGATIVE_INFINITY;
   #closed = false;
 
   private constructor(options: EtcdStoreOptions) {
     this.#options = options;
     this.#gateway = new EtcdGateway(options);
-    this.#keys = new EtcdKeyCache(options.prefix);
+    this.#keyCache = new EtcdKeyCache(options.prefix);
     this.#lease = new EtcdLease(this.#gateway, LEASE_TTL_S, monotonicMs);
   }
 
   /**
-   * Opens the store. If it has no state yet, writes the one from `createInitialState`; of several concurrent callers, one wins. Returns null if there is no state and `createInitialState` is null.
+   * Opens the store. If it has no state yet, writes the one from `createInitialState`; of several concurrent callers,
+   * one wins. Returns null if there is no state and `createInitialState` is null.
    *
    * @throws `EtcdError`, `state-newer`
    */
-  static async open(options: EtcdStoreOptions, initial: InitialStateFactory): Promise<EtcdStore>;
-  static async open(options: EtcdStoreOptions, initial: InitialStateFactory | null): Promise<EtcdStore | null>;
-  static async open(options: EtcdStoreOptions, initial: InitialStateFactory | null): Promise<EtcdStore | null> {
+  static async open(options: EtcdStoreOptions, createInitialState: InitialStateFactory): Promise<EtcdStore>;
+  static async open(
+    options: EtcdStoreOptions,
+    createInitialState: InitialStateFactory | null,
+  ): Promise<EtcdStore | null>;
+  static async open(
+    options: EtcdStoreOptions,
+    createInitialState: InitialStateFactory | null,
+  ): Promise<EtcdStore | null> {
     const store = new EtcdStore(options);
     try {
       await store.#readAll();
-      if (store.#keys.cache.state === null) {
-        if (!initial) {
+      if (store.#keyCache.cache.state === null) {
+        if (!createInitialState) {
           await store.close();
           return null;
         }
-        await store.#compareAndSwap(0, await initial());
+        await store.#compareAndSwap(0, await createInitialState());
         await store.#readAll();
       }
       void store.#watchLoop();
@@ -114,20 +130,20 @@ export class EtcdStore implements Store {
 
   /** The latest state that has been received. */
   get current(): VersionedState {
-    return this.#keys.cache.state!;
+    return this.#keyCache.cache.state!;
   }
 
   /**
    * The send time (monotonic clock) of the latest write that came back through the watch. Everything written before it
    * has been received.
    */
-  get contactAtMs(): number {
-    return this.#contactAtMs;
+  get syncedAtMs(): number {
+    return this.#syncedAtMs;
   }
 
   /** When anything was last received from etcd (monotonic clock). */
   get lastReceivedAtMs(): number {
-    return Math.max(this.#receivedAtMs, this.#contactAtMs);
+    return Math.max(this.#receivedAtMs, this.#syncedAtMs);
   }
 
   /** See `EtcdGateway.useTls`. */
@@ -137,25 +153,25 @@ export class EtcdStore implements Store {
 
   async read(): Promise<VersionedState> {
     const { kvs } = await this.#gateway.call<RangeResponse>('kv/range', { key: toBase64(this.#stateKey) });
-    const now = kvs?.[0] ? this.#keys.readState(kvs[0]) : null;
-    if (!now) throw new Error('the state of the cluster is gone from the store');
-    this.#keys.cache.applyState(now);
-    return now;
+    const versioned = kvs?.[0] ? this.#keyCache.readState(kvs[0]) : null;
+    if (!versioned) throw new Error('the state of the cluster is gone from the store');
+    this.#keyCache.cache.applyState(versioned);
+    return versioned;
   }
 
-  async change(expectedRevision: number, next: ClusterState): Promise<CompareAndSwapResult> {
+  async compareAndSwap(expectedRevision: number, nextState: ClusterState): Promise<CompareAndSwapResult> {
     if (this.#closed) throw new Error('the store is closed');
-    const result = await this.#compareAndSwap(expectedRevision, next);
-    this.#keys.cache.applyState(result.now);
+    const result = await this.#compareAndSwap(expectedRevision, nextState);
+    this.#keyCache.cache.applyState(result.current);
     return result;
   }
 
-  async report(report: MemberReport): Promise<void> {
+  async publishReport(report: MemberReport): Promise<void> {
     await this.#put(`members/${report.id}`, report);
   }
 
   /** Publishes a notice, which stays until this process replaces it or exits. */
-  async notify(topic: string, from: string, content: unknown): Promise<void> {
+  async publishNotice(topic: string, from: string, content: unknown): Promise<void> {
     await this.#put(`notices/${topic}/${from}`, content);
   }
 
@@ -164,24 +180,24 @@ export class EtcdStore implements Store {
    * While etcd is unreachable, the latest messages are queued.
    */
   broadcast(from: string, message: unknown): void {
-    this.#broadcasts.push(message);
-    if (this.#broadcasts.length > MAX_QUEUED_BROADCASTS) this.#broadcasts.shift();
-    if (this.#broadcasts.length === 1) void this.#sendBroadcasts(from);
+    this.#queuedBroadcasts.push(message);
+    if (this.#queuedBroadcasts.length > MAX_QUEUED_BROADCASTS) this.#queuedBroadcasts.shift();
+    if (this.#queuedBroadcasts.length === 1) void this.#sendBroadcasts(from);
   }
 
   watch(listener: StoreListener): () => void {
-    return this.#keys.cache.watch(listener);
+    return this.#keyCache.cache.watch(listener);
   }
 
   /** See `EtcdKeyCache.watchNotices`. */
   watchNotices(listener: NoticeListener): () => void {
-    return this.#keys.watchNotices(listener);
+    return this.#keyCache.watchNotices(listener);
   }
 
   async close(): Promise<void> {
     if (this.#closed) return;
     this.#closed = true;
-    this.#keys.close();
+    this.#keyCache.close();
     this.#stream?.close(new Error('the store is closed'));
     await this.#lease.revoke().catch(() => undefined);
     this.#gateway.close();
@@ -191,7 +207,11 @@ export class EtcdStore implements Store {
     return `${this.#options.prefix}state`;
   }
 
-  /** Replaces the state if its revision matches. An attempt whose response was lost may have taken effect, or may still do so. The retry on the next node would then fail the comparison. Each change therefore carries a unique ID: if the stored state has this change's ID, the change has succeeded. */
+  /**
+   * Replaces the state if its revision matches. An attempt whose response was lost may have taken effect, or may still
+   * do so. The retry on the next node would then fail the comparison. Each change therefore carries a unique ID: if the
+   * stored state has this change's ID, the change has succeeded.
+   */
   async #compareAndSwap(expectedRevision: number, state: ClusterState): Promise<CompareAndSwapResult> {
     const key = toBase64(this.#stateKey);
     const content: StoredState = { change: randomUUID(), state };
@@ -200,13 +220,14 @@ export class EtcdStore implements Store {
       success: [{ request_put: { key, value: encodeEtcdValue({ stamp: this.#nextStamp(), content }) } }],
       failure: [{ request_range: { key } }],
     });
-    if (response.succeeded) return { kind: 'done', now: { revision: Number(response.header.revision), state } };
-    const pair = response.responses?.[0]?.response_range?.kvs?.[0];
-    if (!pair) throw new Error('the state of the cluster is gone from the store');
-    const now = this.#keys.readState(pair);
+    if (response.succeeded) return { kind: 'done', current: { revision: Number(response.header.revision), state } };
+    const keyValue = response.responses?.[0]?.response_range?.kvs?.[0];
+    if (!keyValue) throw new Error('the state of the cluster is gone from the store');
+    const versioned = this.#keyCache.readState(keyValue);
     return {
-      kind: (decodeEtcdValue(pair.value ?? '').content as StoredState).change === content.change ? 'done' : 'conflict',
-      now,
+      kind:
+        (decodeEtcdValue(keyValue.value ?? '').content as StoredState).change === content.change ? 'done' : 'conflict',
+      current: versioned,
     };
   }
 
@@ -229,30 +250,30 @@ export class EtcdStore implements Store {
       this.#gateway.call<{ header: { revision: string } }>('kv/put', { key, value, lease }),
     );
     await this.#waitForWatch(Number(header.revision));
-    this.#contactAtMs = Math.max(this.#contactAtMs, sentAtMs);
-    if (sentAtMs - this.#endpointsAtMs > ENDPOINTS_INTERVAL_MS) this.#discoverEndpoints(sentAtMs);
+    this.#syncedAtMs = Math.max(this.#syncedAtMs, sentAtMs);
+    if (sentAtMs - this.#endpointsRefreshedAtMs > ENDPOINTS_INTERVAL_MS) this.#discoverEndpoints(sentAtMs);
   }
 
   /** Runs in the background and ignores failures, because the known endpoints are sufficient for now. */
   #discoverEndpoints(nowMs: number): void {
-    this.#endpointsAtMs = nowMs;
+    this.#endpointsRefreshedAtMs = nowMs;
     this.#gateway.discoverEndpoints().catch(() => undefined);
   }
 
   /** Waits until the watch has reached the revision. On timeout, replaces the watch and throws `EtcdError`. */
   async #waitForWatch(revision: number): Promise<void> {
-    const timeoutMs = this.#options.attemptMs * WATCH_LAG_ATTEMPTS;
+    const timeoutMs = this.#options.attemptTimeoutMs * WATCH_LAG_TIMEOUT_FACTOR;
     if (await this.#progress.waitFor(revision, timeoutMs)) return;
     this.#stream?.close(new WatchLagError(`the watch did not show revision ${revision} within ${timeoutMs} ms`));
     throw new EtcdError('unreachable', 'the watch of the store lags behind');
   }
 
   async #sendBroadcasts(from: string): Promise<void> {
-    for (let retryMs = MIN_BACKOFF_MS; !this.#closed && this.#broadcasts.length > 0; ) {
-      const sent = [...this.#broadcasts];
+    for (let retryMs = MIN_BACKOFF_MS; !this.#closed && this.#queuedBroadcasts.length > 0; ) {
+      const sent = [...this.#queuedBroadcasts];
       try {
         await this.#put(`news/${from}`, sent);
-        this.#broadcasts = this.#broadcasts.filter(each => !sent.includes(each));
+        this.#queuedBroadcasts = this.#queuedBroadcasts.filter(each => !sent.includes(each));
         retryMs = MIN_BACKOFF_MS;
       } catch {
         await pause(retryMs);
@@ -266,30 +287,35 @@ export class EtcdStore implements Store {
     return { by: this.#instanceId, n: this.#writeCount };
   }
 
-  /** Keeps a watch open until the store is closed. A new watch normally resumes after the last delivered revision. All keys are read again first if that revision was compacted, or if the previous watch lagged or delivered nothing. Resuming a lagging watch could fail forever: etcd sends it up to a thousand revisions in one message, which can exceed the size limit on every retry. */
+  /**
+   * Keeps a watch open until the store is closed. A new watch normally resumes after the last delivered revision. All
+   * keys are read again first if that revision was compacted, or if the previous watch lagged or delivered nothing.
+   * Resuming a lagging watch could fail forever: etcd sends it up to a thousand revisions in one message, which can
+   * exceed the size limit on every retry.
+   */
   async #watchLoop(): Promise<void> {
     let retryMs = MIN_BACKOFF_MS;
     while (!this.#closed) {
-      const { receivedEvents, next } = await this.#watchOnce();
+      const { receivedEvents, nextStep } = await this.#watchOnce();
       if (this.#closed) return;
       retryMs = receivedEvents ? MIN_BACKOFF_MS : Math.min(retryMs * 2, MAX_BACKOFF_MS);
       await pause(retryMs);
-      if (next === 'from-present') await this.#readAll().catch(() => undefined);
+      if (nextStep === 'reread-all') await this.#readAll().catch(() => undefined);
     }
   }
 
   /** Runs one watch on one node until it ends. */
-  async #watchOnce(): Promise<{ receivedEvents: boolean; next: 'from-last' | 'from-present' }> {
+  async #watchOnce(): Promise<{ receivedEvents: boolean; nextStep: 'resume' | 'reread-all' }> {
     let receivedEvents = false;
-    const { attemptMs, prefix } = this.#options;
+    const { attemptTimeoutMs, prefix } = this.#options;
     try {
       const { error, compacted } = await new Promise<{ error: Error; compacted: boolean }>((resolve, reject) => {
-        watchPrefix(this.#gateway, prefix, this.#progress.revision + 1, attemptMs, {
+        watchPrefix(this.#gateway, prefix, this.#progress.revision + 1, attemptTimeoutMs, {
           onEvents: (events, revision) => {
             receivedEvents = true;
             this.#applyEvents(events, revision);
           },
-          onLost: (reason, wasCompacted) => resolve({ error: reason, compacted: wasCompacted }),
+          onEnd: (reason, wasCompacted) => resolve({ error: reason, compacted: wasCompacted }),
         }).then(stream => {
           this.#stream = stream;
           if (this.#closed) stream.close(new Error('the store is closed'));
@@ -298,10 +324,10 @@ export class EtcdStore implements Store {
       if (!compacted && this.#stream) this.#gateway.deprioritize(this.#stream.endpoint);
       return {
         receivedEvents,
-        next: receivedEvents && !compacted && !(error instanceof WatchLagError) ? 'from-last' : 'from-present',
+        nextStep: receivedEvents && !compacted && !(error instanceof WatchLagError) ? 'resume' : 'reread-all',
       };
     } catch {
-      return { receivedEvents, next: 'from-last' };
+      return { receivedEvents, nextStep: 'resume' };
     } finally {
       this.#stream = null;
     }
@@ -314,13 +340,13 @@ export class EtcdStore implements Store {
       key: toBase64(prefix),
       range_end: toBase64(prefixRangeEnd(prefix)),
     });
-    this.#keys.applySnapshot(response.kvs ?? [], this.#progress.revision === 0);
+    this.#keyCache.applySnapshot(response.kvs ?? [], this.#progress.revision === 0);
     this.#advance(Number(response.header.revision));
   }
 
   #applyEvents(events: readonly EtcdKeyEvent[], revision: number): void {
     if (this.#closed) return;
-    for (const event of events) this.#keys.applyEvent(event);
+    for (const event of events) this.#keyCache.applyEvent(event);
     this.#advance(revision);
   }
 

@@ -1,6 +1,6 @@
 // Encodes and decodes the keys and values that Understudy stores in etcd.
 
-import { decodeState, encodeState } from '@understudy/core/cluster';
+import { parseJsonWithLsns, stringifyWithLsns } from '@understudy/core/cluster';
 
 /** A key-value pair as the JSON gateway returns it, with bytes in base64 and 64-bit numbers as strings. */
 export interface EtcdKeyValue {
@@ -9,7 +9,10 @@ export interface EtcdKeyValue {
   readonly mod_revision?: string;
 }
 
-/** Identifies a write by process instance (`by`) and sequence number (`n`). A put that timed out can still be applied after a later one, and readers use the stamp to ignore it. */
+/**
+ * Identifies a write by process instance (`by`) and sequence number (`n`). A put that timed out can still be applied
+ * after a later one, and readers use the stamp to ignore it.
+ */
 export interface WriteStamp {
   readonly by: string;
   readonly n: number;
@@ -30,12 +33,12 @@ export function fromBase64(text: string): string {
 }
 
 export function encodeEtcdValue(value: StampedValue<unknown>): string {
-  return toBase64(encodeState(value));
+  return toBase64(stringifyWithLsns(value));
 }
 
 /** Throws `SyntaxError` or `RangeError` for a value that Understudy did not write. */
 export function decodeEtcdValue(value: string): StampedValue<unknown> {
-  const decoded = decodeState(fromBase64(value)) as Partial<StampedValue<unknown>> | null;
+  const decoded = parseJsonWithLsns(fromBase64(value)) as Partial<StampedValue<unknown>> | null;
   if (typeof decoded?.stamp?.by !== 'string') throw new RangeError('it was not written by Understudy');
   return decoded as StampedValue<unknown>;
 }

@@ -5,7 +5,7 @@ import { type EtcdKeyValue, prefixRangeEnd, toBase64 } from './values.ts';
 
 /** A put or a delete of one key. */
 export interface EtcdKeyEvent {
-  readonly pair: EtcdKeyValue;
+  readonly keyValue: EtcdKeyValue;
   readonly deleted: boolean;
 }
 
@@ -16,7 +16,7 @@ export interface EtcdWatchHandlers {
    * Called once when the watch ends. If `compacted` is true, etcd no longer has the requested revisions, and all keys
    * must be read again.
    */
-  onLost(error: Error, compacted: boolean): void;
+  onEnd(error: Error, compacted: boolean): void;
 }
 
 interface WatchLine {
@@ -56,14 +56,15 @@ export async function watchPrefix(
         compacted = result.compact_revision !== undefined && Number(result.compact_revision) > 0;
         return stream.close(new Error(result.cancel_reason || 'etcd canceled the watch'));
       }
-      const events = (result.events ?? []).map(({ type, kv }) => ({ pair: kv, deleted: type === 'DELETE' }));
-      // Take the revision from the events. The revision in the response header may be ahead of events that have not been delivered yet.
-      const revision = Math.max(0, ...events.map(({ pair }) => Number(pair.mod_revision ?? 0)));
+      const events = (result.events ?? []).map(({ type, kv }) => ({ keyValue: kv, deleted: type === 'DELETE' }));
+      // Take the revision from the events. The revision in the response header may be ahead of events that have not
+      // been delivered yet.
+      const revision = Math.max(0, ...events.map(({ keyValue }) => Number(keyValue.mod_revision ?? 0)));
       if (events.length > 0) handlers.onEvents(events, revision);
     },
     onEnd: error => {
       clearTimeout(timer);
-      handlers.onLost(error, compacted);
+      handlers.onEnd(error, compacted);
     },
   });
   timer = setTimeout(

@@ -1,10 +1,12 @@
-import { formatSynchronousNames } from '@understudy/core/failover';
+import { formatSynchronousStandbyNames } from '@understudy/core/failover';
 import { expect, test } from 'vitest';
 import { parseSynchronousStandbyNames } from '../../../src/agent/actions/synchronous-names.ts';
 
 test('parses the names that decide produces', () => {
-  expect(parseSynchronousStandbyNames(formatSynchronousNames({ cohort: [], acks: 0 }, 7))).toEqual({ kind: 'none' });
-  expect(parseSynchronousStandbyNames(formatSynchronousNames({ cohort: ['n2', 'n3'], acks: 1 }, 7))).toEqual({
+  expect(parseSynchronousStandbyNames(formatSynchronousStandbyNames({ cohort: [], acks: 0 }, 7))).toEqual({
+    kind: 'none',
+  });
+  expect(parseSynchronousStandbyNames(formatSynchronousStandbyNames({ cohort: ['n2', 'n3'], acks: 1 }, 7))).toEqual({
     kind: 'quorum',
     acks: 1,
     names: ['n2_t7', 'n3_t7'],

@@ -12,7 +12,7 @@ test('a task runs when it is due, never concurrently, and again after a failure'
   expect(await first).toBe('first');
   await expect(task.runIfDue(() => Promise.reject(new Error('refused')))).rejects.toThrow('refused');
   expect(await task.runIfDue(async () => 'too soon')).toBeUndefined();
-  task.expedite();
+  task.markDue();
   expect(await task.runIfDue(async () => 'hastened')).toBe('hastened');
   nowMs = 6000;
   expect(await task.runIfDue(async () => 'in time')).toBe('in time');

@@ -1,11 +1,15 @@
 import { expect, test } from 'vitest';
 import { HangTimer, weightedHangMs } from '../../../src/agent/monitoring/hang-timer.ts';
-import type { ProcessVitals } from '../../../src/postgres/index.ts';
+import type { ServerProcessStats } from '../../../src/postgres/index.ts';
 
-const vitals = (waitedMs: number, stopped = false, others: Readonly<Record<string, number>> = {}): ProcessVitals => ({
+const vitals = (
+  waitedMs: number,
+  stopped = false,
+  others: Readonly<Record<string, number>> = {},
+): ServerProcessStats => ({
   stopped,
   waitsForDisk: false,
-  waitedForCpuMs: new Map([['postmaster', waitedMs], ...Object.entries(others)]),
+  cpuWaitMsByTask: new Map([['postmaster', waitedMs], ...Object.entries(others)]),
 });
 
 test.each([
@@ -40,18 +44,18 @@ test('a server that responds to pings counts as waiting for a lock, unless it wa
 
 test('hang time accumulates from the last response', () => {
   const meter = new HangTimer(500);
-  meter.measure(1000, null, false);
+  meter.recordSample(1000, null, false);
   expect(meter.weightedHangMs).toBe(0);
   meter.restart(1000);
-  meter.measure(1250, null, false);
-  meter.measure(1500, vitals(10), false);
-  meter.measure(1750, vitals(110), false);
+  meter.recordSample(1250, null, false);
+  meter.recordSample(1500, vitals(10), false);
+  meter.recordSample(1750, vitals(110), false);
   expect(meter.weightedHangMs).toBe(250 + 250 + 250 / 8);
-  meter.measure(2000, vitals(110, true), false);
+  meter.recordSample(2000, vitals(110, true), false);
   expect(meter.weightedHangMs).toBe(250 + 250 + 250 / 8 + 250);
-  meter.measure(2100, vitals(110, true), false);
+  meter.recordSample(2100, vitals(110, true), false);
   expect(meter.weightedHangMs).toBe(250 + 250 + 250 / 8 + 250 + 8 * 100);
   meter.restart(2100);
-  meter.measure(2200, vitals(110), false);
+  meter.recordSample(2200, vitals(110), false);
   expect(meter.weightedHangMs).toBe(100);
 });

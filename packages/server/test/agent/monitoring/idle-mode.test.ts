@@ -2,10 +2,10 @@ import { appendFileSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { describe, expect, it, onTestFinished } from 'vitest';
-import { IdleMode } from '../../../src/agent/monitoring/idle-mode.ts';
+import { IdleModeDetector } from '../../../src/agent/monitoring/idle-mode.ts';
 
 function setUpIdleCluster(): {
-  idle: IdleMode;
+  idle: IdleModeDetector;
   directory: string;
   ended: Promise<void>;
   updateAt: (ms: number, lsn: bigint | null) => boolean;
@@ -16,7 +16,7 @@ function setUpIdleCluster(): {
   let nowMs = 0;
   let onEnd = (): void => undefined;
   const ended = new Promise<void>(resolve => (onEnd = resolve));
-  const idle = new IdleMode({ dataDirectory: directory, logFile: join(directory, 'log') }, () => nowMs, onEnd);
+  const idle = new IdleModeDetector({ dataDirectory: directory, logFile: join(directory, 'log') }, () => nowMs, onEnd);
   onTestFinished(() => {
     idle.exit();
     rmSync(directory, { recursive: true });

@@ -2,7 +2,7 @@ import { once } from 'node:events';
 import { createServer } from 'node:net';
 import { DEFAULT_FAILOVER_CONFIG, type MemberSpec } from '@understudy/core/cluster';
 import { expect, onTestFinished, test } from 'vitest';
-import { PeerProbe, probeTcpPort } from '../../../src/agent/monitoring/peer-probe.ts';
+import { PeerReachabilityProbe, probeTcpPort } from '../../../src/agent/monitoring/peer-probe.ts';
 import { createMemberSpec } from '../../../src/cluster-dir/members.ts';
 
 async function listeningPort(): Promise<number> {
@@ -24,7 +24,7 @@ async function closedPort(): Promise<number> {
 test('an open port is reached, a closed port refuses, and an unresolvable name is inconclusive', async () => {
   expect(await probeTcpPort('127.0.0.1', await listeningPort(), 1000)).toBe('reached');
   expect(await probeTcpPort('127.0.0.1', await closedPort(), 1000)).toBe('refused');
-  expect(await probeTcpPort('no-such-host.invalid', 5432, 1000)).toBe('untried');
+  expect(await probeTcpPort('no-such-host.invalid', 5432, 1000)).toBe('local-error');
 });
 
 test('the probe reports reachability while it has targets, and discards it afterwards', async () => {
@@ -34,7 +34,7 @@ test('the probe reports reachability while it has targets, and discards it after
   ];
   let onProbed: () => void = () => undefined;
   const probed = new Promise<void>(resolve => (onProbed = resolve));
-  const probe = new PeerProbe(
+  const probe = new PeerReachabilityProbe(
     DEFAULT_FAILOVER_CONFIG,
     () => probe.reachability(0)?.reached.length === 1 && probe.reachability(0)?.refused?.length === 1 && onProbed(),
   );

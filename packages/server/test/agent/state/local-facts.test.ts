@@ -1,10 +1,10 @@
-import type { ClusterState, ReplicationRule } from '@understudy/core/cluster';
+import type { ClusterState, QuorumRule } from '@understudy/core/cluster';
 import { describe, expect, test } from 'vitest';
-import { LocalFactsTracker } from '../../../src/agent/state/local-facts.ts';
+import { LocalAgentStateTracker } from '../../../src/agent/state/local-facts.ts';
 import type { ServerObservation } from '../../../src/postgres/index.ts';
 import { makeReport, threeMembers } from '../../store/fixture.ts';
 
-const RULE: ReplicationRule = {
+const RULE: QuorumRule = {
   term: 7,
   primary: 'n1',
   cohort: ['n2', 'n3'],
@@ -58,13 +58,13 @@ const sender = (applicationName: string, state = 'streaming') => ({
   syncPriority: 1,
 });
 
-function makeTracker(self = 'n1', state: ClusterState = stateOf()): LocalFactsTracker {
-  const facts = new LocalFactsTracker(self, 100);
+function makeTracker(self = 'n1', state: ClusterState = stateOf()): LocalAgentStateTracker {
+  const facts = new LocalAgentStateTracker(self, 100);
   facts.recordState(state, 200);
   return facts;
 }
 
-const local = (facts: LocalFactsTracker) => facts.snapshot(7, false);
+const local = (facts: LocalAgentStateTracker) => facts.snapshot(7, false);
 
 describe('timestamps of the cluster state', () => {
   test('record when each term and intent was first seen, not every change', () => {
@@ -74,17 +74,27 @@ describe('timestamps of the cluster state', () => {
     facts.recordState(stateOf({ proposal }), 300);
     facts.recordState(stateOf({ proposal, intent }), 400);
     facts.recordState(stateOf({ proposal, intent, paused: { atMs: 1 } }), 500);
-    expect(local(facts).seen).toMatchObject({ proposalAtMs: 300, ruleAtMs: 200, intentAtMs: 400, leadingAtMs: 100 });
+    expect(local(facts).observed).toMatchObject({
+      proposalAtMs: 300,
+      ruleAtMs: 200,
+      intentAtMs: 400,
+      primaryActiveAtMs: 100,
+    });
     facts.recordState(stateOf({ rule: { ...RULE, term: 8 }, proposal }), 600);
-    expect(local(facts).seen).toMatchObject({ proposalAtMs: 300, ruleAtMs: 600, intentAtMs: 600, leadingAtMs: 100 });
+    expect(local(facts).observed).toMatchObject({
+      proposalAtMs: 300,
+      ruleAtMs: 600,
+      intentAtMs: 600,
+      primaryActiveAtMs: 100,
+    });
   });
 
   test('default to the start time', () => {
-    const { seen, startedAtMs, leaseSentAtMs } = local(new LocalFactsTracker('n1', 100));
-    expect([startedAtMs, leaseSentAtMs, seen]).toEqual([
+    const { observed, startedAtMs, leaseRenewalSentAtMs } = local(new LocalAgentStateTracker('n1', 100));
+    expect([startedAtMs, leaseRenewalSentAtMs, observed]).toEqual([
       100,
       100,
-      { proposalAtMs: 100, ruleAtMs: 100, intentAtMs: 100, leadingAtMs: 100, leadingSinceMs: 100 },
+      { proposalAtMs: 100, ruleAtMs: 100, intentAtMs: 100, primaryActiveAtMs: 100, primaryActiveSinceMs: 100 },
     ]);
   });
 });
@@ -97,14 +107,14 @@ describe("the primary's report", () => {
     const facts = makeTracker('n2');
     facts.recordReport(leading(1000n), 300);
     facts.recordReport(leading(900n), 400);
-    expect(local(facts)).toMatchObject({ primaryFlush: { term: 7, lsn: 1000n }, seen: { leadingAtMs: 400 } });
+    expect(local(facts)).toMatchObject({ primaryFlush: { term: 7, lsn: 1000n }, observed: { primaryActiveAtMs: 400 } });
   });
 
   test('is ignored if it has another timeline or comes from another member', () => {
     const facts = makeTracker('n2');
     facts.recordReport(leading(1000n, 3), 300);
     facts.recordReport({ ...leading(1000n), id: 'n3' }, 300);
-    expect(local(facts)).toMatchObject({ primaryFlush: null, seen: { leadingAtMs: 100 } });
+    expect(local(facts)).toMatchObject({ primaryFlush: null, observed: { primaryActiveAtMs: 100 } });
   });
 
   test('resets the flush LSN in a new term, even to a lower value', () => {
@@ -123,16 +133,16 @@ describe('streaming state', () => {
       asPrimary({ senders: [sender('n2_t7'), sender('n3_t6'), sender('n4_t7', 'catchup'), sender('stranger')] }),
       300,
     );
-    expect(local(facts).streamedAtMs).toEqual({ n2: 300 });
+    expect(local(facts).lastStreamedAtMs).toEqual({ n2: 300 });
     facts.recordObservation(asPrimary(), 400);
-    expect(local(facts).streamedAtMs).toEqual({ n2: 300 });
+    expect(local(facts).lastStreamedAtMs).toEqual({ n2: 300 });
   });
 
   test('is cleared when the term changes', () => {
     const facts = makeTracker();
     facts.recordObservation(asPrimary({ senders: [sender('n2_t7')] }), 300);
     facts.recordState(stateOf({ rule: { ...RULE, term: 8 } }), 400);
-    expect(local(facts).streamedAtMs).toEqual({});
+    expect(local(facts).lastStreamedAtMs).toEqual({});
   });
 
   test.each([
@@ -142,19 +152,19 @@ describe('streaming state', () => {
   ])('is recorded by a replica for itself: as %s, streaming %s', (applicationName, streaming, expected) => {
     const facts = makeTracker('n2');
     facts.recordObservation(asReplica({ receiver: { applicationName, streaming, lastMessageAgeMs: 1 } }), 300);
-    expect(local(facts).streamedAtMs).toEqual(expected);
+    expect(local(facts).lastStreamedAtMs).toEqual(expected);
   });
 
   test('is copied into each snapshot', () => {
     const facts = makeTracker();
-    const before = local(facts).streamedAtMs;
+    const before = local(facts).lastStreamedAtMs;
     facts.recordObservation(asPrimary({ senders: [sender('n2_t7')] }), 300);
     expect(before).toEqual({});
   });
 });
 
 describe('synchronous names', () => {
-  const since = (facts: LocalFactsTracker) => local(facts).namesInForceSince;
+  const since = (facts: LocalAgentStateTracker) => local(facts).appliedSynchronousNames;
 
   test('are in force since the flushed position at which they were first seen', () => {
     const facts = makeTracker();
@@ -167,13 +177,13 @@ describe('synchronous names', () => {
     expect(since(facts)).toEqual({ names: NAMES, lsn: 4000n });
   });
 
-  test.each<[string, (facts: LocalFactsTracker) => void]>([
+  test.each<[string, (facts: LocalAgentStateTracker) => void]>([
     [
       'not every walsender has read them',
       facts => facts.recordObservation(asPrimary({ synchronousNamesInForce: false }), 400),
     ],
     ['the server is a replica', facts => facts.recordObservation(asReplica(), 400)],
-    ['the postmaster has ended', facts => facts.resetServerFacts()],
+    ['the postmaster has ended', facts => facts.resetPostmasterState()],
   ])('are not in force any more when %s', (_what, happen) => {
     const facts = makeTracker();
     facts.recordObservation(asPrimary(), 300);
@@ -186,26 +196,26 @@ describe('synchronous names', () => {
 
 test('a primary is open in the confirmed term until its postmaster exits', () => {
   const facts = makeTracker();
-  facts.recordConfirmed(7);
-  expect(facts.openTerm).toBeNull();
-  facts.recordOpenBarrier(7, 1000n, 5);
-  expect([facts.openTerm, local(facts).open]).toEqual([
+  facts.recordPrimaryConfirmed(7);
+  expect(facts.confirmedTerm).toBeNull();
+  facts.recordConfirmationBarrier(7, 1000n, 5);
+  expect([facts.confirmedTerm, local(facts).startupBarrier]).toEqual([
     null,
-    { term: 7, barrierLsn: 1000n, confirmed: false, atWallMs: 5 },
+    { term: 7, barrierLsn: 1000n, confirmed: false, recordedAtWallMs: 5 },
   ]);
-  facts.recordConfirmed(6);
-  expect(facts.openTerm).toBeNull();
-  facts.recordConfirmed(7);
-  expect(facts.openTerm).toBe(7);
-  facts.resetServerFacts();
-  expect([facts.openTerm, local(facts).open]).toEqual([null, null]);
+  facts.recordPrimaryConfirmed(6);
+  expect(facts.confirmedTerm).toBeNull();
+  facts.recordPrimaryConfirmed(7);
+  expect(facts.confirmedTerm).toBe(7);
+  facts.resetPostmasterState();
+  expect([facts.confirmedTerm, local(facts).startupBarrier]).toEqual([null, null]);
 });
 
 test('the lease counts from the latest renewal sent, whatever the order of the responses', () => {
   const facts = makeTracker();
   facts.recordLeaseRenewal(500);
   facts.recordLeaseRenewal(300);
-  expect(local(facts).leaseSentAtMs).toBe(500);
+  expect(local(facts).leaseRenewalSentAtMs).toBe(500);
 });
 
 test('routers count as drained only for the current intent', () => {
@@ -221,12 +231,12 @@ test('routers count as drained only for the current intent', () => {
 });
 
 test('failed repairs are counted until one succeeds, or the member streams or is the primary', () => {
-  const none = { attempts: 0, lastAtMs: 0, fault: 'unknown' };
-  const twice = (): LocalFactsTracker => {
+  const none = { attempts: 0, lastAttemptAtMs: 0, failureCause: 'unknown' };
+  const twice = (): LocalAgentStateTracker => {
     const facts = makeTracker('n2');
     facts.recordRepair('failed', 300);
     facts.recordRepair('failed', 400, 'environment');
-    expect(local(facts).repair).toEqual({ attempts: 2, lastAtMs: 400, fault: 'environment' });
+    expect(local(facts).repair).toEqual({ attempts: 2, lastAttemptAtMs: 400, failureCause: 'environment' });
     return facts;
   };
   const repaired = twice();
@@ -255,9 +265,9 @@ test('only managed slots are tracked, and they are cleared when the postmaster e
     }),
     300,
   );
-  expect(local(facts).slots).toEqual(['understudy_n2']);
-  facts.resetServerFacts();
-  expect(local(facts).slots).toBeNull();
+  expect(local(facts).managedSlots).toEqual(['understudy_n2']);
+  facts.resetPostmasterState();
+  expect(local(facts).managedSlots).toBeNull();
 });
 
 describe('slots', () => {
@@ -280,14 +290,14 @@ describe('slots', () => {
       asPrimary({ slots: [slot('understudy_n2'), slot('understudy_n3', { walStatus: 'lost' }), slot('barman'), feed] }),
       300,
     );
-    expect(local(facts)).toMatchObject({ slots: ['understudy_n2'], leftoverSlots: [] });
+    expect(local(facts)).toMatchObject({ managedSlots: ['understudy_n2'], leftoverFailoverSlots: [] });
   });
 
   test('left over from being the primary are distinguished from synchronized slots', () => {
     const facts = makeTracker('n2');
     const copy = slot('copy', { kind: 'logical', failover: true, synced: true });
     facts.recordObservation(asReplica({ slots: [feed, copy, slot('local', { kind: 'logical' })] }), 300);
-    expect(local(facts).leftoverSlots).toEqual(['feed']);
+    expect(local(facts).leftoverFailoverSlots).toEqual(['feed']);
   });
 });
 
@@ -302,18 +312,21 @@ describe('a cascading replica', () => {
 
   test('records when its upstream last streamed in this term, and since when it has followed that upstream', () => {
     const facts = makeTracker('n3', state);
-    expect(local(facts).cascade).toEqual({ upstreamAtMs: 100, sinceMs: 100 });
+    expect(local(facts).cascade).toEqual({ upstreamStreamedAtMs: 100, followingSinceMs: 100 });
     facts.recordReport(makeReport('n2', { server: streams('n2_t6') }), 300);
     facts.recordReport(makeReport('n1', { server: streams('n1_t7') }), 310);
-    expect(local(facts).cascade.upstreamAtMs).toBe(100);
+    expect(local(facts).cascade.upstreamStreamedAtMs).toBe(100);
     facts.recordReport(makeReport('n2', { server: streams('n2_t7') }), 320);
     for (const [name, atMs] of [
       ['n3_t7_from_n2', 400],
       ['n3_t7_from_n2', 500],
     ] as const)
       facts.recordObservation(streams(name), atMs);
-    expect(local(facts)).toMatchObject({ cascade: { upstreamAtMs: 320, sinceMs: 400 }, streamedAtMs: { n3: 500 } });
+    expect(local(facts)).toMatchObject({
+      cascade: { upstreamStreamedAtMs: 320, followingSinceMs: 400 },
+      lastStreamedAtMs: { n3: 500 },
+    });
     facts.recordObservation(streams('n3_t6_from_n2'), 600);
-    expect(local(facts)).toMatchObject({ cascade: { sinceMs: 600 }, streamedAtMs: { n3: 500 } });
+    expect(local(facts)).toMatchObject({ cascade: { followingSinceMs: 600 }, lastStreamedAtMs: { n3: 500 } });
   });
 });

@@ -1,44 +1,44 @@
 import { mkdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
-import { PromiseFile } from '../../../src/agent/state/promise-file.ts';
+import { TermPromiseFile } from '../../../src/agent/state/promise-file.ts';
 import { testDirectory } from '../../store/fixture.ts';
 
 test('starts at term 0, and a promise survives reopening', () => {
   const directory = testDirectory();
-  const promises = new PromiseFile(directory);
+  const promises = new TermPromiseFile(directory);
   expect(promises.term).toBe(0);
-  promises.promise(3);
+  promises.promiseTerm(3);
   expect(promises.term).toBe(3);
-  expect(new PromiseFile(directory).term).toBe(3);
-  promises.promise(7);
-  expect(new PromiseFile(directory).term).toBe(7);
+  expect(new TermPromiseFile(directory).term).toBe(3);
+  promises.promiseTerm(7);
+  expect(new TermPromiseFile(directory).term).toBe(7);
 });
 
 test('a lower term cannot be promised', () => {
   const directory = testDirectory();
-  const promises = new PromiseFile(directory);
-  promises.promise(7);
-  expect(() => promises.promise(6)).toThrow(RangeError);
-  expect([promises.term, new PromiseFile(directory).term]).toEqual([7, 7]);
+  const promises = new TermPromiseFile(directory);
+  promises.promiseTerm(7);
+  expect(() => promises.promiseTerm(6)).toThrow(RangeError);
+  expect([promises.term, new TermPromiseFile(directory).term]).toEqual([7, 7]);
 });
 
 test('repeating a promise does not write the file', () => {
   const directory = testDirectory();
-  const promises = new PromiseFile(directory);
-  promises.promise(7);
+  const promises = new TermPromiseFile(directory);
+  promises.promiseTerm(7);
   const { ino } = statSync(join(directory, 'promise.json'));
-  promises.promise(7);
+  promises.promiseTerm(7);
   expect(statSync(join(directory, 'promise.json')).ino).toBe(ino);
 });
 
 test('the term is unchanged if the write fails', () => {
   const directory = join(testDirectory(), 'member');
   mkdirSync(directory);
-  const promises = new PromiseFile(directory);
-  promises.promise(2);
+  const promises = new TermPromiseFile(directory);
+  promises.promiseTerm(2);
   rmSync(directory, { recursive: true });
-  expect(() => promises.promise(3)).toThrow('ENOENT');
+  expect(() => promises.promiseTerm(3)).toThrow('ENOENT');
   expect(promises.term).toBe(2);
 });
 
@@ -48,7 +48,7 @@ test.each(['', 'null', '{}', '{"term":"7"}', '{"term":-1}', '{"term":1.5}', '{"t
     const directory = testDirectory();
     const file = join(directory, 'promise.json');
     writeFileSync(file, content);
-    expect(() => new PromiseFile(directory)).toThrow(expect.objectContaining({ code: 'state-corrupt' }));
+    expect(() => new TermPromiseFile(directory)).toThrow(expect.objectContaining({ code: 'state-corrupt' }));
     expect(readFileSync(file, 'utf8')).toBe(content);
   },
 );

@@ -30,11 +30,11 @@ describe('commands in hints', () => {
     ['up --help', 'npx understudy up --help'],
     ['init --machines 10.0.0.1', 'npx understudy init --machines 10.0.0.1'],
   ])('%s is formatted as %s', (command, expected) =>
-    expect(formatCommand({ program: 'npx understudy', data: './west' }, command)).toBe(expected),
+    expect(formatCommand({ program: 'npx understudy', dataDirectory: './west' }, command)).toBe(expected),
   );
 
   it('rewrites only commands in backticks', () => {
-    const caller = { program: 'npx pg-understudy', data: "my data's" };
+    const caller = { program: 'npx pg-understudy', dataDirectory: "my data's" };
     expect(rewriteCommandHints(caller, 'Run `understudy up`, and see `understudy.continuity` of understudy.')).toBe(
       "Run `npx pg-understudy up --data 'my data'\\''s'`, and see `understudy.continuity` of understudy.",
     );

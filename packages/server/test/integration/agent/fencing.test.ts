@@ -1,11 +1,11 @@
 import { mkdir } from 'node:fs/promises';
 import { join } from 'node:path';
-import { DEFAULT_FAILOVER_CONFIG, type EventDraft, type MemberReport } from '@understudy/core/cluster';
+import { DEFAULT_FAILOVER_CONFIG, type MemberReport, type UnsavedEvent } from '@understudy/core/cluster';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { CREDENTIALS, createSandbox, eventually, type Sandbox } from '../../../../../test/support/postgres-fixture.ts';
 import { Agent } from '../../../src/agent/agent.ts';
 import { InstalledBinaries } from '../../../src/agent/state/installed-binaries.ts';
-import { PromiseFile } from '../../../src/agent/state/promise-file.ts';
+import { TermPromiseFile } from '../../../src/agent/state/promise-file.ts';
 import { PromotionMarker } from '../../../src/agent/state/promotion-marker.ts';
 import { createInitialState, createMemberSpec } from '../../../src/cluster-dir/members.ts';
 import { chownToAccount, PostgresServer } from '../../../src/postgres/index.ts';
@@ -32,11 +32,11 @@ test('a running primary is fenced exactly once when a newer term is proposed, an
     join(sandbox.directory, 'state.json'),
     createInitialState('main', members, durability),
   );
-  const events: EventDraft[] = [];
+  const events: UnsavedEvent[] = [];
   let report: MemberReport | null = null;
   store.watch({
-    state: () => undefined,
-    report: received => {
+    onState: () => undefined,
+    onReport: received => {
       report = received;
     },
   });
@@ -48,13 +48,13 @@ test('a running primary is fenced exactly once when a newer term is proposed, an
       port: spec.settings.port,
       directory,
       provider: { kind: 'embedded' },
-      binaryCopies: '/var/lib/understudy/bin',
+      binaryCopyDirectory: '/var/lib/understudy/bin',
       credentials: CREDENTIALS,
       failover: DEFAULT_FAILOVER_CONFIG,
       postgres: {},
       repository: { fetchBackup: null, fetchWal: null },
       applyDelayMs: 0,
-      idleDelayMs: { primary: 0, replica: 0 },
+      extraIdleIntervalMs: { primary: 0, replica: 0 },
       tls: null,
     },
     {
@@ -65,7 +65,7 @@ test('a running primary is fenced exactly once when a newer term is proposed, an
         async () => spec.provider,
         ({ postgres }) => postgres,
       ),
-      promises: new PromiseFile(directory),
+      termPromiseFile: new TermPromiseFile(directory),
       promotionMarker: new PromotionMarker(directory),
       onEvent: event => events.push(event),
       onLeft: () => undefined,
@@ -79,7 +79,7 @@ test('a running primary is fenced exactly once when a newer term is proposed, an
     await waitUntilOpen(1);
     const { revision, state } = store.current;
     const proposal = { term: 2, by: 'n1', trigger: 'operator', atMs: Date.now(), noticedMs: 0 } as const;
-    expect((await store.change(revision, { ...state, proposal })).kind).toBe('done');
+    expect((await store.compareAndSwap(revision, { ...state, proposal })).kind).toBe('done');
     await waitUntilOpen(2);
   } finally {
     await agent.stop(10_000);

@@ -10,7 +10,7 @@ import { freePort } from '../../../../../test/support/free-port.ts';
 import { HttpsApiFixture } from '../../../../../test/support/https-api.ts';
 import { eventually } from '../../../../../test/support/postgres-fixture.ts';
 import { has } from '../../../../../test/support/requirements.ts';
-import { createAuthority } from '../../../src/certificates/authority.ts';
+import { createCertificateAuthority } from '../../../src/certificates/authority.ts';
 
 const PAGE = fileURLToPath(new URL('../../../../../docs/operating/three-machines.md', import.meta.url));
 /** Index of the `check_status` field in a line of `show stat`. */
@@ -34,7 +34,7 @@ describe.runIf(has('haproxy'))('HAProxy health checks over HTTPS', () => {
 
   test('pass with a certificate from the cluster authority, and fail with any other', async () => {
     const other = join(directory, 'other.crt');
-    writeFileSync(other, (await createAuthority('main', Date.now())).cert);
+    writeFileSync(other, (await createCertificateAuthority('main', Date.now())).cert);
     const [own, foreign] = [await start(api.files.ca, 'own'), await start(other, 'other')];
     await eventually(async () => (await readCheckStatus(own)) === 'L7OK', 'the primary is found');
     await eventually(async () => (await readCheckStatus(foreign)) === 'L6RSP', 'it is refused');

@@ -27,9 +27,9 @@ import {
 import { Archive } from '../../../src/archive/archive.ts';
 import { Archiver } from '../../../src/archive/archiver.ts';
 import { takeBaseBackup } from '../../../src/archive/base-backup.ts';
-import { compress, decompress } from '../../../src/archive/compression.ts';
+import { compressArchiveObject, decompressArchiveObject } from '../../../src/archive/compression.ts';
 import { findTableDropsNewestFirst } from '../../../src/archive/dropped-tables.ts';
-import type { ArchiverServer, MessageFromArchiver } from '../../../src/archive/messages.ts';
+import type { ArchiverServerAddress, MessageFromArchiver } from '../../../src/archive/messages.ts';
 import { type RecoveryOutcome, restoreToTarget } from '../../../src/archive/point-in-time-recovery.ts';
 import { openArchiveStorage } from '../../../src/archive/storage/open.ts';
 import { ArchiveError, type ArchiveStorage } from '../../../src/archive/storage/storage.ts';
@@ -144,7 +144,7 @@ describe('a cluster archive in an S3 bucket', () => {
   const targetTimes: number[] = [];
   let prover: VerifyRestoreOptions;
 
-  const serverOf = ({ id, spec }: TestMember): ArchiverServer => ({
+  const serverOf = ({ id, spec }: TestMember): ArchiverServerAddress => ({
     id,
     host: '127.0.0.1',
     port: spec.settings.port,
@@ -159,7 +159,7 @@ describe('a cluster archive in an S3 bucket', () => {
 
   beforeAll(async () => {
     sandbox = await createSandbox('embedded');
-    const change = { operator: { max_prepared_transactions: '5' } };
+    const change = { operatorSettings: { max_prepared_transactions: '5' } };
     [n1, n2] = [await sandbox.member('n1', 30, change), await sandbox.member('n2', 30, change)];
     await startPrimary(n1);
     await sql(n1, 'CREATE TABLE ledger (n int)');
@@ -177,14 +177,14 @@ describe('a cluster archive in an S3 bucket', () => {
     prover = {
       directory: join(sandbox.directory, 'proof'),
       provider: { kind: 'embedded' },
-      binaryCopies: '/var/lib/understudy/bin',
+      binaryCopyDirectory: '/var/lib/understudy/bin',
     };
     const dayMs = 86_400_000;
     const options = {
-      to: storage.displayName,
+      location: storage.displayName,
       archiveId: 'a',
-      isNew: true,
-      cluster: 'main',
+      isNewArchive: true,
+      clusterName: 'main',
       credentials: CREDENTIALS,
       tls: null,
       backupIntervalMs: dayMs,
@@ -217,12 +217,12 @@ describe('a cluster archive in an S3 bucket', () => {
     await writer.waitForMoreRows(50);
     targetTimes.push(Date.now());
     await n1.server.fence();
-    await n2.server.isolate(5000);
+    await n2.server.stopReceivingWal(5000);
     await n2.server.setSynchronousNames({ kind: 'none' }, 5000);
     await n2.server.promote(4, 60_000);
     writer.primary = n2;
     await writer.waitForMoreRows(50);
-    archiver.updateServers({ primary: serverOf(n2), replicas: [] });
+    archiver.updateTopology({ primary: serverOf(n2), replicas: [] });
     storage.isUnreachable = false;
     await waitUntilArchived(Date.now());
     expect(status).toMatchObject({ state: 'archiving', why: null, backups: 1 });
@@ -240,20 +240,20 @@ describe('a cluster archive in an S3 bucket', () => {
     await n1.server.ensureSlot(ARCHIVE_SLOT, 5000);
     await n2.server.setSynchronousNames({ kind: 'quorum', acks: 1, names: ['n1_t2'] }, 60_000);
     await writer.waitForMoreRows(50);
-    await n1.server.isolate(5000);
+    await n1.server.stopReceivingWal(5000);
     await sql(n2, 'SET synchronous_commit = local; INSERT INTO ledger SELECT -i FROM generate_series(1, 1000) i');
     const [written] = await sql(n2, 'SELECT pg_current_wal_flush_lsn()::text AS lsn');
-    const archive = (await Archive.find(storage))!;
+    const archive = (await Archive.openIfExists(storage))!;
     // The test's S3 server can return a partial object while that object is being replaced.
     const reached = async (): Promise<boolean> =>
-      ((await archive.position().catch(() => null))?.lsn ?? 0n) >= parseLsn(String(written!['lsn']));
+      ((await archive.readPosition().catch(() => null))?.lsn ?? 0n) >= parseLsn(String(written!['lsn']));
     await eventually(reached, 'it is in the archive, too');
     targetTimes.push(Date.now());
     await n2.server.fence();
     await n1.server.setSynchronousNames({ kind: 'none' }, 5000);
     await n1.server.promote(5, 60_000);
     writer.primary = n1;
-    archiver.updateServers({ primary: serverOf(n1), replicas: [] });
+    archiver.updateTopology({ primary: serverOf(n1), replicas: [] });
     await writer.waitForMoreRows(50);
     await waitUntilArchived(Date.now());
     expect(status).toMatchObject({ state: 'archiving', why: null });
@@ -273,8 +273,8 @@ describe('a cluster archive in an S3 bucket', () => {
       "DO $$ BEGIN FOR i IN 1..1000 LOOP EXECUTE format('DROP TABLE t%s', i); END LOOP; DROP TABLE ledger; END $$",
     );
     await waitUntilArchived(Date.now());
-    const archive = (await Archive.find(storage))!;
-    const listing = await archive.listing();
+    const archive = (await Archive.openIfExists(storage))!;
+    const listing = await archive.readListing();
     const { value: removal } = await findTableDropsNewestFirst(archive, listing).next();
     expect(removal).toMatchObject({ files: expect.arrayContaining([expect.objectContaining(file!)]) as unknown });
     expect((removal as RelationDrop).files).toHaveLength(1001);
@@ -292,7 +292,7 @@ describe('a cluster archive in an S3 bucket', () => {
         await restoreToTarget(copy.spec, archive, {
           plan: result.plan,
           recoveryTarget: at(moment),
-          timeline: null,
+          minTimeline: null,
           onProgress: () => undefined,
         });
         await copy.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
@@ -348,17 +348,17 @@ describe('a cluster archive in an S3 bucket', () => {
       await copy.server.fence();
       expect(await files()).toEqual(before);
     };
-    const archive = (await Archive.find(storage))!;
+    const archive = (await Archive.openIfExists(storage))!;
     const newest: RecoveryTarget = { kind: 'newest' };
     const restored = async (name: string): Promise<TestMember> => {
       await waitUntilArchived(Date.now());
-      const result = await archive.plan(newest);
-      if (!result.ok) throw new Error(result.fault.kind);
+      const result = await archive.planRecovery(newest);
+      if (!result.ok) throw new Error(result.error.kind);
       const copy = await sandbox.member(name);
       await restoreToTarget(copy.spec, archive, {
         plan: result.plan,
         recoveryTarget: newest,
-        timeline: null,
+        minTimeline: null,
         onProgress: () => undefined,
       });
       return copy;
@@ -382,7 +382,7 @@ describe('a cluster archive in an S3 bucket', () => {
   });
 
   test('verifies that the latest state can be restored, and cleans up afterwards', async () => {
-    const archive = (await Archive.find(storage))!;
+    const archive = (await Archive.openIfExists(storage))!;
     // Use a separate directory, because the archiver runs its own verification too.
     const verifyOptions = { ...prover, directory: join(sandbox.directory, 'proof-of-test') };
     await verifyRestore(archive, CREDENTIALS, verifyOptions);
@@ -391,7 +391,9 @@ describe('a cluster archive in an S3 bucket', () => {
     const cut = (name: string, content: Buffer | null): Buffer | null =>
       name.includes('base.tar.000000') ? content!.subarray(0, 1000) : content;
     corrupted.read = async name => cut(name, await storage.read(name));
-    await expect(verifyRestore((await Archive.find(corrupted))!, CREDENTIALS, verifyOptions)).rejects.toMatchObject({
+    await expect(
+      verifyRestore((await Archive.openIfExists(corrupted))!, CREDENTIALS, verifyOptions),
+    ).rejects.toMatchObject({
       code: 'archive-damaged',
     });
     const incomplete = new FaultyStorage(storage);
@@ -405,7 +407,7 @@ describe('a cluster archive in an S3 bucket', () => {
     const last = walSegmentName(timeline, parseLsn(lsn) - 1n, archive.owner.segmentBytes);
     incomplete.read = async name => (name === 'position.json' ? position : await storage.read(name));
     incomplete.list = async prefix => (await storage.list(prefix)).filter(name => !name.includes(last));
-    await expect(verifyRestore((await Archive.find(incomplete))!, CREDENTIALS, verifyOptions)).rejects.toThrow(
+    await expect(verifyRestore((await Archive.openIfExists(incomplete))!, CREDENTIALS, verifyOptions)).rejects.toThrow(
       /WAL is missing in the archive after/,
     );
     expect(existsSync(verifyOptions.directory)).toBe(false);
@@ -413,19 +415,19 @@ describe('a cluster archive in an S3 bucket', () => {
 
   test('recovery replays all of its WAL or fails, and never mistakes an early end for the latest state', async () => {
     await waitUntilArchived(Date.now());
-    const listing = await (await Archive.find(storage))!.listing();
+    const listing = await (await Archive.openIfExists(storage))!.readListing();
     const newest: RecoveryTarget = { kind: 'newest' };
     const result = planRecovery({ ...listing, backups: listing.backups.slice(0, 1) }, newest);
-    if (!result.ok) throw new Error(result.fault.kind);
+    if (!result.ok) throw new Error(result.error.kind);
     const { plan } = result;
     const copy = await sandbox.member('taken-over');
     const restore = async (read: (name: string) => Promise<Buffer | null>): Promise<RecoveryOutcome> => {
       const from = new FaultyStorage(storage);
       from.read = read;
-      return await restoreToTarget(copy.spec, (await Archive.find(from))!, {
+      return await restoreToTarget(copy.spec, (await Archive.openIfExists(from))!, {
         plan,
         recoveryTarget: newest,
-        timeline: null,
+        minTimeline: null,
         onProgress: () => undefined,
       });
     };
@@ -433,7 +435,7 @@ describe('a cluster archive in an S3 bucket', () => {
     const unreadable = async (name: string): Promise<Buffer | null> => {
       const content = await storage.read(name);
       return before!.parts.some(part => part.name === name)
-        ? (await compress(Buffer.alloc((await decompress(name, content!)).length))).content
+        ? (await compressArchiveObject(Buffer.alloc((await decompressArchiveObject(name, content!)).length))).content
         : content;
     };
     await expect(restore(unreadable)).rejects.toMatchObject({ code: 'archive-damaged' });
@@ -457,7 +459,7 @@ describe('a cluster archive in an S3 bucket', () => {
     storage.disk = disk;
     await sql(n1, 'SELECT pg_switch_wal()');
     await waitUntilArchived(Date.now());
-    expect(await (await Archive.find(storage))!.plan({ kind: 'newest' })).toMatchObject({
+    expect(await (await Archive.openIfExists(storage))!.planRecovery({ kind: 'newest' })).toMatchObject({
       ok: true,
       plan: { endsAtGap: false },
     });
@@ -477,33 +479,33 @@ describe('a cluster archive in an S3 bucket', () => {
   });
 
   test('reports recovery targets outside the archived range', async () => {
-    const listing = await (await Archive.find(storage))!.listing();
+    const listing = await (await Archive.openIfExists(storage))!.readListing();
     expect(planRecovery(listing, at(Date.now() - 3_600_000))).toMatchObject({
       ok: false,
-      fault: { kind: 'before-first' },
+      error: { kind: 'before-first' },
     });
     expect(planRecovery(listing, at(Date.now() + 3_600_000))).toMatchObject({
       ok: false,
-      fault: { kind: 'after-last' },
+      error: { kind: 'after-last' },
     });
   });
 
   test('refuses to overwrite an object with different content, and rejects another cluster', async () => {
-    const archive = (await Archive.find(storage))!;
+    const archive = (await Archive.openIfExists(storage))!;
     const [object] = await archive.listWal(1);
     const content = Buffer.from(await archive.readWal(object!));
     await archive.putWal(object!, content);
     content[0]! ^= 1;
     await expect(archive.putWal(object!, content)).rejects.toMatchObject({ code: 'archive-damaged' });
-    await expect(Archive.claim(storage, { ...archive.owner, id: 'b' }, true)).rejects.toMatchObject({
+    await expect(Archive.openOrCreate(storage, { ...archive.owner, id: 'b' }, true)).rejects.toMatchObject({
       code: 'archive-foreign',
     });
   });
 
   test('is not recreated automatically when it is missing, because its disk may be unmounted', async () => {
-    const { owner } = (await Archive.find(storage))!;
+    const { owner } = (await Archive.openIfExists(storage))!;
     const empty = await openArchiveStorage(store.address('not-mounted'));
-    await expect(Archive.claim(empty, owner, false)).rejects.toMatchObject({ code: 'archive-unreachable' });
-    expect(await Archive.claim(empty, owner, true)).toMatchObject({ owner });
+    await expect(Archive.openOrCreate(empty, owner, false)).rejects.toMatchObject({ code: 'archive-unreachable' });
+    expect(await Archive.openOrCreate(empty, owner, true)).toMatchObject({ owner });
   });
 });

@@ -33,7 +33,7 @@ async function nextBackup(from: TestMember = source): Promise<BackupRecord> {
     retentionMs: 3_600_000,
     verifyIntervalMs: 0,
     verify: async () => undefined,
-    endpoint: () => from.server.endpoint,
+    endpointOf: () => from.server.endpoint,
     emit,
   });
   const primary = { id: 'n1', host: '127.0.0.1', port: source.spec.settings.port, isLocal: true };
@@ -41,7 +41,7 @@ async function nextBackup(from: TestMember = source): Promise<BackupRecord> {
   keeper.runIfDue(archive, { timeline, lsn: 0n, history, atMs: 0, sinceLsn: 0n }, { primary, replicas: [] });
   expect(await eventMessage).toMatch(/was added to the archive/);
   await keeper.stop();
-  return keeper.records.at(-1)!;
+  return keeper.backups.at(-1)!;
 }
 
 const TABLES = ['untouched', 'changed', 'shrunk', 'regrown', 'rewritten', 'far', 'dropped'];
@@ -72,7 +72,7 @@ async function expectRestored(backup: BackupRecord, id: string): Promise<TestMem
 
 beforeAll(async () => {
   sandbox = await createSandbox('embedded');
-  source = await sandbox.member('n1', 30, { operator: { summarize_wal: 'on', autovacuum: 'off' } });
+  source = await sandbox.member('n1', 30, { operatorSettings: { summarize_wal: 'on', autovacuum: 'off' } });
   await startPrimary(source);
   const owner = {
     schema: 1,
@@ -81,7 +81,7 @@ beforeAll(async () => {
     systemId: await source.server.systemId(),
     segmentBytes: 4 * 1024 ** 2,
   } as const;
-  archive = await Archive.claim(new DirectoryStorage(join(sandbox.directory, 'archive')), owner, true);
+  archive = await Archive.openOrCreate(new DirectoryStorage(join(sandbox.directory, 'archive')), owner, true);
   await makePrivateDirectory(sandbox.account, join(sandbox.directory, 'far'));
   await run(
     `CREATE TABLESPACE far LOCATION '${join(sandbox.directory, 'far')}'`,
@@ -122,7 +122,7 @@ test('a full backup is taken when the WAL summaries are missing', async () => {
   await run('CHECKPOINT');
   await source.server.stop(60_000);
   const summaries = join(source.spec.paths.dataDirectory, 'pg_wal', 'summaries');
-  const [oldest] = await archive.backups();
+  const [oldest] = await archive.listBackups();
   const { startLsn } = toArchivedBackup(oldest!);
   // A summary's file name consists of the timeline, the start LSN and the end LSN.
   for (const name of await readdir(summaries))
@@ -133,7 +133,7 @@ test('a full backup is taken when the WAL summaries are missing', async () => {
 });
 
 test('incremental backups are taken from a replica, and from the same server after its promotion', async () => {
-  const replica = await sandbox.member('n2', 30, { operator: { summarize_wal: 'on', autovacuum: 'off' } });
+  const replica = await sandbox.member('n2', 30, { operatorSettings: { summarize_wal: 'on', autovacuum: 'off' } });
   const address = { host: '127.0.0.1', port: source.spec.settings.port };
   await cloneServer(replica.spec, { source: address, systemId: await source.server.systemId(), slotName: 'n2' });
   await replica.server.start({ role: 'replica', upstream: { ...address, applicationName: 'n2', slotName: 'n2' } });
@@ -146,7 +146,7 @@ test('incremental backups are taken from a replica, and from the same server aft
       'replay',
     );
   };
-  for (const { id } of await archive.backups()) await archive.removeBackup(id);
+  for (const { id } of await archive.listBackups()) await archive.removeBackup(id);
   await change('first');
   const full = await nextBackup(replica);
   await change('second');
@@ -155,7 +155,7 @@ test('incremental backups are taken from a replica, and from the same server aft
   await expectRestored(replicaBackup, 'second');
 
   await source.server.fence();
-  await replica.server.isolate(60_000);
+  await replica.server.stopReceivingWal(60_000);
   // The store assigns timeline IDs, and may skip numbers.
   await replica.server.promote(4, 60_000);
   await replica.server.setSynchronousNames({ kind: 'none' }, 60_000);

@@ -7,7 +7,7 @@ import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test
 import { freePort } from '../../../../../test/support/free-port.ts';
 import { signalAll } from '../../../../../test/support/freeze.ts';
 import { eventually } from '../../../../../test/support/postgres-fixture.ts';
-import { findLockHolder, lockDirectory } from '../../../src/cluster-dir/lock.ts';
+import { findLockHolderPid, lockDirectory } from '../../../src/cluster-dir/lock.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../../../src/cluster-dir/paths.ts';
 import { startSupervisor } from '../../../src/node/start-supervisor.ts';
 import { type Supervisor } from '../../../src/node/supervisor.ts';
@@ -55,8 +55,8 @@ async function countServerProcesses(...ids: readonly string[]): Promise<number> 
 /** Checks what must hold after every stop: no processes, no lock and no runtime file. */
 async function expectNothingLeft(): Promise<void> {
   expect(await countServerProcesses('n1', 'n2', 'n3')).toBe(0);
-  expect(findLockHolder(paths.lock)).toBeNull();
-  expect(existsSync(paths.runtime)).toBe(false);
+  expect(findLockHolderPid(paths.lock)).toBeNull();
+  expect(existsSync(paths.runtimeFile)).toBe(false);
 }
 
 // Each test starts the cluster that the previous test left behind.
@@ -66,7 +66,7 @@ describe('a supervisor', () => {
   test('that is stopped during a clone leaves nothing running, and the next one finishes the clone', async () => {
     const first = await start();
     await eventually(
-      async () => first.facade.eventsAfter(0, 1000).some(({ kind }) => kind === 'clone-started'),
+      async () => first.operator.eventsAfter(0, 1000).some(({ kind }) => kind === 'clone-started'),
       'a copy under way',
       60_000,
     );
@@ -95,8 +95,8 @@ describe('a supervisor', () => {
     const supervisor = await start();
     await supervisor.whenHealthy(60_000);
     for (let round = 0; round < 2; round++) {
-      await supervisor.facade.perform({ kind: 'remove-replica', id: 'n2' }, 60_000);
-      expect(await supervisor.facade.perform({ kind: 'add-replica' }, 60_000)).toMatchObject({ member: 'n2' });
+      await supervisor.operator.perform({ kind: 'remove-replica', id: 'n2' }, 60_000);
+      expect(await supervisor.operator.perform({ kind: 'add-replica' }, 60_000)).toMatchObject({ member: 'n2' });
       expect((await supervisor.whenHealthy(60_000)).members.map(m => m.id)).toEqual(['n1', 'n2']);
       expect(existsSync(join(memberDirectory(paths, 'n2'), 'data', 'PG_VERSION'))).toBe(true);
     }
@@ -105,7 +105,7 @@ describe('a supervisor', () => {
   test('gives different ports to two replicas that are added concurrently', async () => {
     const supervisor = await start();
     await supervisor.whenHealthy(60_000);
-    const add = () => supervisor.facade.perform({ kind: 'add-replica' }, 60_000);
+    const add = () => supervisor.operator.perform({ kind: 'add-replica' }, 60_000);
     const added = await Promise.all([add(), add()]);
     expect(new Set(added.map(({ member }) => member)).size).toBe(2);
     const { members } = supervisor.status();
@@ -119,7 +119,7 @@ test('a replica that accepts no connections when its primary is lost takes over 
   await supervisor.whenHealthy(60_000);
   const postmasterOf = (id: string): number => supervisor.status().members.find(m => m.id === id)!.postmasterPid!;
   const open = async (role: 'primary' | 'replica'): Promise<pg.Client> => {
-    const client = new pg.Client(supervisor.facade.url(role));
+    const client = new pg.Client(supervisor.operator.url(role));
     client.on('error', () => undefined);
     await client.connect();
     return client;
@@ -162,7 +162,7 @@ describe('a cluster directory', () => {
     const again = prepareCluster(settings({ port: await freePort() }), paths.root);
     await expect(again).rejects.toMatchObject({ code: 'already-running', details: { pid: process.pid } });
     expect(readFileSync(paths.marker, 'utf8')).toBe(before);
-    expect(findLockHolder(paths.lock)).toBe(process.pid);
+    expect(findLockHolderPid(paths.lock)).toBe(process.pid);
     cluster.lock.release();
   });
 
@@ -172,11 +172,11 @@ describe('a cluster directory', () => {
     const lock = lockDirectory(paths.lock);
     await expect(prepareCluster(settings(), paths.root)).rejects.toThrow(UnderstudyError);
     const { revision, state } = first.store.current;
-    await first.store.change(revision, { ...state, paused: { atMs: 1 } });
+    await first.store.compareAndSwap(revision, { ...state, paused: { atMs: 1 } });
     lock.release();
     const second = await prepareCluster(settings(), paths.root);
     expect(second.store.current).toEqual(first.store.current);
-    expect([first.created, second.created]).toEqual([true, false]);
+    expect([first.isNewCluster, second.isNewCluster]).toEqual([true, false]);
     expect(second.secrets).toEqual(first.secrets);
     second.lock.release();
   });

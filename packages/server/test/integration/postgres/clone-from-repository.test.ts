@@ -31,8 +31,11 @@ beforeAll(async () => {
   sandbox = await createSandbox('embedded');
   wal = join(sandbox.directory, 'wal');
   await makePrivateDirectory(sandbox.account, wal);
-  const operator = { archive_mode: 'on', archive_command: `cp %p ${wal}/new && mv ${wal}/new ${wal}/%f` };
-  [primary, backup] = [await sandbox.member('n1', 30, { operator, walKeepMb: 0 }), await sandbox.member('backup')];
+  const operatorSettings = { archive_mode: 'on', archive_command: `cp %p ${wal}/new && mv ${wal}/new ${wal}/%f` };
+  [primary, backup] = [
+    await sandbox.member('n1', 30, { operatorSettings, walKeepMb: 0 }),
+    await sandbox.member('backup'),
+  ];
   await startPrimary(primary);
   await cloneServer(backup.spec, { source: source(), systemId: await primary.server.systemId(), slotName: null });
 });

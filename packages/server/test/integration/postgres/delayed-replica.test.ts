@@ -56,7 +56,7 @@ test('a delayed replica receives WAL immediately and applies it later', async ()
 
 test('it can be isolated while its startup process waits, and then follows again', async () => {
   const { pid } = n2.server;
-  await n2.server.isolate(20_000);
+  await n2.server.stopReceivingWal(20_000);
   expect(await observeReplica()).toMatchObject({ receiver: null, followsAs: null });
   expect(n2.server.pid).toBe(pid);
   await n2.server.follow(upstream(2), 20_000);

@@ -16,10 +16,10 @@ import {
   startPrimary,
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
-import { revokeStreaming } from '../../../src/postgres/config/passfile.ts';
+import { removePassfiles } from '../../../src/postgres/config/passfile.ts';
 import {
   cloneServer,
-  detectVersion,
+  detectPostgresVersion,
   initializeDataDirectory,
   listServerProcesses,
   PostgresServer,
@@ -155,9 +155,12 @@ test('a replica whose password was revoked cannot stream, regardless of its sett
   const isStreaming = async (): Promise<boolean> =>
     (await sql(n1, "SELECT 1 FROM pg_stat_replication WHERE application_name = 'n6_t1'")).length === 1;
   await eventually(isStreaming, 'n6 streams');
-  revokeStreaming(n6.spec.paths.passfileDirectory);
+  removePassfiles(n6.spec.paths.passfileDirectory);
   await sql(n1, "SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE application_name = 'n6_t1'");
-  await eventually(async () => /fe_sendauth: no password supplied/.test(await n6.server.logTail()), 'n6 is refused');
+  await eventually(
+    async () => /fe_sendauth: no password supplied/.test(await n6.server.readLogTail()),
+    'n6 is refused',
+  );
   expect(await isStreaming()).toBe(false);
 });
 
@@ -178,7 +181,7 @@ test('PostgreSQL survives its agent; the next agent adopts it and detects its ex
   agent.kill('SIGKILL');
   await dead;
 
-  expect(await n7.server.adopt()).toBe(true);
+  expect(await n7.server.attachIfRunning()).toBe(true);
   expect(n7.server.pid).toBe(pid);
   await expect(n7.server.start({ role: 'primary', synchronousNames: { kind: 'none' } })).rejects.toMatchObject({
     code: 'already-running',
@@ -205,7 +208,7 @@ test('a stale postmaster.pid whose PID belongs to another process does not preve
     join(n8.spec.paths.dataDirectory, 'postmaster.pid'),
     `${process.pid}\n${n8.spec.paths.dataDirectory}\n1\n${n8.spec.settings.port}\n\n127.0.0.1\n`,
   );
-  expect(await n8.server.adopt()).toBe(false);
+  expect(await n8.server.attachIfRunning()).toBe(false);
   await n8.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
   await n8.server.waitUntilReady(20_000);
 });
@@ -227,7 +230,7 @@ test('binaries are copied completely, and an incomplete copy is replaced', async
   );
   const copies = join(sandbox.directory, 'bin');
   const copy = await copyBinaries(packageDirectory, copies);
-  expect((await detectVersion(join(copy, 'bin', 'postgres'), sandbox.account)).major).toBe(18);
+  expect((await detectPostgresVersion(join(copy, 'bin', 'postgres'), sandbox.account)).major).toBe(18);
   await rm(join(copy, 'bin', 'initdb'));
   expect(await copyBinaries(packageDirectory, copies)).toBe(copy);
   expect((await readFile(join(copy, 'bin', 'initdb'))).length).toBeGreaterThan(0);

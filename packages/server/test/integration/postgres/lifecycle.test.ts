@@ -102,11 +102,11 @@ describe.each(availableProviders())('a single server from the %s provider', kind
       const dba = await connect(member, 'dba', 'dba');
       const fresh = new PostgresServer(member.spec);
       try {
-        await fresh.adopt();
+        await fresh.attachIfRunning();
         for (const action of actions) await dba.query(action);
         // Check with both a running agent and a newly started one. A terminated connection is only noticed on its next
         // use, hence the retry.
-        const seen = await member.server.observe(5000, 'kept').catch(() => member.server.observe(5000, 'kept'));
+        const seen = await member.server.observe(5000, 'cached').catch(() => member.server.observe(5000, 'cached'));
         expect(seen).toMatchObject({ kind: 'primary' });
         await eventually(
           async () => (await fresh.reconcileManagedObjects(5000)).length === 0,
@@ -147,7 +147,7 @@ describe.each(availableProviders())('a single server from the %s provider', kind
       agentPasswordsBeforeSuperuser: [agentLogin(CREDENTIALS).password],
     };
     const reconcileWith = (credentials: Credentials): Promise<unknown> => {
-      member.server.useCredentials(credentials);
+      member.server.setCredentials(credentials);
       return eventually(
         async () => (await member.server.reconcileManagedObjects(5000).catch(() => null))?.length === 0,
         'all is put right',
@@ -169,7 +169,7 @@ describe.each(availableProviders())('a single server from the %s provider', kind
     await member.server.observe(5000);
     for (const table of ['pg_authid', 'pg_database', 'pg_class', 'pg_proc', 'pg_attribute']) {
       await dba.query(`BEGIN; LOCK TABLE pg_catalog.${table} IN ACCESS EXCLUSIVE MODE`);
-      expect(await member.server.observe(20_000, 'kept')).toMatchObject({ kind: 'primary' });
+      expect(await member.server.observe(20_000, 'cached')).toMatchObject({ kind: 'primary' });
       expect(await member.server.ping(20_000)).toBe(true);
       await dba.query('COMMIT');
     }
@@ -295,7 +295,7 @@ describe.each(availableProviders())('a single server from the %s provider', kind
     process.kill(postmaster, 'SIGSTOP');
     try {
       const before = openSockets();
-      expect(await member.server.observe(5000, 'kept')).toMatchObject({ kind: 'primary' });
+      expect(await member.server.observe(5000, 'cached')).toMatchObject({ kind: 'primary' });
       await expect(member.server.observe(300)).rejects.toMatchObject({ code: 'server-unresponsive' });
       await eventually(async () => openSockets() <= before, 'the socket is closed');
     } finally {

@@ -11,8 +11,8 @@ import {
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
 import { has } from '../../../../../test/support/requirements.ts';
-import type { FollowCommand, FollowOptions } from '../../../src/postgres/datadir/follow-source.ts';
-import { findDumpPrograms } from '../../../src/postgres/import/logical/dump-programs.ts';
+import type { CutoverCommand, FollowSourceOptions } from '../../../src/postgres/datadir/follow-source.ts';
+import { findPgDumpDirectory } from '../../../src/postgres/import/logical/dump-programs.ts';
 import { importLogically } from '../../../src/postgres/import/logical/import.ts';
 
 const SHOP = "the shop's";
@@ -50,7 +50,7 @@ describe.runIf(has('postgresql-15'))('a logical copy into a newer major version'
 
   beforeAll(async () => {
     [older, newer] = [await createSandbox('system'), await createSandbox('embedded')];
-    old = await older.member('old', 30, { operator: { max_prepared_transactions: '1' } });
+    old = await older.member('old', 30, { operatorSettings: { max_prepared_transactions: '1' } });
     await startPrimary(old);
     await sql(old, "CREATE ROLE staff; CREATE ROLE app LOGIN PASSWORD 'app' IN ROLE staff");
     await sql(old, `CREATE DATABASE "${SHOP}" OWNER app`);
@@ -63,17 +63,17 @@ describe.runIf(has('postgresql-15'))('a logical copy into a newer major version'
 
   async function copy(
     { spec }: TestMember,
-    following: FollowOptions | null,
+    followOptions: FollowSourceOptions | null,
     notes: string[],
     login = { user: 'postgres', password: CREDENTIALS.superuser },
   ): Promise<unknown> {
-    const dumpPrograms = await findDumpPrograms(older.provider.version.major, spec.provider, spec.account);
+    const pgDumpDirectory = await findPgDumpDirectory(older.provider.version.major, spec.provider, spec.account);
     const source = { host: '127.0.0.1', port: old.spec.settings.port, database: 'postgres', ...login };
     const { signal } = new AbortController();
     return await importLogically(spec, source, {
-      dumpPrograms,
-      following,
-      onBytes: () => undefined,
+      pgDumpDirectory,
+      followOptions,
+      onCopySize: () => undefined,
       onNote: note => notes.push(note),
       signal,
     });
@@ -82,16 +82,16 @@ describe.runIf(has('postgresql-15'))('a logical copy into a newer major version'
   /** Starts a copy, and resolves once it has begun to follow the source. */
   async function follow(
     member: TestMember,
-  ): Promise<{ wish: FollowCommand; notes: string[]; ended: Promise<unknown> }> {
-    const state = { wish: 'follow' as FollowCommand, notes: [] as string[], ended: Promise.resolve<unknown>(null) };
-    const onRefused = (why: string): void => {
+  ): Promise<{ wish: CutoverCommand; notes: string[]; ended: Promise<unknown> }> {
+    const state = { wish: 'follow' as CutoverCommand, notes: [] as string[], ended: Promise.resolve<unknown>(null) };
+    const onCutoverRefused = (why: string): void => {
       state.wish = 'follow';
       state.notes.push(why);
     };
     await new Promise<void>((onBegin, fail) => {
       state.ended = copy(
         member,
-        { onBegin, onRefused, onLag: () => undefined, getCommand: () => state.wish },
+        { onBegin, onCutoverRefused, onLag: () => undefined, getCommand: () => state.wish },
         state.notes,
       );
       state.ended.catch(fail);

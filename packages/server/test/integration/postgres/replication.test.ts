@@ -1,6 +1,6 @@
 import { chown, mkdir, readFile, realpath, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import type { Lsn, PrimaryServer } from '@understudy/core/cluster';
+import type { Lsn, PrimaryServerReport } from '@understudy/core/cluster';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import {
   availableProviders,
@@ -211,7 +211,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await n2.server.stop(10_000);
     await startReplica(n1, n2, 1);
     expect(await n2.server.observe(20_000)).toMatchObject({ kind: 'replica', replayPaused: false });
-    expect(await n2.server.readPending(20_000)).toMatchObject({ pendingRestart: [] });
+    expect(await n2.server.readPendingRestartSettings(20_000)).toMatchObject({ pendingRestart: [] });
     await sql(n1, 'CREATE TABLE after_it (i int)');
     await eventually(
       async () => (await sql(n2, "SELECT 1 FROM pg_class WHERE relname = 'after_it'")).length > 0,
@@ -238,7 +238,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
   });
 
   test('an isolated replica receives and acknowledges no more WAL', async () => {
-    await n2.server.isolate(5000);
+    await n2.server.stopReceivingWal(5000);
     const before = await n2.server.observe(20_000);
     expect(before).toMatchObject({ kind: 'replica', receiver: null, followsAs: null });
     const writer = await connect(n1);
@@ -298,11 +298,11 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await n2.server.follow(upstreamOf(n1, n2, 1), 5000);
     await eventually(async () => (await isStreaming(n2)) && (await isStreaming(n3)), 'both stream');
     // Isolate n3 first, or background WAL from the primary might reach only n3.
-    await n3.server.isolate(5000);
-    const { flushLsn } = (await n1.server.observe(20_000)) as PrimaryServer;
+    await n3.server.stopReceivingWal(5000);
+    const { flushLsn } = (await n1.server.observe(20_000)) as PrimaryServerReport;
     await eventually(async () => (await walEndLsn(n2)) >= flushLsn, 'n2 holds all that n3 may hold');
     await n1.server.fence();
-    await n2.server.isolate(5000);
+    await n2.server.stopReceivingWal(5000);
     await n2.server.setSynchronousNames({ kind: 'quorum', acks: 1, names: ['n3_t5'] }, 5000);
     const promotion = await n2.server.promote(5, 60_000);
     expect(promotion.timeline).toBe(5);

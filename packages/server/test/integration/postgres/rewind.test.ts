@@ -55,7 +55,7 @@ async function waitForReplay(primary: TestMember, replica: TestMember): Promise<
 
 async function takeOver(primary: TestMember, replica: TestMember, timeline: number): Promise<void> {
   await waitForReplay(primary, replica);
-  await replica.server.isolate(TIMEOUT_MS);
+  await replica.server.stopReceivingWal(TIMEOUT_MS);
   await replica.server.promote(timeline, TIMEOUT_MS);
   await replica.server.setSynchronousNames({ kind: 'none' }, TIMEOUT_MS);
 }
@@ -89,7 +89,8 @@ describe.each(availableProviders())('a rewind with the %s provider', kind => {
   let old: TestMember;
   let next: TestMember;
 
-  const member = (id: string) => sandbox.member(id, 30, { operator: { autovacuum: 'off', wal_compression: 'on' } });
+  const member = (id: string) =>
+    sandbox.member(id, 30, { operatorSettings: { autovacuum: 'off', wal_compression: 'on' } });
   async function addReplica(primary: TestMember, id: string): Promise<TestMember> {
     const replica = await member(id);
     await cloneServer(replica.spec, {

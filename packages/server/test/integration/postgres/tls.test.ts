@@ -3,7 +3,7 @@ import { readFileSync, writeFileSync } from 'node:fs';
 import { mkdir } from 'node:fs/promises';
 import { connect } from 'node:net';
 import { join } from 'node:path';
-import { connectAsRouter } from '@understudy/router';
+import { connectAsRouterRole } from '@understudy/router';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import {
@@ -18,10 +18,10 @@ import {
 import { ManualTopology, testProxyOptions, topologyWithPrimary } from '../../../../../test/support/proxy-fixture.ts';
 import {
   type CertificateWithKey,
-  createAuthority,
+  createCertificateAuthority,
   issueMachineCertificate,
 } from '../../../src/certificates/authority.ts';
-import { cloneServer, installTls, PostgresServer, type TlsFilePaths } from '../../../src/postgres/index.ts';
+import { cloneServer, installTlsFiles, PostgresServer, type TlsFilePaths } from '../../../src/postgres/index.ts';
 import { ProxyServer } from '../../../src/proxy/proxy-server.ts';
 
 /** Sends a cancel request on a separate connection, as libpq does. */
@@ -49,7 +49,7 @@ describe('streaming with certificates', () => {
     const sources = await certificateFiles(id, issuer);
     const tlsDirectory = join(member.spec.paths.memberDirectory, 'tls');
     await mkdir(member.spec.paths.memberDirectory, { recursive: true });
-    await installTls(sandbox.account, sources, tlsDirectory);
+    await installTlsFiles(sandbox.account, sources, tlsDirectory);
     const spec = { ...member.spec, settings: { ...member.spec.settings, tlsDirectory } };
     return { ...member, spec, server: new PostgresServer(spec, exit => member.exits.push(exit)) };
   }
@@ -81,7 +81,7 @@ describe('streaming with certificates', () => {
 
   beforeAll(async () => {
     sandbox = await createSandbox('embedded');
-    authority = await createAuthority('main', Date.now());
+    authority = await createCertificateAuthority('main', Date.now());
     primary = await memberWithTls('n1', authority);
     await startPrimary(primary);
     replica = await memberWithTls('n2', authority);
@@ -125,7 +125,7 @@ describe('streaming with certificates', () => {
   });
 
   test('a certificate from another cluster gives no access, even with the right password', async () => {
-    const other = await certificateFiles('stranger', await createAuthority('other', Date.now()));
+    const other = await certificateFiles('stranger', await createCertificateAuthority('other', Date.now()));
     const ssl = {
       rejectUnauthorized: false,
       cert: readFileSync(other.cert, 'utf8'),
@@ -188,10 +188,10 @@ describe('streaming with certificates', () => {
   });
 
   test('a router rejects a server whose certificate is from another authority', async () => {
-    const other = await createAuthority('other', Date.now());
+    const other = await createCertificateAuthority('other', Date.now());
     const { cert, key } = await issueMachineCertificate(other, '127.0.0.1', Date.now());
     const options = testProxyOptions({ serverTls: { ca: other.cert, cert, key } });
-    await expect(connectAsRouter({ host: '127.0.0.1', port: primary.spec.settings.port }, options)).rejects.toThrow(
+    await expect(connectAsRouterRole({ host: '127.0.0.1', port: primary.spec.settings.port }, options)).rejects.toThrow(
       /certificate|verify/,
     );
   });
@@ -203,7 +203,7 @@ describe('streaming with certificates', () => {
       )[0]?.['serial'];
     const [before, pidBefore] = [await serial(), primary.server.pid];
     for (const member of [replica, primary]) {
-      const changed = await installTls(
+      const changed = await installTlsFiles(
         sandbox.account,
         await certificateFiles(member.id, authority),
         member.spec.settings.tlsDirectory!,

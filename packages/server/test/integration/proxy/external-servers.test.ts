@@ -1,6 +1,6 @@
 import { createServer, type Server } from 'node:http';
 import type { AddressInfo } from 'node:net';
-import type { ServerSource } from '@understudy/router';
+import type { ServerDiscoveryConfig } from '@understudy/router';
 import { createPolledTopology } from '@understudy/router';
 import pg from 'pg';
 import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest';
@@ -13,8 +13,8 @@ import {
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
 import { lastRoute, startTestCluster, testProxyOptions } from '../../../../../test/support/proxy-fixture.ts';
-import { checkServer, evaluateServerChecks } from '../../../src/node/server-check.ts';
-import type { ProxyOptions, SecretSource } from '../../../src/proxy/options.ts';
+import { checkExternalServer, evaluateServerChecks } from '../../../src/node/server-check.ts';
+import type { ProxyOptions, VerifierSource } from '../../../src/proxy/options.ts';
 import { ProxyServer } from '../../../src/proxy/proxy-server.ts';
 
 const addressOf = (member: TestMember): { host: string; port: number } => ({
@@ -46,7 +46,7 @@ class ExternalServers {
     for (const close of this.#cleanups.splice(0).reverse()) await close();
   }
 
-  async proxy(change: Partial<ProxyOptions> = {}, source?: ServerSource): Promise<number> {
+  async proxy(change: Partial<ProxyOptions> = {}, source?: ServerDiscoveryConfig): Promise<number> {
     const options = testProxyOptions({ holdTimeoutMs: 120_000, ...change });
     const addresses = [addressOf(this.replica), addressOf(this.primary)];
     const topology = createPolledTopology(options, source ?? { kind: 'addresses', addresses });
@@ -163,7 +163,7 @@ describe('a proxy that discovers the roles of external servers', () => {
     const withUserList = (passwords: Record<string, string>): Partial<ProxyOptions> => ({
       // The listed users must be able to connect to this database too, because that is how their passwords are checked.
       router: { user: 'understudy_router', password: CREDENTIALS.router, database: 'postgres' },
-      secrets: { kind: 'users', passwords } satisfies SecretSource,
+      secrets: { kind: 'users', passwords } satisfies VerifierSource,
     });
 
     it('is pg_authid if the router role may read it', async () => {
@@ -211,11 +211,11 @@ describe('a proxy that discovers the roles of external servers', () => {
       ): Promise<unknown> => {
         const complete = testProxyOptions(options);
         const checks = await Promise.all(
-          [fixture.primary, fixture.replica].map(member => checkServer(addressOf(member), complete)),
+          [fixture.primary, fixture.replica].map(member => checkExternalServer(addressOf(member), complete)),
         );
         return evaluateServerChecks(checks, complete.router.user, passwords);
       };
-      expect(await evaluate(superuser)).toEqual({ kind: 'ready', secrets: { kind: 'catalog' }, silent: [] });
+      expect(await evaluate(superuser)).toEqual({ kind: 'ready', secrets: { kind: 'catalog' }, unreachable: [] });
       await expect(evaluate({})).rejects.toMatchObject({
         code: 'no-user-secrets',
         details: { role: 'understudy_router' },
@@ -226,7 +226,7 @@ describe('a proxy that discovers the roles of external servers', () => {
       await fixture.primary.server.fence();
       expect(await evaluate(superuser)).toMatchObject({
         kind: 'ready',
-        silent: [expect.stringContaining(nameOf(fixture.primary))],
+        unreachable: [expect.stringContaining(nameOf(fixture.primary))],
       });
       await fixture.replica.server.fence();
       expect(await evaluate(superuser)).toMatchObject({
@@ -259,7 +259,7 @@ describe('an external promotion', () => {
     await fixture.primary.server.fence();
     expect((await reader.query('select i, pg_is_in_recovery() as r from t')).rows).toEqual([{ i: 1, r: true }]);
     const writing = writer.query('insert into t values (2)');
-    await fixture.replica.server.isolate(5_000);
+    await fixture.replica.server.stopReceivingWal(5_000);
     await fixture.replica.server.setSynchronousNames({ kind: 'none' }, 60_000);
     await fixture.replica.server.promote(null, 60_000);
     expect((await writing).rowCount).toBe(1);

@@ -7,7 +7,7 @@ import {
   startProxyFixture,
   testProxyOptions,
 } from '../../../../../test/support/proxy-fixture.ts';
-import { createAuthority, issueCertificate } from '../../../src/certificates/authority.ts';
+import { createCertificateAuthority, issueRouterCertificate } from '../../../src/certificates/authority.ts';
 import type { ClientTlsOptions } from '../../../src/proxy/auth/client-tls.ts';
 
 describe('reloading the options of a running proxy', () => {
@@ -16,10 +16,10 @@ describe('reloading the options of a running proxy', () => {
   let authority: { readonly cert: string };
 
   async function createTlsMaterial(): Promise<{ authority: { readonly cert: string }; tls: ClientTlsOptions }> {
-    const issuer = await createAuthority('test', Date.now());
+    const issuer = await createCertificateAuthority('test', Date.now());
     return {
       authority: issuer,
-      tls: { ...(await issueCertificate(issuer, ['localhost'], Date.now())), clientCa: null, required: false },
+      tls: { ...(await issueRouterCertificate(issuer, ['localhost'], Date.now())), clientCa: null, required: false },
     };
   }
 

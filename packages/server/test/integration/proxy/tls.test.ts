@@ -11,7 +11,11 @@ import { CREDENTIALS } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient, type ProxyFixture, startProxyFixture } from '../../../../../test/support/proxy-fixture.ts';
 import { has } from '../../../../../test/support/requirements.ts';
 import { WireClient } from '../../../../../test/support/wire-client.ts';
-import { type CertificateWithKey, createAuthority, issueCertificate } from '../../../src/certificates/authority.ts';
+import {
+  type CertificateWithKey,
+  createCertificateAuthority,
+  issueRouterCertificate,
+} from '../../../src/certificates/authority.ts';
 import { ClientTls } from '../../../src/proxy/auth/client-tls.ts';
 
 const run = promisify(execFile);
@@ -30,8 +34,8 @@ describe('TLS at the proxy', () => {
   let directory: string;
 
   beforeAll(async () => {
-    authority = await createAuthority('test', Date.now());
-    const issued = await issueCertificate(authority, ['localhost', '127.0.0.1'], Date.now());
+    authority = await createCertificateAuthority('test', Date.now());
+    const issued = await issueRouterCertificate(authority, ['localhost', '127.0.0.1'], Date.now());
     fixture = await startProxyFixture(1, { tls: { ...issued, ...PLAIN } });
     directory = await mkdtemp(join(tmpdir(), 'understudy-tls-'));
     await writeFile(join(directory, 'ca.crt'), authority.cert);
@@ -125,7 +129,7 @@ describe('TLS at the proxy', () => {
 
     test('verify-full refuses another name and another authority', async () => {
       const other = join(directory, 'other.crt');
-      await writeFile(other, (await createAuthority('other', Date.now())).cert);
+      await writeFile(other, (await createCertificateAuthority('other', Date.now())).cert);
       await expect(psql('localhost', `sslmode=verify-full sslrootcert=${other}`)).rejects.toThrow(
         /certificate verify failed/,
       );
@@ -140,15 +144,15 @@ describe('mutual TLS at the proxy', () => {
   let authority: CertificateWithKey;
 
   beforeAll(async () => {
-    authority = await createAuthority('test', Date.now());
-    const issued = await issueCertificate(authority, ['localhost'], Date.now());
+    authority = await createCertificateAuthority('test', Date.now());
+    const issued = await issueRouterCertificate(authority, ['localhost'], Date.now());
     fixture = await startProxyFixture(0, { tls: { ...issued, clientCa: authority.cert, required: false } });
   });
 
   afterAll(() => fixture?.close());
 
   test('a certificate from the authority lets a client proceed to password authentication', async () => {
-    const issued = await issueCertificate(authority, ['ann'], Date.now());
+    const issued = await issueRouterCertificate(authority, ['ann'], Date.now());
     const c = await connectClient(fixture, { host: 'localhost', ssl: { ca: authority.cert, ...issued } });
     expect((await c.query('SELECT 1 AS one')).rows).toEqual([{ one: 1 }]);
     await expect(
@@ -159,7 +163,11 @@ describe('mutual TLS at the proxy', () => {
   });
 
   test('a client with no certificate, or one from another authority, is rejected', async () => {
-    const foreign = await issueCertificate(await createAuthority('other', Date.now()), ['ann'], Date.now());
+    const foreign = await issueRouterCertificate(
+      await createCertificateAuthority('other', Date.now()),
+      ['ann'],
+      Date.now(),
+    );
     await expect(connectClient(fixture, { host: 'localhost', ssl: { ca: authority.cert } })).rejects.toThrow();
     await expect(
       connectClient(fixture, { host: 'localhost', ssl: { ca: authority.cert, ...foreign } }),
@@ -178,10 +186,10 @@ describe('mutual TLS at the proxy', () => {
 });
 
 test('a key that does not match the certificate is detected immediately', async () => {
-  const authority = await createAuthority('test', Date.now());
+  const authority = await createCertificateAuthority('test', Date.now());
   const [one, other] = [
-    await issueCertificate(authority, ['a'], Date.now()),
-    await issueCertificate(authority, ['b'], Date.now()),
+    await issueRouterCertificate(authority, ['a'], Date.now()),
+    await issueRouterCertificate(authority, ['b'], Date.now()),
   ];
   await expect(ClientTls.create({ cert: one.cert, key: other.key, ...PLAIN })).rejects.toThrow(/key values mismatch/);
 });

@@ -8,7 +8,7 @@ import { freePort } from '../../../../../test/support/free-port.ts';
 import { has } from '../../../../../test/support/requirements.ts';
 import {
   type CertificateWithKey,
-  createAuthority,
+  createCertificateAuthority,
   issueMachineCertificate,
 } from '../../../src/certificates/authority.ts';
 import { currentEtcdOptions, watchEtcdCertificate } from '../../../src/provision/etcd-certificate.ts';
@@ -75,7 +75,7 @@ async function restartEtcd(): Promise<void> {
 async function reportWithRetry(store: EtcdStore, sequence: number, timeoutMs = 20_000): Promise<void> {
   const end = performance.now() + timeoutMs;
   for (;;) {
-    const failure = await store.report(makeReport('n1', { sequence })).then(
+    const failure = await store.publishReport(makeReport('n1', { sequence })).then(
       () => null,
       (error: Error) => error,
     );
@@ -99,8 +99,11 @@ afterAll(async () => {
 test.runIf(has('etcd'))(
   'a member keeps working with etcd after its certificate and authority are renewed and the old ones are withdrawn',
   async () => {
-    const [before, after] = [await createAuthority('before', Date.now()), await createAuthority('after', Date.now())];
-    const foreignAuthority = await createAuthority('stranger', Date.now());
+    const [before, after] = [
+      await createCertificateAuthority('before', Date.now()),
+      await createCertificateAuthority('after', Date.now()),
+    ];
+    const foreignAuthority = await createCertificateAuthority('stranger', Date.now());
     writeCertificate('etcd', await issue(before));
     write('etcd-ca.crt', before.cert);
     writeCertificate('machine', await issue(before));
@@ -113,11 +116,17 @@ test.runIf(has('etcd'))(
       cert: readFileSync(etcdTls.cert, 'utf8'),
       key: readFileSync(etcdTls.key, 'utf8'),
     };
-    const etcdSettings = { endpoints: [endpoint], prefix: '/understudy/main/', tls, login: null, attemptMs: 5000 };
+    const etcdSettings = {
+      endpoints: [endpoint],
+      prefix: '/understudy/main/',
+      tls,
+      login: null,
+      attemptTimeoutMs: 5000,
+    };
     const config = { etcd: etcdSettings, etcdTls };
     const store = (await waitForStore(
       config,
-      { kind: 'begin', state: async () => threeMembers() },
+      { kind: 'create', createState: async () => threeMembers() },
       AbortSignal.timeout(30_000),
       () => undefined,
     ))!;

@@ -22,7 +22,7 @@ function options(change: Partial<EtcdStoreOptions> = {}): EtcdStoreOptions {
     prefix: `/understudy/c${clusters}/`,
     tls: null,
     login: null,
-    attemptMs: 5000,
+    attemptTimeoutMs: 5000,
     ...change,
   };
 }
@@ -62,9 +62,9 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     await etcd.request(0, 'kv/put', { key, value: Buffer.from(JSON.stringify(value)).toString('base64') });
     await expect(open()).rejects.toMatchObject({ code: 'state-newer' });
     // The report comes back through the watch after the newer state, which shows that the watch still works.
-    await store.report(makeReport('n1'));
+    await store.publishReport(makeReport('n1'));
     expect(store.current).toEqual({ revision, state });
-    await expect(store.change(revision, state)).rejects.toMatchObject({ code: 'state-newer' });
+    await expect(store.compareAndSwap(revision, state)).rejects.toMatchObject({ code: 'state-newer' });
   });
 
   test('stores that initialize concurrently all end up with the same state', async () => {
@@ -78,14 +78,14 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     const [a, b] = [await open(), await open()];
     const witness = new RecordingListener();
     b.watch(witness);
-    await a.report(makeReport('n1'));
+    await a.publishReport(makeReport('n1'));
     const { revision, state } = a.current;
     const results = await Promise.all(
-      [a, b].map((store, i) => store.change(revision, { ...state, paused: { atMs: i } })),
+      [a, b].map((store, i) => store.compareAndSwap(revision, { ...state, paused: { atMs: i } })),
     );
     expect(results.map(({ kind }) => kind).toSorted()).toEqual(['conflict', 'done']);
     await until(
-      () => witness.reports.length === 1 && witness.states.at(-1)?.revision === results[0]!.now.revision,
+      () => witness.reports.length === 1 && witness.states.at(-1)?.revision === results[0]!.current.revision,
       'news from the other',
     );
   });
@@ -96,8 +96,8 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     const witness = new RecordingListener();
     b.watch(witness);
     for (let sequence = 1; sequence <= 20; sequence++) {
-      await a.report(makeReport('n1', { sequence }));
-      await b.report(makeReport('n2', { sequence }));
+      await a.publishReport(makeReport('n1', { sequence }));
+      await b.publishReport(makeReport('n2', { sequence }));
       expect(witness.reports.findLast(({ id }) => id === 'n1')?.sequence).toBe(sequence);
     }
   });
@@ -107,7 +107,7 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     const [a, b] = [await open(), await open()];
     const received: unknown[] = [];
     b.watchNotices(({ topic, from, content }) => received.push([topic, from, content]));
-    await a.notify('routers', 'p1', { clients: 1 });
+    await a.publishNotice('routers', 'p1', { clients: 1 });
     for (let i = 0; i < 50; i++) a.broadcast('n1', i);
     await until(() => received.length === 51, 'all that was told');
     expect(received).toEqual([
@@ -130,8 +130,8 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     await killFirstNode();
     let { revision, state } = a.current;
     for (let atMs = 1; atMs <= 3; atMs++) {
-      const { now } = await changeWithRetry(a, { ...state, paused: { atMs } });
-      ({ revision, state } = now);
+      const { current } = await changeWithRetry(a, { ...state, paused: { atMs } });
+      ({ revision, state } = current);
     }
     await until(() => witness.states.at(-1)?.revision === revision, 'the changes made meanwhile');
     etcd.startNode(0);
@@ -145,20 +145,20 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     const witness = new RecordingListener();
     b.watch(witness);
     await killFirstNode();
-    const { now } = await changeWithRetry(a, { ...a.current.state, paused: { atMs: 1 } });
-    await a.report(makeReport('n3'));
+    const { current } = await changeWithRetry(a, { ...a.current.state, paused: { atMs: 1 } });
+    await a.publishReport(makeReport('n3'));
     const { header } = (await etcd.request(1, 'kv/range', { key: 'AA==' })) as { header: { revision: string } };
     await etcd.request(1, 'kv/compaction', { revision: header.revision, physical: true });
     etcd.startNode(0);
     await etcd.waitUntilHealthy();
     await until(
-      () => witness.states.at(-1)?.revision === now.revision && witness.reports.length > 0,
+      () => witness.states.at(-1)?.revision === current.revision && witness.reports.length > 0,
       'the state after the gap',
     );
   });
 
   test('endpoints that are not configured are discovered from etcd', async () => {
-    const gateway = new EtcdGateway({ ...options(), endpoints: [etcd.endpoints[0]!], attemptMs: 2000 });
+    const gateway = new EtcdGateway({ ...options(), endpoints: [etcd.endpoints[0]!], attemptTimeoutMs: 2000 });
     onTestFinished(() => gateway.close());
     await gateway.discoverEndpoints();
     await killFirstNode();
@@ -175,25 +175,25 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     b.watchNotices(({ topic, from, content }) => received.push([topic, from, content]));
     await killFirstNode();
     // etcd sends up to a thousand revisions in one response to a watch that is catching up.
-    for (let i = 0; i < 40; i++) await a.notify('load', 'p1', `${i}`.padEnd(300_000, '.'));
+    for (let i = 0; i < 40; i++) await a.publishNotice('load', 'p1', `${i}`.padEnd(300_000, '.'));
     a.broadcast('n1', 'the last event');
-    await a.notify('routers', 'p1', 'now');
+    await a.publishNotice('routers', 'p1', 'now');
     etcd.startNode(0);
     await etcd.waitUntilHealthy();
     await until(() => received.some(each => JSON.stringify(each) === '["routers","p1","now"]'), 'the present');
     expect(received).toContainEqual(['news', 'n1', 'the last event']);
-    await b.report(makeReport('n2'));
+    await b.publishReport(makeReport('n2'));
   });
 
   test('a hung node is tried last from then on, and the watch moves to another node', async () => {
     useNewPrefix();
-    const store = await open({ attemptMs: 500 });
+    const store = await open({ attemptTimeoutMs: 500 });
     await etcd.signal(0, 'SIGSTOP');
     onTestFinished(() => etcd.signal(0, 'SIGCONT'));
-    await store.report(makeReport('n1')).catch(() => undefined);
+    await store.publishReport(makeReport('n1')).catch(() => undefined);
     let answered = 0;
     for (let sequence = 2; answered < 5; sequence++) {
-      await store.report(makeReport('n1', { sequence })).then(
+      await store.publishReport(makeReport('n1', { sequence })).then(
         () => (answered += 1),
         () => (answered = 0),
       );
@@ -205,21 +205,21 @@ describe.runIf(has('etcd'))('the etcd store', () => {
 
   test('no operation succeeds without a quorum, and the store recovers afterwards', async () => {
     useNewPrefix();
-    const store = await open({ attemptMs: 500 });
+    const store = await open({ attemptTimeoutMs: 500 });
     const { revision, state } = store.current;
     await etcd.signal(1, 'SIGKILL');
     await etcd.signal(2, 'SIGKILL');
-    await expect(store.change(revision, { ...state, paused: { atMs: 1 } })).rejects.toThrow();
+    await expect(store.compareAndSwap(revision, { ...state, paused: { atMs: 1 } })).rejects.toThrow();
     await expect(store.read()).rejects.toThrow();
     etcd.startNode(1);
     etcd.startNode(2);
     await etcd.waitUntilHealthy();
-    const { now } = await changeWithRetry(store, { ...state, paused: { atMs: 2 } });
-    expect(now.state.paused).toEqual({ atMs: 2 });
+    const { current } = await changeWithRetry(store, { ...state, paused: { atMs: 2 } });
+    expect(current.state.paused).toEqual({ atMs: 2 });
     // The watch may take longer to reconnect than one short attempt lasts.
     await eventually(
       () =>
-        store.report(makeReport('n1')).then(
+        store.publishReport(makeReport('n1')).then(
           () => true,
           () => false,
         ),
@@ -239,7 +239,7 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     const login = { user: 'root', password: 'secret' };
     try {
       const store = await open({ login });
-      await store.report(makeReport('n1'));
+      await store.publishReport(makeReport('n1'));
       await expect(open()).rejects.toThrow();
       await expect(open({ login: { user: 'root', password: 'wrong' } })).rejects.toThrow(/authentication failed/);
       // etcd keeps tokens only in memory, so a restart invalidates them.
@@ -248,8 +248,8 @@ describe.runIf(has('etcd'))('the etcd store', () => {
         etcd.startNode(i);
         await etcd.waitUntilHealthy();
       }
-      const { now } = await changeWithRetry(store, { ...store.current.state, paused: { atMs: 3 } });
-      expect(now.state.paused).toEqual({ atMs: 3 });
+      const { current } = await changeWithRetry(store, { ...store.current.state, paused: { atMs: 3 } });
+      expect(current.state.paused).toEqual({ atMs: 3 });
     } finally {
       const { token } = (await etcd.request(0, 'auth/authenticate', {
         name: login.user,
@@ -265,11 +265,14 @@ describe.runIf(has('etcd'))('the etcd store', () => {
 });
 
 /** Changes the state and retries after a timeout or a conflict, as agents do. */
-async function changeWithRetry(store: EtcdStore, next: EtcdStore['current']['state']): ReturnType<EtcdStore['change']> {
+async function changeWithRetry(
+  store: EtcdStore,
+  next: EtcdStore['current']['state'],
+): ReturnType<EtcdStore['compareAndSwap']> {
   for (let attempt = 1; ; attempt++) {
     try {
       const { revision } = await store.read();
-      const result = await store.change(revision, next);
+      const result = await store.compareAndSwap(revision, next);
       if (result.kind === 'done') return result;
     } catch (error) {
       if (attempt > 50) throw error;

@@ -18,7 +18,7 @@ function startChild(logFile: string): ChildHistory {
   const history = { links: [] as IpcLink[], pids: [] as number[], exits: [] as string[], received: [] as unknown[] };
   const child = new SupervisedProcess({
     name: 'test',
-    entry: '../test/node/processes/child-program',
+    programPath: '../test/node/processes/child-program',
     logFile,
     onStart: (link, pid) => {
       history.links.push(link);

@@ -1,15 +1,15 @@
 import { expect, test } from 'vitest';
 import { parseSystemdService } from '../../../src/agent/actions/release-check.ts';
-import { renderReleasedAutoConf } from '../../../src/postgres/config/auto-conf.ts';
+import { renderUnmanagedAutoConf } from '../../../src/postgres/config/auto-conf.ts';
 import { withManagedBlock, withoutManagedBlock } from '../../../src/postgres/config/managed-block.ts';
 import {
   DEFAULT_SETTINGS,
-  ISOLATED_REPLICATION,
-  renderConfig,
-  renderDefaults,
+  ISOLATED_REPLICATION_SETTINGS,
+  renderDefaultsConf,
+  renderUnderstudyConf,
 } from '../../../src/postgres/config/settings.ts';
 import { managedHbaLines } from '../../../src/postgres/config/settings-files.ts';
-import { withoutIncludes } from '../../../src/postgres/instance/release.ts';
+import { removeManagedIncludes } from '../../../src/postgres/instance/release.ts';
 
 test('a managed block can be added, replaced, and removed without a trace', () => {
   for (const text of ['', 'port = 5432\n', 'port = 5432', '# a\n\n\nb\n']) {
@@ -31,11 +31,11 @@ test('a released server keeps its running settings and gets its original ones ba
     ['max_wal_senders', '32'],
     ['primary_conninfo', "host='new' password='it''s'"],
   ]);
-  expect(renderReleasedAutoConf(now, before, settings)).toBe(
+  expect(renderUnmanagedAutoConf(now, before, settings)).toBe(
     "# written by ALTER SYSTEM\nwork_mem = '9MB'\nwal_keep_size = '1GB'\nmax_wal_senders = '32'\nprimary_conninfo = 'host=''new'' password=''it''''s'''\n",
   );
-  const again = renderReleasedAutoConf(renderReleasedAutoConf(now, before, settings), before, settings);
-  expect(again).toBe(renderReleasedAutoConf(now, before, settings));
+  const again = renderUnmanagedAutoConf(renderUnmanagedAutoConf(now, before, settings), before, settings);
+  expect(again).toBe(renderUnmanagedAutoConf(now, before, settings));
 });
 
 test('an adopted server keeps its listen addresses, its higher limits and its own defaults', () => {
@@ -45,8 +45,8 @@ test('an adopted server keeps its listen addresses, its higher limits and its ow
     maxWalSenders: 50,
     maxReplicationSlots: 4,
   };
-  const settings = { ...DEFAULT_SETTINGS, port: 5432, operator: { work_mem: '5MB' }, adopted };
-  const text = renderConfig(15, settings, ISOLATED_REPLICATION, '/pass');
+  const settings = { ...DEFAULT_SETTINGS, port: 5432, operatorSettings: { work_mem: '5MB' }, adopted };
+  const text = renderUnderstudyConf(15, settings, ISOLATED_REPLICATION_SETTINGS, '/pass');
   for (const line of [
     "listen_addresses = '*'",
     "max_wal_senders = '50'",
@@ -54,21 +54,21 @@ test('an adopted server keeps its listen addresses, its higher limits and its ow
     "restore_command = ''",
   ])
     expect(text.split('\n')).toContain(line);
-  expect(renderDefaults(settings).split('\n').slice(1)).toEqual(["work_mem = '5MB'", '']);
+  expect(renderDefaultsConf(settings).split('\n').slice(1)).toEqual(["work_mem = '5MB'", '']);
 });
 
 test('releasing a server that Understudy created inlines the defaults into postgresql.conf', () => {
   const made =
     "port = 1\n\n# Added by Understudy: x\ninclude = 'understudy-defaults.conf'\ninclude_if_exists = 'user.conf'\ninclude = 'understudy.conf'\n";
-  const plain = withoutIncludes(made, "max_connections = '200'\n");
+  const plain = removeManagedIncludes(made, "max_connections = '200'\n");
   expect(plain).toBe("port = 1\n\nmax_connections = '200'\ninclude_if_exists = 'user.conf'\n");
-  expect(withoutIncludes(plain, '')).toBe(plain);
+  expect(removeManagedIncludes(plain, '')).toBe(plain);
 });
 
 test("managed HBA rules match only Understudy's roles", () => {
   const roles = ['understudy_replication', 'understudy', 'understudy_router'];
-  for (const streaming of ['password', 'certificate'] as const) {
-    for (const line of managedHbaLines({ streaming, roles }))
+  for (const replicationAuth of ['password', 'certificate'] as const) {
+    for (const line of managedHbaLines({ replicationAuth, roles }))
       expect(line.split(/ +/)[2]).toMatch(/^understudy[a-z_,]*$/);
   }
 });

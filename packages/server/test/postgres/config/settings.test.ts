@@ -4,15 +4,15 @@ import { formatConninfo, parseConninfo } from '../../../src/postgres/client/conn
 import {
   computeWalLimits,
   DEFAULT_SETTINGS,
-  ISOLATED_REPLICATION,
+  ISOLATED_REPLICATION_SETTINGS,
   managedSettingNames,
+  parseReplicationSettings,
   quoteSetting,
   type ReplicationSettings,
-  readReplicationSettings,
-  renderConfig,
-  renderDefaults,
+  renderDefaultsConf,
+  renderUnderstudyConf,
 } from '../../../src/postgres/config/settings.ts';
-import { withoutSettings } from '../../../src/postgres/config/settings-files.ts';
+import { removeSettingLines } from '../../../src/postgres/config/settings-files.ts';
 
 const settings = { ...DEFAULT_SETTINGS, port: 5433 };
 const following: ReplicationSettings = {
@@ -22,14 +22,14 @@ const following: ReplicationSettings = {
 
 describe('renderConfig', () => {
   test('blocks commits and has no upstream when isolated', () => {
-    const config = renderConfig(18, settings, ISOLATED_REPLICATION, '/p');
+    const config = renderUnderstudyConf(18, settings, ISOLATED_REPLICATION_SETTINGS, '/p');
     expect(config).toContain("synchronous_standby_names = 'ANY 1 (understudy_nobody)'\n");
     expect(config).toContain("primary_conninfo = ''\n");
     expect(config).toContain("restart_after_crash = 'off'\n");
   });
 
   test('streams under a name that contains the term, with the password in a file', () => {
-    const config = renderConfig(18, settings, following, '/pass/n2_t7.pgpass');
+    const config = renderUnderstudyConf(18, settings, following, '/pass/n2_t7.pgpass');
     expect(config).toMatch(/^primary_conninfo = '.*application_name=''n2_t7''.*'$/m);
     expect(config).toMatch(/^primary_conninfo = '.*passfile=''\/pass\/n2_t7\.pgpass''.*'$/m);
     expect(config).toContain("primary_slot_name = 'slot_n2'\n");
@@ -37,26 +37,30 @@ describe('renderConfig', () => {
   });
 
   test('synchronizes slots only where PostgreSQL supports it', () => {
-    expect(renderConfig(18, settings, following, '/p')).toContain("sync_replication_slots = 'on'");
-    expect(renderConfig(18, settings, ISOLATED_REPLICATION, '/p')).toContain("sync_replication_slots = 'off'");
+    expect(renderUnderstudyConf(18, settings, following, '/p')).toContain("sync_replication_slots = 'on'");
+    expect(renderUnderstudyConf(18, settings, ISOLATED_REPLICATION_SETTINGS, '/p')).toContain(
+      "sync_replication_slots = 'off'",
+    );
     const cascading = { ...following, upstream: { ...following.upstream!, applicationName: 'n3_t7_from_n2' } };
-    expect(renderConfig(18, settings, cascading, '/p')).toContain("sync_replication_slots = 'off'");
-    expect(renderConfig(16, settings, following, '/p')).not.toContain('sync_replication_slots');
+    expect(renderUnderstudyConf(18, settings, cascading, '/p')).toContain("sync_replication_slots = 'off'");
+    expect(renderUnderstudyConf(16, settings, following, '/p')).not.toContain('sync_replication_slots');
     const leading = {
       synchronousNames: { kind: 'quorum', acks: 1, names: ['n2_t7', 'n3_t7'] },
       upstream: null,
     } as const;
-    expect(renderConfig(18, settings, leading, '/p')).toContain(
+    expect(renderUnderstudyConf(18, settings, leading, '/p')).toContain(
       "synchronized_standby_slots = 'understudy_n2, understudy_n3'",
     );
-    expect(renderConfig(18, settings, ISOLATED_REPLICATION, '/p')).toContain("synchronized_standby_slots = ''");
-    expect(renderConfig(16, settings, leading, '/p')).not.toContain('synchronized_standby_slots');
+    expect(renderUnderstudyConf(18, settings, ISOLATED_REPLICATION_SETTINGS, '/p')).toContain(
+      "synchronized_standby_slots = ''",
+    );
+    expect(renderUnderstudyConf(16, settings, leading, '/p')).not.toContain('synchronized_standby_slots');
   });
 
   test('embeds its replication settings so that they can be read back', () => {
-    expect(readReplicationSettings(renderConfig(18, settings, following, '/p'))).toEqual(following);
-    expect(readReplicationSettings('# something else\n')).toBeNull();
-    expect(readReplicationSettings('# state: {broken\n')).toBeNull();
+    expect(parseReplicationSettings(renderUnderstudyConf(18, settings, following, '/p'))).toEqual(following);
+    expect(parseReplicationSettings('# something else\n')).toBeNull();
+    expect(parseReplicationSettings('# state: {broken\n')).toBeNull();
   });
 });
 
@@ -84,19 +88,18 @@ describe('conninfo', () => {
 test('only failover settings and recovery targets are removed from postgresql.auto.conf', () => {
   const text =
     "# comment\nwork_mem = '5MB'\nSynchronous_Standby_Names = ''\nfsync='off'\nrecovery_target_time = '2026-12-24'\nmy.setting = 'x'\n";
-  expect(withoutSettings(text, managedSettingNames(18))).toBe("# comment\nwork_mem = '5MB'\nmy.setting = 'x'\n");
+  expect(removeSettingLines(text, managedSettingNames(18))).toBe("# comment\nwork_mem = '5MB'\nmy.setting = 'x'\n");
 });
 
 test('disables the idle slot timeout on versions that have it', () => {
   const line = "idle_replication_slot_timeout = '0'\n";
-  expect([17, 18].map(major => renderConfig(major, settings, ISOLATED_REPLICATION, '/p').includes(line))).toEqual([
-    false,
-    true,
-  ]);
+  expect(
+    [17, 18].map(major => renderUnderstudyConf(major, settings, ISOLATED_REPLICATION_SETTINGS, '/p').includes(line)),
+  ).toEqual([false, true]);
 });
 
 test('an operator cannot override any setting of understudy.conf, and gets the reason', () => {
-  const tls = renderConfig(18, { ...settings, tlsDirectory: '/tls' }, ISOLATED_REPLICATION, '/p');
+  const tls = renderUnderstudyConf(18, { ...settings, tlsDirectory: '/tls' }, ISOLATED_REPLICATION_SETTINGS, '/p');
   const owned = [...tls.matchAll(/^(\w+) = /gm)].map(match => match[1]!);
   expect(owned.length).toBeGreaterThan(30);
   for (const name of owned) expect(validatePostgresSetting(name, 'x'), name).toMatch(/^is set by Understudy itself: /);
@@ -104,7 +107,7 @@ test('an operator cannot override any setting of understudy.conf, and gets the r
 });
 
 test("the operator's settings come after the defaults", () => {
-  const text = renderDefaults({ ...settings, operator: { shared_buffers: '1GB', 'my.setting': "it's" } });
+  const text = renderDefaultsConf({ ...settings, operatorSettings: { shared_buffers: '1GB', 'my.setting': "it's" } });
   expect(text.indexOf("shared_buffers = '128MB'")).toBeLessThan(text.indexOf("shared_buffers = '1GB'"));
   expect(text).toContain("my.setting = 'it''s'\n");
 });

@@ -1,31 +1,31 @@
 import { describe, expect, test } from 'vitest';
 import {
   haveWalSendersReloaded,
-  parseSynchronousNames,
-  renderSynchronousNames,
+  parseSynchronousStandbyNames,
+  renderSynchronousStandbyNames,
 } from '../../../src/postgres/config/synchronous-names.ts';
 
 describe('renderSynchronousNames', () => {
   test('renders each kind', () => {
-    expect(renderSynchronousNames({ kind: 'blocked' })).toBe('ANY 1 (understudy_nobody)');
-    expect(renderSynchronousNames({ kind: 'none' })).toBe('');
-    expect(renderSynchronousNames({ kind: 'quorum', acks: 2, names: ['n2_t7', 'n3_t7', 'n4_t7'] })).toBe(
+    expect(renderSynchronousStandbyNames({ kind: 'blocked' })).toBe('ANY 1 (understudy_nobody)');
+    expect(renderSynchronousStandbyNames({ kind: 'none' })).toBe('');
+    expect(renderSynchronousStandbyNames({ kind: 'quorum', acks: 2, names: ['n2_t7', 'n3_t7', 'n4_t7'] })).toBe(
       'ANY 2 (n2_t7, n3_t7, n4_t7)',
     );
   });
 
   test('rejects values that PostgreSQL would interpret differently', () => {
-    expect(() => renderSynchronousNames({ kind: 'quorum', acks: 2, names: ['n2_t7'] })).toThrow(RangeError);
-    expect(() => renderSynchronousNames({ kind: 'quorum', acks: 0, names: ['n2_t7'] })).toThrow(RangeError);
-    expect(() => renderSynchronousNames({ kind: 'quorum', acks: 1, names: ['*'] })).toThrow(RangeError);
-    expect(() => renderSynchronousNames({ kind: 'quorum', acks: 1, names: ['n2, n3'] })).toThrow(RangeError);
+    expect(() => renderSynchronousStandbyNames({ kind: 'quorum', acks: 2, names: ['n2_t7'] })).toThrow(RangeError);
+    expect(() => renderSynchronousStandbyNames({ kind: 'quorum', acks: 0, names: ['n2_t7'] })).toThrow(RangeError);
+    expect(() => renderSynchronousStandbyNames({ kind: 'quorum', acks: 1, names: ['*'] })).toThrow(RangeError);
+    expect(() => renderSynchronousStandbyNames({ kind: 'quorum', acks: 1, names: ['n2, n3'] })).toThrow(RangeError);
   });
 });
 
 test('parses values that Understudy wrote, and returns null for others', () => {
-  expect(parseSynchronousNames('ANY 1 (n2_t7, n3_t7)')).toEqual(['n2_t7', 'n3_t7']);
-  expect(parseSynchronousNames('')).toEqual([]);
-  expect(parseSynchronousNames('*')).toBeNull();
+  expect(parseSynchronousStandbyNames('ANY 1 (n2_t7, n3_t7)')).toEqual(['n2_t7', 'n3_t7']);
+  expect(parseSynchronousStandbyNames('')).toEqual([]);
+  expect(parseSynchronousStandbyNames('*')).toBeNull();
 });
 
 describe('haveWalSendersReloaded', () => {

@@ -4,9 +4,9 @@ import { BackupStreamReader, baseBackupCommand } from '../../../src/postgres/dat
 import { selectDivergedSegments } from '../../../src/postgres/datadir/diverged-wal.ts';
 import { findManifestMismatches, parseManifest } from '../../../src/postgres/formats/backup-manifest.ts';
 import { parseControlFile } from '../../../src/postgres/formats/control-file.ts';
-import { parsePostmasterFile } from '../../../src/postgres/formats/postmaster-pid.ts';
+import { parsePostmasterPidFile } from '../../../src/postgres/formats/postmaster-pid.ts';
 import { parseTimelineHistory } from '../../../src/postgres/formats/timeline-files.ts';
-import { parseVersion } from '../../../src/postgres/install/provider.ts';
+import { parsePostgresVersion } from '../../../src/postgres/install/provider.ts';
 import { findAccount } from '../../../src/postgres/os/account.ts';
 import { parseProcStat, parsePsOutput } from '../../../src/postgres/os/processes.ts';
 
@@ -44,7 +44,7 @@ describe('pg_control', () => {
       checkpointLsn: 0x3000060n,
       redoLsn: 0x3000028n,
       timeline: 3,
-      requiredSettings: null,
+      requiredStandbySettings: null,
     });
   });
 
@@ -52,7 +52,7 @@ describe('pg_control', () => {
     const control = bytes(1905, 6);
     // The fields from wal_level on, as written by initdb 19.0.
     for (const [i, value] of [1, 1, 100, 8, 10, 0, 128].entries()) control.writeInt32LE(value, 180 + 4 * i);
-    expect(parseControlFile(control).requiredSettings).toMatchObject({
+    expect(parseControlFile(control).requiredStandbySettings).toMatchObject({
       max_connections: 100,
       max_wal_senders: 10,
       max_locks_per_transaction: 128,
@@ -82,7 +82,7 @@ describe('a base backup', () => {
   test('from PostgreSQL 14 is decoded by its sequence of COPYs', () => {
     const reader = new BackupStreamReader(14);
     const tablespace = { oid: '16384', location: '/mnt/fast' };
-    for (const announced of [tablespace, null]) reader.announce(announced);
+    for (const announced of [tablespace, null]) reader.expectArchive(announced);
     expect([reader.beginCopy(), reader.beginCopy()]).toEqual([
       { kind: 'begin', tablespace },
       { kind: 'begin', tablespace: null },
@@ -176,14 +176,14 @@ describe('processes', () => {
   });
 
   test('parses a partly written postmaster.pid', () => {
-    expect(parsePostmasterFile('')).toBeNull();
-    expect(parsePostmasterFile('12\n/data\n')).toEqual({
+    expect(parsePostmasterPidFile('')).toBeNull();
+    expect(parsePostmasterPidFile('12\n/data\n')).toEqual({
       pid: 12,
       port: null,
       socketDirectory: null,
       status: null,
     });
-    expect(parsePostmasterFile('12\n/data\n1700000000\n5433\n\n127.0.0.1\n  1 2\nready   \n')).toEqual({
+    expect(parsePostmasterPidFile('12\n/data\n1700000000\n5433\n\n127.0.0.1\n  1 2\nready   \n')).toEqual({
       pid: 12,
       port: 5433,
       socketDirectory: null,
@@ -193,13 +193,13 @@ describe('processes', () => {
 });
 
 test('parses the version output of release, distribution and beta builds', () => {
-  expect(parseVersion('postgres (PostgreSQL) 18.4\n')).toEqual({ major: 18, text: '18.4' });
-  expect(parseVersion('postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)\n')).toEqual({
+  expect(parsePostgresVersion('postgres (PostgreSQL) 18.4\n')).toEqual({ major: 18, text: '18.4' });
+  expect(parsePostgresVersion('postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)\n')).toEqual({
     major: 15,
     text: '15.18 (Debian 15.18-0+deb12u1)',
   });
-  expect(parseVersion('postgres (PostgreSQL) 19beta2\n')).toEqual({ major: 19, text: '19beta2' });
-  expect(parseVersion('psql (PostgreSQL) 18.4\n')).toBeNull();
+  expect(parsePostgresVersion('postgres (PostgreSQL) 19beta2\n')).toEqual({ major: 19, text: '19beta2' });
+  expect(parsePostgresVersion('psql (PostgreSQL) 18.4\n')).toBeNull();
 });
 
 test('finds accounts by exact name', () => {

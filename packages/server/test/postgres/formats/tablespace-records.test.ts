@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import { crc32c } from '../../../src/postgres/formats/crc32c.ts';
-import { withInPlaceTablespaces } from '../../../src/postgres/formats/tablespace-records.ts';
+import { clearTablespaceLocations } from '../../../src/postgres/formats/tablespace-records.ts';
 
 const PAGE_BYTES = 8192;
 const SEGMENT_BYTES = 4 * PAGE_BYTES;
@@ -63,7 +63,7 @@ async function patchEach(segments: readonly Buffer[]): Promise<readonly Buffer[]
   const fetchSegment = async (i: number): Promise<Buffer | null> => (whole[i] ? Buffer.from(whole[i]) : null);
   return await Promise.all(
     whole.map((each, i) =>
-      withInPlaceTablespaces(
+      clearTablespaceLocations(
         Buffer.from(each),
         () => fetchSegment(i - 1),
         () => fetchSegment(i + 1),

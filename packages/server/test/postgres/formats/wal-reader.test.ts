@@ -3,7 +3,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, expect, test } from 'vitest';
 import { crc32c } from '../../../src/postgres/formats/crc32c.ts';
-import { readWalEnd } from '../../../src/postgres/formats/wal-reader.ts';
+import { readWalEndFromFiles } from '../../../src/postgres/formats/wal-reader.ts';
 
 const SEGMENT_BYTES = 1_048_576;
 const PAGE_BYTES = 8192;
@@ -80,7 +80,7 @@ async function readEnd({ bytes }: Wal, systemId: bigint = SYSTEM_ID) {
   control.writeUInt32LE(1, 48);
   writeFileSync(join(directory, 'global', 'pg_control'), control);
   writeFileSync(join(directory, 'pg_wal', '000000010000000000000001'), bytes);
-  return await readWalEnd(directory);
+  return await readWalEndFromFiles(directory);
 }
 
 test('the WAL ends after the last complete record, across pages', async () => {

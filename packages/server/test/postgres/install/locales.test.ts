@@ -10,12 +10,12 @@ it.each([
 ])('normalizes the locale %s to %s', (name, normal) => expect(normalizeLocale(name)).toBe(normal));
 
 it.each([
-  ['by PostgreSQL itself', { sortsByLibc: false, libcVersion: '2.28' }, '2.36', null],
-  ['by the same rules', { sortsByLibc: true, libcVersion: '2.36' }, '2.36', null],
-  ['by older rules', { sortsByLibc: true, libcVersion: '2.28' }, '2.36', 'by glibc 2.28, this one by glibc 2.36'],
+  ['by PostgreSQL itself', { usesLibcCollation: false, libcVersion: '2.28' }, '2.36', null],
+  ['by the same rules', { usesLibcCollation: true, libcVersion: '2.36' }, '2.36', null],
+  ['by older rules', { usesLibcCollation: true, libcVersion: '2.28' }, '2.36', 'by glibc 2.28, this one by glibc 2.36'],
   [
     'by unknown rules',
-    { sortsByLibc: true, libcVersion: null },
+    { usesLibcCollation: true, libcVersion: null },
     '2.36',
     'by another C library, this one by glibc 2.36',
   ],

@@ -1,6 +1,10 @@
 import { expect, test } from 'vitest';
-import { DEFAULT_SETTINGS, primaryConninfo, renderConfig } from '../../../src/postgres/config/settings.ts';
-import { IncompatibleSourceError, isLastRecord, toSourceFault } from '../../../src/postgres/instance/standby-source.ts';
+import { DEFAULT_SETTINGS, primaryConninfo, renderUnderstudyConf } from '../../../src/postgres/config/settings.ts';
+import {
+  classifySourceError,
+  IncompatibleSourceError,
+  isShutdownCheckpointLastRecord,
+} from '../../../src/postgres/instance/standby-source.ts';
 import { PostgresError } from '../../../src/postgres/os/errors.ts';
 
 const SOURCE = { hosts: [{ host: 'a.test', port: 5432 }], user: 'streamer', tls: null };
@@ -14,15 +18,15 @@ const upstream = {
 
 test('a shutdown checkpoint is the last record if no WAL follows it', () => {
   const at = 0x2000028n;
-  expect(isLastRecord(at, at + 120n)).toBe(true);
-  expect(isLastRecord(at, at + 128n)).toBe(true);
+  expect(isShutdownCheckpointLastRecord(at, at + 120n)).toBe(true);
+  expect(isShutdownCheckpointLastRecord(at, at + 128n)).toBe(true);
   // The running-transactions record that a server writes when it starts again.
-  expect(isLastRecord(at, at + 120n + 56n)).toBe(false);
-  expect(isLastRecord(at, at)).toBe(false);
+  expect(isShutdownCheckpointLastRecord(at, at + 120n + 56n)).toBe(false);
+  expect(isShutdownCheckpointLastRecord(at, at)).toBe(false);
   // The record crosses a page boundary, so the page header counts.
   const late = 0x2002000n - 50n;
-  expect(isLastRecord(late, late + 144n)).toBe(true);
-  expect(isLastRecord(late, late + 144n + 56n)).toBe(false);
+  expect(isShutdownCheckpointLastRecord(late, late + 144n)).toBe(true);
+  expect(isShutdownCheckpointLastRecord(late, late + 144n + 56n)).toBe(false);
 });
 
 test("a standby leader streams with the source's role and TLS settings", () => {
@@ -39,7 +43,7 @@ test("a standby leader streams with the source's role and TLS settings", () => {
 });
 
 test('a standby leader does not synchronize logical slots from the source', () => {
-  const config = renderConfig(
+  const config = renderUnderstudyConf(
     18,
     { ...DEFAULT_SETTINGS, port: 1 },
     { synchronousNames: { kind: 'blocked' }, upstream },
@@ -50,11 +54,11 @@ test('a standby leader does not synchronize logical slots from the source', () =
 
 test('classifies errors from a source server', () => {
   const at = { host: 'a.test', port: 5432 };
-  expect(toSourceFault(at, new IncompatibleSourceError('other-version', 'it is PostgreSQL 15'))).toEqual({
+  expect(classifySourceError(at, new IncompatibleSourceError('other-version', 'it is PostgreSQL 15'))).toEqual({
     ...at,
     code: 'other-version',
     why: 'it is PostgreSQL 15',
   });
-  expect(toSourceFault(at, new PostgresError('authentication-failed', 'no')).code).toBe('login');
-  expect(toSourceFault(at, new PostgresError('connection-refused', 'no')).code).toBe('unreachable');
+  expect(classifySourceError(at, new PostgresError('authentication-failed', 'no')).code).toBe('login');
+  expect(classifySourceError(at, new PostgresError('connection-refused', 'no')).code).toBe('unreachable');
 });

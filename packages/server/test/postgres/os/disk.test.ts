@@ -31,14 +31,14 @@ test('releasing the reserve frees one block, then the whole file, and never touc
   const disk = new DiskProbe(directory, directory, null);
   const file = join(directory, 'understudy.probe');
   await disk.probe(10_000);
-  disk.releaseReserve();
+  disk.freeReservedSpace();
   expect(readFileSync(file)).toHaveLength(4096);
-  disk.releaseReserve();
+  disk.freeReservedSpace();
   expect(existsSync(file)).toBe(false);
   const other = join(directory, 'other');
   writeFileSync(other, 'x'.repeat(10_000));
   symlinkSync(other, file);
-  disk.releaseReserve();
+  disk.freeReservedSpace();
   expect(existsSync(file)).toBe(false);
   expect(readFileSync(other)).toHaveLength(10_000);
 });

@@ -3,14 +3,14 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
 import { has } from '../../../../../test/support/requirements.ts';
-import { grantStreaming, passfilePath, revokeStreaming } from '../../../src/postgres/config/passfile.ts';
+import { passfilePath, removePassfiles, writePassfile } from '../../../src/postgres/config/passfile.ts';
 import { chooseClusterDirectory } from '../../../src/postgres/formats/layout.ts';
 import {
-  dropUnusedTimelines,
   listHistoryFiles,
-  reserveTimeline,
+  removeUnusedTimelinePlaceholders,
+  reservePromotionTimeline,
 } from '../../../src/postgres/formats/timeline-files.ts';
-import { logTail, rotateLog } from '../../../src/postgres/instance/log-file.ts';
+import { readLogTail, rotateLog } from '../../../src/postgres/instance/log-file.ts';
 import { canAccess } from '../../../src/postgres/os/account.ts';
 import { writeFileAtomically } from '../../../src/postgres/os/files.ts';
 
@@ -54,21 +54,25 @@ describe('chooseClusterDirectory', () => {
 
   test('uses the default directory if it is accessible', async () => {
     const path = join(directory, 'data');
-    expect(await chooseClusterDirectory({ explicit: null, defaultDirectory: path, cluster: 'main', account })).toEqual({
+    expect(
+      await chooseClusterDirectory({ explicitDirectory: null, defaultDirectory: path, cluster: 'main', account }),
+    ).toEqual({
       path,
-      movedBecause: null,
+      fallbackReason: null,
     });
   });
 
   test('replaces an inaccessible default and gives the reason, but rejects an inaccessible explicit directory', async () => {
     await chmod(directory, 0o700);
     const path = join(directory, 'data');
-    expect(await chooseClusterDirectory({ explicit: null, defaultDirectory: path, cluster: 'main', account })).toEqual({
+    expect(
+      await chooseClusterDirectory({ explicitDirectory: null, defaultDirectory: path, cluster: 'main', account }),
+    ).toEqual({
       path: '/var/lib/understudy/main',
-      movedBecause: expect.stringContaining('stranger'),
+      fallbackReason: expect.stringContaining('stranger'),
     });
     await expect(
-      chooseClusterDirectory({ explicit: path, defaultDirectory: '/x', cluster: 'main', account }),
+      chooseClusterDirectory({ explicitDirectory: path, defaultDirectory: '/x', cluster: 'main', account }),
     ).rejects.toMatchObject({
       code: 'data-directory-unreachable',
     });
@@ -85,13 +89,13 @@ test('an atomic write leaves no temporary file behind', async () => {
 
 test('only one password file exists at a time, and none after streaming is revoked', async () => {
   const passfileDirectory = join(directory, 'pass');
-  grantStreaming(null, passfileDirectory, 'n2_t1', 'a:b\\c');
+  writePassfile(null, passfileDirectory, 'n2_t1', 'a:b\\c');
   expect(await readFile(passfilePath(passfileDirectory, 'n2_t1'), 'utf8')).toBe('*:*:*:*:a\\:b\\\\c\n');
-  grantStreaming(null, passfileDirectory, 'n2_t2', 'secret');
+  writePassfile(null, passfileDirectory, 'n2_t2', 'secret');
   expect(await readdir(passfileDirectory)).toEqual(['n2_t2.pgpass']);
-  revokeStreaming(passfileDirectory);
+  removePassfiles(passfileDirectory);
   expect(await readdir(passfileDirectory)).toEqual([]);
-  revokeStreaming(join(directory, 'never-made'));
+  removePassfiles(join(directory, 'never-made'));
 });
 
 describe('timelines', () => {
@@ -101,18 +105,23 @@ describe('timelines', () => {
 
   test('reserving a timeline skips the numbers in between, and rejects a number that is in use', async () => {
     await history('00000002.history', '1\t0/3000148\tx\n');
-    await reserveTimeline(null, directory, 2, 5);
-    expect(await listHistoryFiles(directory)).toMatchObject({ newest: 2, skipped: expect.arrayContaining([3, 4]) });
-    await expect(reserveTimeline(null, directory, 1, 2)).rejects.toMatchObject({ code: 'timeline-unavailable' });
+    await reservePromotionTimeline(null, directory, 2, 5);
+    expect(await listHistoryFiles(directory)).toMatchObject({
+      newestTimeline: 2,
+      placeholderTimelines: expect.arrayContaining([3, 4]),
+    });
+    await expect(reservePromotionTimeline(null, directory, 1, 2)).rejects.toMatchObject({
+      code: 'timeline-unavailable',
+    });
   });
 
   test('placeholders are kept below the newest real history, and removed above it', async () => {
-    await reserveTimeline(null, directory, 1, 4);
+    await reservePromotionTimeline(null, directory, 1, 4);
     await history('00000004.history', '1\t0/3000148\tx\n');
-    await reserveTimeline(null, directory, 4, 7);
-    await dropUnusedTimelines(directory);
-    const { newest, skipped } = await listHistoryFiles(directory);
-    expect([newest, [...skipped].sort()]).toEqual([4, [2, 3]]);
+    await reservePromotionTimeline(null, directory, 4, 7);
+    await removeUnusedTimelinePlaceholders(directory);
+    const { newestTimeline, placeholderTimelines } = await listHistoryFiles(directory);
+    expect([newestTimeline, [...placeholderTimelines].sort()]).toEqual([4, [2, 3]]);
   });
 });
 
@@ -123,5 +132,5 @@ test('a log over its limit is copied to .1 and truncated', async () => {
   expect((await stat(log)).size).toBe(100);
   await rotateLog(log, 50);
   expect([(await stat(log)).size, (await stat(`${log}.1`)).size]).toEqual([0, 100]);
-  expect(await logTail(`${log}.1`, 98)).toBe('xx');
+  expect(await readLogTail(`${log}.1`, 98)).toBe('xx');
 });

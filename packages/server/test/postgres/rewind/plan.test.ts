@@ -1,19 +1,19 @@
 import { describe, expect, test } from 'vitest';
 import type { RelationChanges } from '../../../src/postgres/rewind/changes.ts';
-import { batchRanges, planRewind, walRanges } from '../../../src/postgres/rewind/plan.ts';
+import { batchFileRanges, planRewind, walFileRanges } from '../../../src/postgres/rewind/plan.ts';
 
 type Files = Record<string, number | null>;
 
 /** Plans with blocks of 10 bytes and segment files of 10 blocks. */
 function planned(local: Files, source: Files, changes: Partial<RelationChanges> = {}) {
-  const all = { blocks: new Map(), invalidFrom: new Map(), databases: new Set<number>(), ...changes };
+  const all = { blocks: new Map(), firstInvalidBlock: new Map(), databases: new Set<number>(), ...changes };
   const plan = planRewind(new Map(Object.entries(local)), new Map(Object.entries(source)), all, {
     blockBytes: 10,
-    fileBytes: 100,
+    relationSegmentBytes: 100,
   });
   return {
     ...plan,
-    cut: Object.fromEntries(plan.cut),
+    truncateTo: Object.fromEntries(plan.truncateTo),
     fetch: plan.fetch.map(({ path, offset, length }) => `${path} ${offset}+${length}`),
   };
 }
@@ -36,8 +36,8 @@ describe('the plan of a rewind', () => {
 
   test('keeps nothing past the point where a table was truncated, even if it has grown again', () => {
     const files = { 'base/5/7': 100, 'base/5/7.1': 50 };
-    expect(planned(files, files, { invalidFrom: new Map([['1663/5/7', 4]]) })).toMatchObject({
-      cut: { 'base/5/7': 40, 'base/5/7.1': 0 },
+    expect(planned(files, files, { firstInvalidBlock: new Map([['1663/5/7', 4]]) })).toMatchObject({
+      truncateTo: { 'base/5/7': 40, 'base/5/7.1': 0 },
       fetch: ['base/5/7 40+60', 'base/5/7.1 0+50'],
     });
   });
@@ -61,7 +61,7 @@ describe('the plan of a rewind', () => {
 
   test('fetches the segment in which a timeline ends from the next timeline', () => {
     const layout = { timeline: 4, history: [{ timeline: 1, endLsn: 0x2000100n }], walSegmentBytes: 0x1000000 };
-    expect(walRanges(layout, 0x1000500n, 0x2000200n).map(({ path, length }) => [path, length])).toEqual([
+    expect(walFileRanges(layout, 0x1000500n, 0x2000200n).map(({ path, length }) => [path, length])).toEqual([
       ['pg_wal/000000010000000000000001', 0x1000000],
       ['pg_wal/000000040000000000000002', 0x200],
     ]);
@@ -69,7 +69,7 @@ describe('the plan of a rewind', () => {
 
   test('splits ranges into batches within the size limit', () => {
     const batches = [
-      ...batchRanges(
+      ...batchFileRanges(
         [
           { path: 'a', offset: 5, length: 24 },
           { path: 'b', offset: 0, length: 6 },

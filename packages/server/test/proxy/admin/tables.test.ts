@@ -7,7 +7,7 @@ describe('the tables of several workers', () => {
       user: 'u',
       database: 'd',
       applicationName: 'a',
-      from: '10.0.0.1:5',
+      clientAddress: '10.0.0.1:5',
       tls: true,
       connectedMs: 1_500,
       state: 'idle',

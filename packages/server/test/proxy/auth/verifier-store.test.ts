@@ -2,7 +2,7 @@ import { once } from 'node:events';
 import { createServer, type Server, type Socket } from 'node:net';
 import type { ServerAddress } from '@understudy/router';
 import { afterEach, describe, expect, it } from 'vitest';
-import { VerifierStore } from '../../../src/proxy/auth/verifier-store.ts';
+import { ScramVerifierStore } from '../../../src/proxy/auth/verifier-store.ts';
 import { DEFAULT_PROXY_OPTIONS } from '../../../src/proxy/options.ts';
 
 const ROUTER = { user: 'understudy_router', password: 'secret', database: 'postgres' };
@@ -48,12 +48,12 @@ describe('VerifierStore', () => {
     servers.push(await SilentServer.start(), await SilentServer.start());
     const [lost, next] = servers as [SilentServer, SilentServer];
     const options = { ...DEFAULT_PROXY_OPTIONS, router: ROUTER, connectTimeoutMs: 3_600_000 };
-    const verifiers = new VerifierStore(options, () => [lost.address, next.address]);
+    const verifiers = new ScramVerifierStore(options, () => [lost.address, next.address]);
     const lookup = verifiers.lookup('anna', 'anna');
     await lost.connected;
-    verifiers.onTerm(1);
+    verifiers.onTermChange(1);
     await next.connected;
-    verifiers.onTerm(2);
+    verifiers.onTermChange(2);
     await expect(lookup).rejects.toThrow('the topology has changed');
   });
 });

@@ -4,7 +4,7 @@ import { DEFAULT_FAILOVER_CONFIG } from '@understudy/core/cluster';
 import { afterEach, describe, expect, it } from 'vitest';
 import type { MessageFromProxy, MessageToProxy } from '../../../src/proxy/messages.ts';
 import { DEFAULT_PROXY_OPTIONS } from '../../../src/proxy/options.ts';
-import { type BoundAddress, bindHandle } from '../../../src/proxy/workers/bound-handle.ts';
+import { type BoundAddress, bindSocketHandle } from '../../../src/proxy/workers/bound-handle.ts';
 import { WorkerHub } from '../../../src/proxy/workers/hub.ts';
 import type { ChannelEnvelope, IpcLink } from '../../../src/store/link.ts';
 
@@ -17,22 +17,22 @@ class FakeSupervisor {
   readonly #waiting = new Set<() => void>();
   readonly #sockets: Socket[] = [];
 
-  constructor(slots: number, port = 0, listenFd: number | null = null) {
+  constructor(workerCount: number, port = 0, listenFd: number | null = null) {
     let exit = (_code: number): void => undefined;
     this.exited = new Promise(resolve => {
       exit = resolve;
     });
     const link: IpcLink = {
       send: message => {
-        const { openChannel, body } = message as ChannelEnvelope;
-        if (openChannel === 'control') this.received.push(body as MessageFromProxy);
+        const { channel, body } = message as ChannelEnvelope;
+        if (channel === 'control') this.received.push(body as MessageFromProxy);
         for (const wake of this.#waiting) wake();
       },
       onMessage: listener => this.#toHub.add(listener),
       onClose: () => undefined,
     };
     const options = { ...DEFAULT_PROXY_OPTIONS, port, router: { user: 'r', password: 'p', database: 'd' } };
-    const begin = {
+    const startMessage = {
       kind: 'begin',
       options,
       listenFd,
@@ -40,7 +40,13 @@ class FakeSupervisor {
       viewTtlMs: null,
       membersDirectory: null,
     } as const;
-    void new WorkerHub({ begin, link, slots, program: new URL('./worker-program.mjs', import.meta.url), exit }).start();
+    void new WorkerHub({
+      startMessage,
+      link,
+      workerCount,
+      threadModuleUrl: new URL('./worker-program.mjs', import.meta.url),
+      exit,
+    }).start();
   }
 
   send(body: MessageToProxy): void {
@@ -117,7 +123,7 @@ describe('the hub of several workers', () => {
   });
 
   it('listens on an inherited socket', async () => {
-    const handed = bindHandle('127.0.0.1', 0, 4);
+    const handed = bindSocketHandle('127.0.0.1', 0, 4);
     const at: Partial<BoundAddress> = {};
     handed.getsockname(at);
     supervisor = new FakeSupervisor(2, 0, handed.fd);

@@ -1,10 +1,10 @@
-// A fake worker for the hub's tests. It listens on the given descriptor, sends its slot number to each client, and
+// A fake worker for the hub's tests. It listens on the given descriptor, sends its index to each client, and
 // executes the commands that clients send.
 
 import { createServer } from 'node:net';
 import { parentPort, workerData } from 'node:worker_threads';
 
-const { slot, listenFd } = workerData;
+const { workerIndex, listenFd } = workerData;
 // oxlint-disable-next-line unicorn/require-post-message-target-origin -- a port between threads, not a window
 const send = (channel, body) => parentPort.postMessage({ channel, body });
 let clients = 0;
@@ -12,10 +12,10 @@ let clients = 0;
 parentPort.on('message', ({ channel, body }) => {
   if (channel === 'control' && body.kind === 'stop') process.exit(0);
   if (channel === 'control' && body.kind === 'reload')
-    send('control', { kind: 'reload-failed', message: `${slot}: ${body.options.poolSize}` });
+    send('control', { kind: 'reload-failed', message: `${workerIndex}: ${body.options.poolSize}` });
   if (channel === 'peers' && body.kind === 'peer-request') {
     if (body.request.user === 'silent') return;
-    send('peers', { kind: 'response', id: body.id, response: { kind: 'role', clients: slot * 10 } });
+    send('peers', { kind: 'response', id: body.id, response: { kind: 'role', clients: workerIndex * 10 } });
   }
   if (channel === 'peers' && body.kind === 'responses') {
     const counts = body.responses.map(answer => answer.clients).sort((a, b) => a - b);
@@ -46,13 +46,13 @@ const server = createServer(socket => {
   };
   send('control', { kind: 'stats', stats });
   socket.on('error', () => undefined);
-  socket.write(`${slot}\n`);
+  socket.write(`${workerIndex}\n`);
   socket.on('data', data => {
     const command = String(data).trim();
     if (command === 'crash') throw new Error('a defect');
     if (command === 'drained') send('control', { kind: 'drained', intentId: 'i1' });
     if (command.startsWith('ask '))
-      send('peers', { kind: 'request', id: 7, slot: null, request: { kind: 'role', user: command.slice(4) } });
+      send('peers', { kind: 'request', id: 7, workerIndex: null, request: { kind: 'role', user: command.slice(4) } });
     socket.write('done\n');
   });
 });

@@ -23,15 +23,15 @@ export async function run(context: CommandContext, options: BackupCommandOptions
 
 async function findBackups(parent: string): Promise<readonly ListedBackup[]> {
   if (!existsSync(parent)) return [];
-  const names = readdirSync(parent, { withFileTypes: true }).filter(entry => entry.isDirectory());
-  const read = names.map(async ({ name }) => {
+  const subdirectories = readdirSync(parent, { withFileTypes: true }).filter(entry => entry.isDirectory());
+  const pendingReads = subdirectories.map(async ({ name }) => {
     const directory = join(parent, name);
     return await readBackupInfo(directory).then(
       metadata => ({ directory, ...metadata }),
       () => null,
     );
   });
-  return (await Promise.all(read)).filter(backup => backup !== null);
+  return (await Promise.all(pendingReads)).filter(backup => backup !== null);
 }
 
 function formatBackupLine({
@@ -43,6 +43,6 @@ function formatBackupLine({
   timeline,
   startLsn,
 }: ListedBackup): string {
-  const taken = new Date(takenAtMs).toISOString().replace('T', ' ').slice(0, 19);
-  return `${taken} UTC  ${formatBytes(bytes).padStart(9)}  ${cluster}, PostgreSQL ${serverVersion}, timeline ${timeline} from ${startLsn}  ${directory}\n`;
+  const takenAt = new Date(takenAtMs).toISOString().replace('T', ' ').slice(0, 19);
+  return `${takenAt} UTC  ${formatBytes(bytes).padStart(9)}  ${cluster}, PostgreSQL ${serverVersion}, timeline ${timeline} from ${startLsn}  ${directory}\n`;
 }

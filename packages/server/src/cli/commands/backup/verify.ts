@@ -4,9 +4,9 @@ import { resolve } from 'node:path';
 import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
 import { toBackupError } from '../../../cluster-dir/user-errors.ts';
 import { verifyBackup } from '../../../postgres/index.ts';
-import type { CommandContext, TargetOptions } from '../../context/command-context.ts';
+import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
 
-export interface BackupVerifyOptions extends TargetOptions {
+export interface BackupVerifyOptions extends CommonCliOptions {
   readonly backup: string;
 }
 

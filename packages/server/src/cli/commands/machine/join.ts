@@ -1,11 +1,11 @@
 // `understudy machine join`: adds this machine to its cluster.
 
 import type { ExitCode } from '@understudy/core/cluster';
-import { planJoin } from '../../../machine/join.ts';
+import { planMachineJoin } from '../../../machine/join.ts';
 import type { CommandContext } from '../../context/command-context.ts';
 import { loadMachine, type MachineCommandOptions, runSteps } from './steps.ts';
 
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
-  const { steps, remarks } = await planJoin(loadMachine(context, options), false);
-  return await runSteps(context, options, steps, remarks);
+  const { steps, operatorNotes } = await planMachineJoin(loadMachine(context, options), false);
+  return await runSteps(context, options, steps, operatorNotes);
 }

@@ -6,8 +6,8 @@ import type { ExitCode } from '@understudy/core/cluster';
 import { clusterPaths, memberDirectory } from '../../../cluster-dir/paths.ts';
 import { formatHostPort } from '../../../cluster-dir/ports.ts';
 import { readSecrets } from '../../../cluster-dir/secrets.ts';
-import type { Machine } from '../../../machine/files.ts';
-import { planLeave, type RemoveMember } from '../../../machine/leave.ts';
+import type { MachineConfig } from '../../../machine/files.ts';
+import { planMachineLeave, type RemoveMemberCallback } from '../../../machine/leave.ts';
 import { loadServiceSettings } from '../../../settings/service.ts';
 import { ApiClient } from '../../client/api-client.ts';
 import type { CommandContext } from '../../context/command-context.ts';
@@ -17,7 +17,7 @@ const OPERATION_TIMEOUT_MS = 60_000;
 
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
   const machine = loadMachine(context, options);
-  const steps = await planLeave(machine, await planMemberRemoval(context, machine));
+  const steps = await planMachineLeave(machine, await planMemberRemoval(context, machine));
   if (steps.length > 0)
     await requireConfirmation(
       context,
@@ -28,14 +28,18 @@ export async function run(context: CommandContext, options: MachineCommandOption
   return await runSteps(context, options, steps);
 }
 
-/** Returns a function that removes this machine's member, or null if the machine has no member or it was already removed. The request goes to another running member's API if there is one, because the local member's service exits during the removal. */
+/**
+ * Returns a function that removes this machine's member, or null if the machine has no member or it was already
+ * removed. The request goes to another running member's API if there is one, because the local member's service exits
+ * during the removal.
+ */
 async function planMemberRemoval(
   { env }: CommandContext,
-  { directory, components, tls }: Machine,
-): Promise<RemoveMember | null> {
+  { directory, components, tls }: MachineConfig,
+): Promise<RemoveMemberCallback | null> {
   if (!components.includes('member')) return null;
-  const { name, httpTls, secrets, settings } = loadServiceSettings(directory, join(directory, 'member.yaml'), env);
-  const { token } = readSecrets(secrets);
+  const { name, httpTls, secretsPath, settings } = loadServiceSettings(directory, join(directory, 'member.yaml'), env);
+  const { token } = readSecrets(secretsPath);
   const apiAt = (host: string): ApiClient =>
     new ApiClient(
       `${httpTls === 'machine' ? 'https' : 'http'}://${formatHostPort(host, settings.httpPort)}`,
@@ -47,10 +51,11 @@ async function planMemberRemoval(
   if (!existsSync(memberDirectory(clusterPaths(settings.data), name))) return null;
   const { members } = await apiAt(settings.host).status();
   if (!members.some(({ id }) => id === name)) return null;
-  const other = members.find(({ id, state }) => id !== name && state === 'running');
+  const otherMember = members.find(({ id, state }) => id !== name && state === 'running');
   return async () => {
-    const api = apiAt(other?.host ?? settings.host);
-    if ((await api.status()).primary === name) await api.operate('POST', '/switchover', {}, OPERATION_TIMEOUT_MS);
-    await api.operate('DELETE', `/replicas/${encodeURIComponent(name)}`, {}, OPERATION_TIMEOUT_MS);
+    const api = apiAt(otherMember?.host ?? settings.host);
+    if ((await api.status()).primary === name)
+      await api.performOperation('POST', '/switchover', {}, OPERATION_TIMEOUT_MS);
+    await api.performOperation('DELETE', `/replicas/${encodeURIComponent(name)}`, {}, OPERATION_TIMEOUT_MS);
   };
 }

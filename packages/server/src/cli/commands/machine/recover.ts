@@ -20,34 +20,35 @@ const RETRY_MS = 250;
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
   const { directory } = loadMachine(context, options);
   const { name, etcd, settings } = loadServiceSettings(directory, join(directory, 'member.yaml'), context.env);
-  if (await hasState(etcd, null))
+  if (await checkOrInitializeState(etcd, null))
     return await runSteps(context, options, [], ['etcd already has the state of the cluster.']);
-  const { copy } = readPersistedState(clusterPaths(settings.data), name);
-  if (!copy?.rule) throw new UnderstudyError('no-state-copy', { name });
+  const { savedState } = readPersistedState(clusterPaths(settings.data), name);
+  if (!savedState?.rule) throw new UnderstudyError('no-state-copy', { name });
   const step = {
-    description: `Write the state of the cluster ${copy.name} into etcd, from the copy of ${name} (term ${copy.rule.term}).`,
-    run: async () => void (await hasState(etcd, () => createRecoveredState(copy, name, Date.now()))),
+    description: `Write the state of the cluster ${savedState.name} into etcd, from the copy of ${name} (term ${savedState.rule.term}).`,
+    run: async () =>
+      void (await checkOrInitializeState(etcd, () => createRecoveredState(savedState, name, Date.now()))),
   };
-  const next = `A primary is elected when all members answer: ${Object.keys(copy.members).join(', ')}. \`understudy status\` shows who is missing.`;
-  return await runSteps(context, options, [step], copy.standby ? [] : [next]);
+  const nextStepsNote = `A primary is elected when all members answer: ${Object.keys(savedState.members).join(', ')}. \`understudy status\` shows who is missing.`;
+  return await runSteps(context, options, [step], savedState.standby ? [] : [nextStepsNote]);
 }
 
 /**
  * Returns whether etcd has a cluster state, after writing `initial` (if given) into an empty one. Throws
  * `store-unreachable`.
  */
-async function hasState(
+async function checkOrInitializeState(
   etcd: ServiceSettings['etcd'],
   initial: Parameters<typeof EtcdStore.open>[1],
 ): Promise<boolean> {
-  for (const endMs = performance.now() + ETCD_TIMEOUT_MS; ; await sleep(RETRY_MS)) {
+  for (const deadlineMs = performance.now() + ETCD_TIMEOUT_MS; ; await sleep(RETRY_MS)) {
     try {
       const store = await EtcdStore.open(etcd, initial);
       await store?.close();
       return store !== null;
     } catch (error) {
       if (!(error instanceof EtcdError)) throw error;
-      if (performance.now() > endMs)
+      if (performance.now() > deadlineMs)
         throw new UnderstudyError('store-unreachable', { why: error.message }, { cause: error });
     }
   }

@@ -2,13 +2,13 @@
 // names.
 
 import type { ExitCode } from '@understudy/core/cluster';
-import { planJoin } from '../../../machine/join.ts';
+import { planMachineJoin } from '../../../machine/join.ts';
 import type { CommandContext } from '../../context/command-context.ts';
 import { loadMachine, type MachineCommandOptions, requireConfirmation, runSteps } from './steps.ts';
 
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
-  const { steps, remarks } = await planJoin(loadMachine(context, options), true);
+  const { steps, operatorNotes } = await planMachineJoin(loadMachine(context, options), true);
   const question = 'The machine that had these names must never be started again as it was. Go on?';
   if (steps.length > 0) await requireConfirmation(context, options, '`understudy machine replace`', question);
-  return await runSteps(context, options, steps, remarks);
+  return await runSteps(context, options, steps, operatorNotes);
 }

@@ -7,28 +7,28 @@ import { formatTable, type TableColumn } from '../../output/table.ts';
 import { loadMachine, type MachineCommandOptions } from './steps.ts';
 
 const COLUMNS: readonly TableColumn<EtcdNodeStatus>[] = [
-  { title: 'NODE', align: 'left', rank: 0, cell: ({ name }) => name },
-  { title: 'ADDRESS', align: 'left', rank: 1, cell: ({ url }) => url },
-  { title: 'ROLE', align: 'left', rank: 0, cell: ({ role }) => (role === 'none' ? '-' : role) },
-  { title: 'VERSION', align: 'left', rank: 2, cell: ({ version }) => version ?? '-' },
+  { title: 'NODE', align: 'left', dropPriority: 0, cell: ({ name }) => name },
+  { title: 'ADDRESS', align: 'left', dropPriority: 1, cell: ({ url }) => url },
+  { title: 'ROLE', align: 'left', dropPriority: 0, cell: ({ role }) => (role === 'none' ? '-' : role) },
+  { title: 'VERSION', align: 'left', dropPriority: 2, cell: ({ version }) => version ?? '-' },
   {
     title: 'DATABASE',
     align: 'right',
-    rank: 0,
+    dropPriority: 0,
     cell: ({ databaseBytes }) => (databaseBytes === null ? '-' : formatBytes(databaseBytes)),
   },
   {
     title: 'TROUBLE',
     align: 'left',
-    rank: 0,
+    dropPriority: 0,
     cell: ({ trouble, alarms }) => [...alarms, ...(trouble === null ? [] : [trouble])].join('; ') || '-',
   },
 ];
 
 /** Exits with 3 if a node has a problem or an alarm, and with 4 if etcd has no leader. */
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
-  const { endpoints, tls } = loadMachine(context, options);
-  const nodes = await fetchEtcdNodeStatus(endpoints, tls);
+  const { etcdEndpoints, tls } = loadMachine(context, options);
+  const nodes = await fetchEtcdNodeStatus(etcdEndpoints, tls);
   const { terminal } = context;
   terminal.out(
     options.json

@@ -2,19 +2,19 @@
 
 import { resolve } from 'node:path';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import { type Machine, readMachine } from '../../../machine/files.ts';
-import type { MachineStep } from '../../../machine/join.ts';
-import type { CommandContext, TargetOptions } from '../../context/command-context.ts';
+import { type MachineConfig, readMachineConfig } from '../../../machine/files.ts';
+import type { MachineSetupStep } from '../../../machine/join.ts';
+import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
 
-export interface MachineCommandOptions extends TargetOptions {
+export interface MachineCommandOptions extends CommonCliOptions {
   readonly files: string;
   readonly dryRun?: boolean;
   readonly yes?: boolean;
 }
 
 /** Reads this machine's description from the --files directory. Throws `no-machine-files` or `bad-config`. */
-export function loadMachine(context: CommandContext, { files }: MachineCommandOptions): Machine {
-  return readMachine(resolve(context.cwd, files));
+export function loadMachine(context: CommandContext, { files }: MachineCommandOptions): MachineConfig {
+  return readMachineConfig(resolve(context.cwd, files));
 }
 
 /** Asks an interactive user to confirm, unless --yes, --dry-run or --json was given. Throws `not-confirmed`. */
@@ -32,7 +32,7 @@ export async function requireConfirmation(
 export async function runSteps(
   { terminal }: CommandContext,
   { dryRun = false, json = false }: MachineCommandOptions,
-  steps: readonly MachineStep[],
+  steps: readonly MachineSetupStep[],
   remarks: readonly string[] = [],
 ): Promise<ExitCode> {
   for (const step of steps) {

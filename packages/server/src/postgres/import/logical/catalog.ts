@@ -1,7 +1,7 @@
 // Catalog queries and query helpers for a logical import.
 
 import pg from 'pg';
-import { type Endpoint, type Row, withConnection } from '../../client/connection.ts';
+import { type Endpoint, type QueryRow, withConnection } from '../../client/connection.ts';
 import { AGENT_DATABASE } from '../../client/credentials.ts';
 
 const QUERY_TIMEOUT_MS = 60_000;
@@ -14,13 +14,13 @@ export async function runStatements(
   endpoint: Endpoint,
   statements: readonly string[],
   signal?: AbortSignal,
-): Promise<readonly Row[]> {
-  const limit = signal ? { timeoutMs: null, signal } : { timeoutMs: QUERY_TIMEOUT_MS };
+): Promise<readonly QueryRow[]> {
+  const timeoutOptions = signal ? { timeoutMs: null, signal } : { timeoutMs: QUERY_TIMEOUT_MS };
   return await withConnection(
     { ...endpoint, protocol: 'sql' },
-    { applicationName: 'understudy_copy', ...limit },
+    { applicationName: 'understudy_copy', ...timeoutOptions },
     async connection => {
-      let rows: readonly Row[] = [];
+      let rows: readonly QueryRow[] = [];
       for (const statement of statements) [rows = []] = await connection.query(statement);
       return rows;
     },
@@ -49,7 +49,12 @@ export const USER_DATABASES_SQL: string = `SELECT datname FROM pg_database WHERE
 const USER_TABLES_FROM = `pg_class c WHERE c.oid >= 16384 AND relkind = 'r' AND relpersistence <> 't'
   AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')`;
 
-/** Lists user tables with `name`, `bytes`, `hidden` (the role cannot see all rows) and `followed` (the table can be published). A table without a replica identity must not be published, because the application's UPDATEs on it would then fail. From PostgreSQL 18 on, the same is true if the identity contains a generated column (CheckCmdReplicaIdentity in execReplication.c). */
+/**
+ * Lists user tables with `name`, `bytes`, `hidden` (the role cannot see all rows) and `followed` (the table can be
+ * published). A table without a replica identity must not be published, because the application's UPDATEs on it would
+ * then fail. From PostgreSQL 18 on, the same is true if the identity contains a generated column
+ * (CheckCmdReplicaIdentity in execReplication.c).
+ */
 export const USER_TABLES_SQL: string = `SELECT c.oid::regclass::text AS name, pg_table_size(c.oid) AS bytes,
   row_security_active(c.oid) OR NOT has_table_privilege(c.oid, 'SELECT') AS hidden, relpersistence = 'p' AND EXISTS (
     SELECT FROM pg_index WHERE indrelid = c.oid AND indimmediate AND indisvalid
@@ -67,7 +72,12 @@ export const COLUMNS_DIGEST_SQL: string = `SELECT sha256(convert_to(string_agg(c
 export const POPULATED_MATVIEWS_SQL =
   "SELECT oid::regclass::text FROM pg_class WHERE relkind = 'm' AND relispopulated ORDER BY oid";
 
-/** Returns a query for the statements that `drop` and later `add` the constraints that would block the import. These are NOT VALID constraints, which old rows may violate, and the foreign keys of `deferredTables` (the tables that are only copied at the cutover). Those tables are empty until then, and their foreign keys would make a replicated TRUNCATE of the referenced table fail. */
+/**
+ * Returns a query for the statements that `drop` and later `add` the constraints that would block the import. These are
+ * NOT VALID constraints, which old rows may violate, and the foreign keys of `deferredTables` (the tables that are only
+ * copied at the cutover). Those tables are empty until then, and their foreign keys would make a replicated TRUNCATE of
+ * the referenced table fail.
+ */
 export function blockingConstraintsSql(deferredTables: readonly string[]): string {
   return `SELECT format('ALTER %s %s DROP CONSTRAINT %I', kind, name, conname) AS drop,
       format('ALTER %s %s ADD CONSTRAINT %I %s; COMMENT ON CONSTRAINT %3$I ON %5$s %2$s IS %6$L', kind, name, conname, pg_get_constraintdef(oid), nullif(kind, 'TABLE'), obj_description(oid, 'pg_constraint')) AS add

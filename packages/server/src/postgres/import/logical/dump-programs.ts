@@ -6,10 +6,10 @@ import { delimiter, join } from 'node:path';
 import { Readable } from 'node:stream';
 import type { Endpoint } from '../../client/connection.ts';
 import { type Conninfo, formatConninfo } from '../../client/conninfo.ts';
-import { SUPERUSER } from '../../client/credentials.ts';
+import { DEFAULT_SUPERUSER } from '../../client/credentials.ts';
 import { sourceTlsConninfo } from '../../config/settings.ts';
 import { ensureCondaBinaries, findCondaInstaller } from '../../install/conda.ts';
-import { detectVersion, type PostgresProvider } from '../../install/provider.ts';
+import { detectPostgresVersion, type PostgresProvider } from '../../install/provider.ts';
 import type { Account } from '../../os/account.ts';
 import { postgresEnvironment } from '../../os/command.ts';
 import { PostgresError } from '../../os/errors.ts';
@@ -20,15 +20,15 @@ const OUTPUT_TAIL_CHARS = 4000;
  * Returns a directory with a pg_dump that is new enough to read the source, but not newer than the cluster's
  * PostgreSQL. Throws `binaries-not-found`.
  */
-export async function findDumpPrograms(
+export async function findPgDumpDirectory(
   sourceMajor: number,
   { binDirectory, version }: PostgresProvider,
   account: Account | null,
 ): Promise<string> {
   const majors = Array.from({ length: version.major - sourceMajor + 1 }, (_, i) => version.major - i);
-  const installed = majors.flatMap(major => [`/usr/lib/postgresql/${major}/bin`, `/usr/pgsql-${major}/bin`]);
-  for (const directory of [binDirectory, ...installed, ...(process.env['PATH'] ?? '').split(delimiter)]) {
-    const found = await detectVersion(join(directory, 'pg_dump'), null).catch(() => null);
+  const packageDirectories = majors.flatMap(major => [`/usr/lib/postgresql/${major}/bin`, `/usr/pgsql-${major}/bin`]);
+  for (const directory of [binDirectory, ...packageDirectories, ...(process.env['PATH'] ?? '').split(delimiter)]) {
+    const found = await detectPostgresVersion(join(directory, 'pg_dump'), null).catch(() => null);
     if (found !== null && majors.includes(found.major)) return directory;
   }
   if (findCondaInstaller() !== null) return await ensureCondaBinaries(sourceMajor, account);
@@ -42,8 +42,8 @@ export async function findDumpPrograms(
  * Builds a connection string for the endpoint, without the password. `settings` are session settings in the form
  * `name=value`.
  */
-export function buildConninfo(
-  { host, port, user = SUPERUSER, database = 'postgres', tls }: Endpoint,
+export function buildImportConninfo(
+  { host, port, user = DEFAULT_SUPERUSER, database = 'postgres', tls }: Endpoint,
   settings: readonly string[],
 ): Conninfo {
   return {
@@ -79,34 +79,34 @@ export class DumpPrograms {
 
   /** Returns a dump as an SQL script. */
   async dump(name: 'pg_dump' | 'pg_dumpall', from: Endpoint, args: readonly string[]): Promise<string> {
-    const { output, ended } = this.#start(name, from, [], ['--encoding=UTF8', ...args], Readable.from([]));
-    const [chunks] = await Promise.all([output.toArray(), ended]);
+    const { output, exited } = this.#start(name, from, [], ['--encoding=UTF8', ...args], Readable.from([]));
+    const [chunks] = await Promise.all([output.toArray(), exited]);
     return Buffer.concat(chunks).toString();
   }
 
   async runScript(to: Endpoint, script: string): Promise<void> {
-    const { output, ended } = this.#start('psql', to, RESTORE_SETTINGS, PSQL_ARGS, Readable.from([script]));
+    const { output, exited } = this.#start('psql', to, RESTORE_SETTINGS, PSQL_ARGS, Readable.from([script]));
     output.resume();
-    await ended;
+    await exited;
   }
 
   /**
    * Pipes pg_dump into psql, because pg_restore 18 rejects a newer server. Tablespaces are omitted, since their paths
    * belong to another machine.
    */
-  async transfer(from: Endpoint, to: Endpoint, dumpArgs: readonly string[]): Promise<void> {
+  async dumpAndRestore(from: Endpoint, to: Endpoint, dumpArgs: readonly string[]): Promise<void> {
     const dump = this.#start('pg_dump', from, [], ['--no-tablespaces', ...dumpArgs], Readable.from([]));
     const restore = this.#start('psql', to, RESTORE_SETTINGS, PSQL_ARGS, dump.output);
     restore.output.resume();
-    const restored = restore.ended.then(
+    const restored = restore.exited.then(
       () => dump.output.unpipe().resume(),
       (error: unknown) => {
         dump.output.destroy();
         throw error;
       },
     );
-    const failures = (await Promise.allSettled([dump.ended, restored])).flatMap(end =>
-      end.status === 'rejected' ? [end.reason as Error] : [],
+    const failures = (await Promise.allSettled([dump.exited, restored])).flatMap(outcome =>
+      outcome.status === 'rejected' ? [outcome.reason as Error] : [],
     );
     this.#signal?.throwIfAborted();
     // When one program fails, the other fails too, so report both.
@@ -119,10 +119,10 @@ export class DumpPrograms {
     settings: readonly string[],
     args: readonly string[],
     input: Readable,
-  ): { output: Readable; ended: Promise<void> } {
+  ): { output: Readable; exited: Promise<void> } {
     const child = spawn(
       join(this.#directory, name),
-      ['--no-password', '--dbname', formatConninfo(buildConninfo(endpoint, settings)), ...args],
+      ['--no-password', '--dbname', formatConninfo(buildImportConninfo(endpoint, settings)), ...args],
       {
         env: { ...postgresEnvironment(), PGPASSWORD: endpoint.password },
         signal: this.#signal,
@@ -134,10 +134,10 @@ export class DumpPrograms {
     child.stderr.setEncoding('utf8').on('data', (text: string) => {
       stderrTail = (stderrTail + text).slice(-OUTPUT_TAIL_CHARS);
     });
-    const ended = once(child, 'close').then(([code]) => {
+    const exited = once(child, 'close').then(([code]) => {
       if (code !== 0)
         throw new PostgresError('clone-failed', stderrTail.trim().replaceAll(/\s+/g, ' ') || `${name} was interrupted`);
     });
-    return { output: child.stdout, ended };
+    return { output: child.stdout, exited };
   }
 }

@@ -2,8 +2,8 @@
 
 import { type Lsn, parseLsn } from '@understudy/core/cluster';
 import type { Endpoint } from '../../client/connection.ts';
-import type { FollowOptions } from '../../datadir/follow-source.ts';
-import { logSize, logTail } from '../../instance/log-file.ts';
+import type { FollowSourceOptions } from '../../datadir/follow-source.ts';
+import { readLogSize, readLogTail } from '../../instance/log-file.ts';
 import { PostgresError } from '../../os/errors.ts';
 import { monotonicMs, pollUntil } from '../../os/wait.ts';
 import { queryColumn, runStatements } from './catalog.ts';
@@ -18,7 +18,7 @@ const STALL_TIMEOUT_MS = 60_000;
 /** Distinguishes a failing subscription from a busy one by the errors in the target's log. */
 class StallDetector {
   readonly #logFile: string;
-  #last: { readonly progress: unknown; readonly atMs: number; readonly logOffset: number } | null = null;
+  #lastProgress: { readonly progress: unknown; readonly atMs: number; readonly logOffset: number } | null = null;
 
   constructor(logFile: string) {
     this.#logFile = logFile;
@@ -28,29 +28,29 @@ class StallDetector {
    * `progress` is any value that changes whenever the subscription advances. Throws `clone-failed` if it has stalled.
    */
   async recordProgress(progress: unknown): Promise<void> {
-    if (this.#last !== null && progress === this.#last.progress) {
-      if (monotonicMs() - this.#last.atMs < STALL_TIMEOUT_MS) return;
-      const errors = (await logTail(this.#logFile, this.#last.logOffset)).match(/(?<=ERROR: +)\S.*/g) ?? [];
+    if (this.#lastProgress !== null && progress === this.#lastProgress.progress) {
+      if (monotonicMs() - this.#lastProgress.atMs < STALL_TIMEOUT_MS) return;
+      const errors = (await readLogTail(this.#logFile, this.#lastProgress.logOffset)).match(/(?<=ERROR: +)\S.*/g) ?? [];
       if (errors.length > 1)
         throw new PostgresError('clone-failed', `logical replication keeps failing: ${errors.at(-1)}`);
     }
-    this.#last = { progress, atMs: monotonicMs(), logOffset: await logSize(this.#logFile) };
+    this.#lastProgress = { progress, atMs: monotonicMs(), logOffset: await readLogSize(this.#logFile) };
   }
 }
 
 /** Waits until the initial sync of all tables is complete. Throws `clone-failed`, and the signal's reason. */
 export async function waitForInitialSync(
-  database: DatabaseSubscription,
+  subscription: DatabaseSubscription,
   logFile: string,
   signal: AbortSignal,
 ): Promise<void> {
   const stallDetector = new StallDetector(logFile);
-  const check = async (): Promise<true | null> => {
-    const remaining = await database.countUnsyncedTables();
+  const checkProgress = async (): Promise<true | null> => {
+    const remaining = await subscription.countUnsyncedTables();
     await stallDetector.recordProgress(remaining);
     return remaining === 0 || null;
   };
-  await pollUntil(check, { intervalMs: CHECK_INTERVAL_MS, timeoutMs: Number.POSITIVE_INFINITY, signal });
+  await pollUntil(checkProgress, { intervalMs: CHECK_INTERVAL_MS, timeoutMs: Number.POSITIVE_INFINITY, signal });
 }
 
 /**
@@ -59,46 +59,50 @@ export async function waitForInitialSync(
  */
 export async function followUntilCutover(
   source: Endpoint,
-  databases: readonly DatabaseSubscription[],
+  subscriptions: readonly DatabaseSubscription[],
   logFile: string,
-  following: FollowOptions,
+  options: FollowSourceOptions,
 ): Promise<number> {
-  const { onLag, onRefused, signal, getCommand } = following;
-  const slots = databases.flatMap(({ slot }) => slot ?? []);
+  const { onLag, onCutoverRefused, signal, getCommand } = options;
+  const slots = subscriptions.flatMap(({ slot }) => slot ?? []);
   const stallDetector = new StallDetector(logFile);
   let cutover: { readonly lsn: Lsn; readonly sessions: number } | null = null;
   let checkedAtMs = Number.NEGATIVE_INFINITY;
-  let comparedAtMs = monotonicMs();
-  const check = async (isCutoverRequested: boolean): Promise<number | null> => {
+  let schemaCheckedAtMs = monotonicMs();
+  const checkProgress = async (isCutoverRequested: boolean): Promise<number | null> => {
     const { lsn, confirmedLsn, sessions, prepared } = await readSlotStatus(source, slots);
     onLag(Number(lsn > confirmedLsn ? lsn - confirmedLsn : 0n));
     await stallDetector.recordProgress(confirmedLsn);
-    if (monotonicMs() - comparedAtMs > SCHEMA_CHECK_INTERVAL_MS) {
-      for (const database of databases) await database.assertColumnsUnchanged();
-      comparedAtMs = monotonicMs();
+    if (monotonicMs() - schemaCheckedAtMs > SCHEMA_CHECK_INTERVAL_MS) {
+      for (const subscription of subscriptions) await subscription.assertColumnsUnchanged();
+      schemaCheckedAtMs = monotonicMs();
     }
     if (!isCutoverRequested) return null;
     if (prepared > 0)
-      return refuse('has prepared transactions, which a logical copy cannot take over: commit them or roll them back');
+      return refuseCutover(
+        'has prepared transactions, which a logical copy cannot take over: commit them or roll them back',
+      );
     cutover ??= { lsn: await emitWalMarker(source), sessions };
     return confirmedLsn >= cutover.lsn ? Math.max(sessions, cutover.sessions) : null;
   };
-  const refuse = (reason: string): null => {
+  const refuseCutover = (reason: string): null => {
     cutover = null;
-    onRefused(reason);
+    onCutoverRefused(reason);
     return null;
   };
   const poll = async (): Promise<number | null> => {
     const isCutoverRequested = getCommand() !== 'follow';
     if (!isCutoverRequested && monotonicMs() - checkedAtMs < CHECK_INTERVAL_MS) return null;
     checkedAtMs = monotonicMs();
-    return await check(isCutoverRequested).catch(async (error: unknown) => {
+    return await checkProgress(isCutoverRequested).catch(async (error: unknown) => {
       if (!(error instanceof PostgresError) || error.code.startsWith('clone-')) throw error;
       onLag(null);
       // Subscription errors while the source is unreachable do not count as a stall.
       await stallDetector.recordProgress(checkedAtMs);
       return isCutoverRequested
-        ? refuse(`does not answer (${error.message}), and a logical copy needs it for its sequences: start it again`)
+        ? refuseCutover(
+            `does not answer (${error.message}), and a logical copy needs it for its sequences: start it again`,
+          )
         : null;
     });
   };
@@ -113,7 +117,10 @@ export async function countClientSessions(source: Endpoint): Promise<number> {
   return (await readSlotStatus(source, [])).sessions;
 }
 
-/** Writes a logical message to the WAL and returns its position, which is past every commit so far, including unflushed ones. */
+/**
+ * Writes a logical message to the WAL and returns its position, which is past every commit so far, including unflushed
+ * ones.
+ */
 async function emitWalMarker(source: Endpoint): Promise<Lsn> {
   const [lsn = ''] = await queryColumn(source, "SELECT pg_logical_emit_message(true, 'understudy', 'switch')");
   return parseLsn(lsn);
@@ -123,7 +130,8 @@ async function readSlotStatus(
   source: Endpoint,
   slots: readonly string[],
 ): Promise<{ lsn: Lsn; confirmedLsn: Lsn; sessions: number; prepared: number }> {
-  // An unprivileged role sees little more than the database and the role of other roles' sessions. backend_type is then null, so such a session is counted as a client.
+  // An unprivileged role sees little more than the database and the role of other roles' sessions. backend_type is then
+  // null, so such a session is counted as a client.
   const [row] = await runStatements(source, [
     `SELECT pg_current_wal_lsn() AS lsn, coalesce(min(confirmed_flush_lsn), pg_current_wal_lsn()) AS held, count(*) AS slots,
         (SELECT count(*) FROM pg_prepared_xacts) AS prepared,
@@ -131,8 +139,8 @@ async function readSlotStatus(
           AND application_name <> 'understudy_copy' AND usename !~ '^understudy_') AS sessions
       FROM pg_replication_slots WHERE slot_name = ANY ('{${slots.join()}}') AND wal_status <> 'lost'`,
   ]);
-  const { lsn, held, sessions, prepared, slots: found } = row!;
-  if (Number(found) < slots.length)
+  const { lsn, held, sessions, prepared, slots: foundSlotCount } = row!;
+  if (Number(foundSlotCount) < slots.length)
     throw new PostgresError('clone-failed', 'the server has lost the replication slot of the copy: start again');
   return { lsn: parseLsn(lsn!), confirmedLsn: parseLsn(held!), sessions: Number(sessions), prepared: Number(prepared) };
 }

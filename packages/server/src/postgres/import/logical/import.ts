@@ -7,12 +7,12 @@ import { hostname } from 'node:os';
 import { formatBytes } from '@understudy/core/cluster';
 import type { Endpoint } from '../../client/connection.ts';
 import { AGENT_DATABASE } from '../../client/credentials.ts';
-import { grantStreaming, passfilePath, revokeStreaming } from '../../config/passfile.ts';
+import { passfilePath, removePassfiles, writePassfile } from '../../config/passfile.ts';
 import type { ServerSpec } from '../../config/spec.ts';
-import { type FollowOptions, shutDownPostmaster } from '../../datadir/follow-source.ts';
+import { type FollowSourceOptions, shutDownPostmaster } from '../../datadir/follow-source.ts';
 import { initializeDataDirectory } from '../../datadir/initdb.ts';
 import { removeMemberDirectory } from '../../instance/fence.ts';
-import { logTail } from '../../instance/log-file.ts';
+import { readLogTail } from '../../instance/log-file.ts';
 import { spawnPostmaster } from '../../instance/postmaster.ts';
 import { PostgresError } from '../../os/errors.ts';
 import { syncTree } from '../../os/files.ts';
@@ -29,13 +29,13 @@ const MAX_LISTED_TABLES = 10;
 
 interface LogicalImportOptions {
   /** The directory that contains pg_dump, as returned by findPgDumpDirectory. */
-  readonly dumpPrograms: string;
+  readonly pgDumpDirectory: string;
   /**
    * How to follow the source until the cutover. If null, each database reflects the moment at which its dump starts.
    */
-  readonly following: FollowOptions | null;
+  readonly followOptions: FollowSourceOptions | null;
   /** Reports the current size of the copy. */
-  readonly onBytes: (bytes: number) => void;
+  readonly onCopySize: (bytes: number) => void;
   /** Reports something that the operator must know, as a sentence without the final period. */
   readonly onNote: (note: string) => void;
   readonly signal: AbortSignal;
@@ -64,9 +64,9 @@ export async function assertCanPublish(source: Endpoint): Promise<void> {
     `SELECT current_setting('wal_level') AS level, pg_is_in_recovery() AS replica,
     least(current_setting('max_replication_slots')::int, current_setting('max_wal_senders')::int) AS room`,
   ]);
-  const needed = (await queryColumn(source, USER_DATABASES_SQL)).length + 1;
-  if (Number(row?.['room']) < needed)
-    throw new PostgresError('clone-failed', `it needs ${needed} free max_replication_slots and max_wal_senders`);
+  const neededSlots = (await queryColumn(source, USER_DATABASES_SQL)).length + 1;
+  if (Number(row?.['room']) < neededSlots)
+    throw new PostgresError('clone-failed', `it needs ${neededSlots} free max_replication_slots and max_wal_senders`);
   if (row?.['replica'] === 't') throw new PostgresError('clone-failed', 'it is a replica: name its primary');
   if (row?.['level'] !== 'logical')
     throw new PostgresError('clone-failed', 'to be followed it needs wal_level = logical, and a restart for that');
@@ -103,7 +103,7 @@ export async function importLogically(
     target,
     databases,
     signal: workSignal,
-    programs: new DumpPrograms(options.dumpPrograms, workSignal),
+    programs: new DumpPrograms(options.pgDumpDirectory, workSignal),
   };
   try {
     await initializeDataDirectory({ ...spec, signal });
@@ -115,14 +115,14 @@ export async function importLogically(
       bulkLoadArgs(databases.length, provider.version.major),
     );
     void postmaster.exited.then(() => postmasterExit.abort());
-    const explainFailure = async (error: unknown): Promise<never> => {
+    const rethrowWithLog = async (error: unknown): Promise<never> => {
       if (!postmasterExit.signal.aborted) throw error;
       throw new PostgresError('clone-failed', 'the PostgreSQL of the copy has ended', {
-        detail: await logTail(paths.logFile, 0),
+        detail: await readLogTail(paths.logFile, 0),
       });
     };
     const sessions = await importDatabases(context)
-      .catch(explainFailure)
+      .catch(rethrowWithLog)
       .finally(() => shutDownPostmaster(postmaster));
     await syncTree(paths.dataDirectory);
     return sessions;
@@ -136,7 +136,7 @@ export async function importLogically(
  * Postmaster arguments for the import. They allow a worker and a replication origin per database, plus some for the
  * initial table sync. fsync is off, because the directory is synced afterwards.
  */
-function bulkLoadArgs(databases: number, major: number): readonly string[] {
+function bulkLoadArgs(databaseCount: number, major: number): readonly string[] {
   const limitSettings = [
     'max_logical_replication_workers',
     major >= 18 ? 'max_active_replication_origins' : 'max_replication_slots',
@@ -150,13 +150,13 @@ function bulkLoadArgs(databases: number, major: number): readonly string[] {
     'cron.launch_active_jobs=off',
     'wal_receiver_timeout=10min',
     'wal_retrieve_retry_interval=1s',
-    `max_worker_processes=${databases + 16}`,
-    ...limitSettings.map(name => `${name}=${databases + 8}`),
+    `max_worker_processes=${databaseCount + 16}`,
+    ...limitSettings.map(name => `${name}=${databaseCount + 8}`),
   ].flatMap(setting => ['-c', setting]);
 }
 
 async function importDatabases(context: ImportContext): Promise<number | null> {
-  const { spec, source, target, databases, programs, following, onNote, signal } = context;
+  const { spec, source, target, databases, programs, followOptions, onNote, signal } = context;
   if (
     (await pollUntil(() => runStatements(target, []).catch(() => null), {
       intervalMs: 100,
@@ -165,23 +165,23 @@ async function importDatabases(context: ImportContext): Promise<number | null> {
     })) === null
   )
     throw new PostgresError('start-failed', 'PostgreSQL did not start for the copy', {
-      detail: await logTail(spec.paths.logFile, 0),
+      detail: await readLogTail(spec.paths.logFile, 0),
     });
-  const roles = await dumpRoles(programs, source);
-  await programs.runScript(target, roles);
+  const rolesScript = await dumpRoles(programs, source);
+  await programs.runScript(target, rolesScript);
   if (!(await canReadPasswords(source)))
     onNote(
       'Roles are copied without their passwords, which the server does not show: set them with ALTER ROLE name PASSWORD',
     );
-  if (following === null) {
+  if (followOptions === null) {
     for (const database of databases)
       await loadDatabase(context, database, () => createDatabase(context, database, []));
     return null;
   }
-  const sessions = await followDatabases(context, following);
+  const sessions = await followDatabases(context, followOptions);
   if ((await queryColumn(source, USER_DATABASES_SQL)).join() !== databases.join())
     throw changedDuringImportError('the list of databases');
-  if (!isSameDump(await dumpRoles(programs, source), roles)) throw changedDuringImportError('a role');
+  if (!isSameDump(await dumpRoles(programs, source), rolesScript)) throw changedDuringImportError('a role');
   return sessions;
 }
 
@@ -191,7 +191,7 @@ function createDatabase(
   dumpArgs: readonly string[],
 ): Promise<void> {
   // `postgres` is the only database that already exists on the target.
-  return programs.transfer({ ...source, database }, target, [
+  return programs.dumpAndRestore({ ...source, database }, target, [
     '--create',
     ...(database === 'postgres' ? ['--clean'] : []),
     ...dumpArgs,
@@ -200,34 +200,34 @@ function createDatabase(
 
 /** Reports the size of the copy while `populate` fills a database, and runs ANALYZE afterwards. */
 async function loadDatabase(
-  { target, onBytes, signal }: ImportContext,
+  { target, onCopySize, signal }: ImportContext,
   database: string,
-  work: () => Promise<void>,
+  populate: () => Promise<void>,
 ): Promise<void> {
-  const done = new AbortController();
+  const stopReporting = new AbortController();
   const reportSize = async (): Promise<null> => {
-    onBytes(Number((await queryColumn(target, 'SELECT sum(pg_database_size(oid)) FROM pg_database'))[0]));
+    onCopySize(Number((await queryColumn(target, 'SELECT sum(pg_database_size(oid)) FROM pg_database'))[0]));
     return null;
   };
   const reporting = pollUntil(reportSize, {
     intervalMs: PROGRESS_INTERVAL_MS,
     timeoutMs: Number.POSITIVE_INFINITY,
-    signal: done.signal,
+    signal: stopReporting.signal,
   }).catch(() => null);
   try {
-    await work();
+    await populate();
     await runStatements({ ...target, database }, ['ANALYZE'], signal);
   } finally {
-    done.abort();
+    stopReporting.abort();
     await reporting;
   }
 }
 
-async function followDatabases(context: ImportContext, following: FollowOptions): Promise<number> {
+async function followDatabases(context: ImportContext, followOptions: FollowSourceOptions): Promise<number> {
   const { spec, source, target, programs, onNote, signal } = context;
   const { account, paths } = spec;
   const subscriptions = new Map<string, DatabaseSubscription>();
-  grantStreaming(account, paths.passfileDirectory, 'source', source.password);
+  writePassfile(account, paths.passfileDirectory, 'source', source.password);
   try {
     for (const database of context.databases) {
       // The name is deterministic, so that the next attempt can clean up if this one is killed.
@@ -253,9 +253,9 @@ async function followDatabases(context: ImportContext, following: FollowOptions)
     }
     // Checkpoint now, so that little is left to sync while the application waits for the cutover.
     await runStatements(target, ['CHECKPOINT'], signal);
-    following.onBegin();
+    followOptions.onBegin();
     const sessions = await followUntilCutover(source, [...subscriptions.values()], paths.logFile, {
-      ...following,
+      ...followOptions,
       signal,
     });
     for (const subscription of subscriptions.values()) await subscription.finish();
@@ -269,7 +269,7 @@ async function followDatabases(context: ImportContext, following: FollowOptions)
             `Drop the replication slot and the publication ${name} on the old server, or the slot fills its disk. That failed here: ${error.message}`,
           ),
         );
-    revokeStreaming(paths.passfileDirectory);
+    removePassfiles(paths.passfileDirectory);
   }
 }
 

@@ -1,7 +1,7 @@
 // Dumps the source's roles for a logical import, and compares dumps to detect changes during the import.
 
 import type { Endpoint } from '../../client/connection.ts';
-import { AGENT_ROLE, ROUTER_ROLE, SUPERUSER } from '../../client/credentials.ts';
+import { AGENT_ROLE, DEFAULT_SUPERUSER, ROUTER_ROLE } from '../../client/credentials.ts';
 import { REPLICATION_ROLE } from '../../config/settings.ts';
 import { queryColumn } from './catalog.ts';
 import type { DumpPrograms } from './dump-programs.ts';
@@ -19,14 +19,17 @@ export async function canReadPasswords(source: Endpoint): Promise<boolean> {
  * needs the ADMIN option, which earlier versions did not record.
  */
 export async function dumpRoles(programs: DumpPrograms, source: Endpoint): Promise<string> {
-  const passwords = (await canReadPasswords(source)) ? [] : ['--no-role-passwords'];
+  const passwordArgs = (await canReadPasswords(source)) ? [] : ['--no-role-passwords'];
   const script = await programs.dump('pg_dumpall', source, [
     '--roles-only',
     `--database=${source.database ?? 'postgres'}`,
-    ...passwords,
+    ...passwordArgs,
   ]);
   return script
-    .replaceAll(new RegExp(`^(?:CREATE|ALTER) ROLE (?:${SUPERUSER}|${MANAGED_ROLES_PATTERN})(?: WITH .*)?;$`, 'gm'), '')
+    .replaceAll(
+      new RegExp(`^(?:CREATE|ALTER) ROLE (?:${DEFAULT_SUPERUSER}|${MANAGED_ROLES_PATTERN})(?: WITH .*)?;$`, 'gm'),
+      '',
+    )
     .replaceAll(/^(GRANT .*) GRANTED BY (?:\w+|(?:"[^"]*")+);$/gm, '$1;');
 }
 

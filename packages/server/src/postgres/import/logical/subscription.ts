@@ -13,7 +13,7 @@ import {
   runStatements,
   USER_TABLES_SQL,
 } from './catalog.ts';
-import { buildConninfo, type DumpPrograms } from './dump-programs.ts';
+import { buildImportConninfo, type DumpPrograms } from './dump-programs.ts';
 import { isSameDump } from './roles.ts';
 
 /** Identifies one database on the source and the target. */
@@ -29,7 +29,11 @@ export interface SubscriptionOptions {
   readonly signal: AbortSignal;
 }
 
-/** Settings for the subscription's sessions on the source. With row_security=off, a policy that would silently omit rows raises an error instead. The output formats are fixed because values are sent as text, and a PostgreSQL 14 subscriber does not request unambiguous formats by itself. */
+/**
+ * Settings for the subscription's sessions on the source. With row_security=off, a policy that would silently omit rows
+ * raises an error instead. The output formats are fixed because values are sent as text, and a PostgreSQL 14 subscriber
+ * does not request unambiguous formats by itself.
+ */
 const PUBLISHER_SETTINGS = [
   'row_security=off',
   'datestyle=ISO',
@@ -39,7 +43,7 @@ const PUBLISHER_SETTINGS = [
   'idle_in_transaction_session_timeout=0',
 ];
 
-const SLOW_WARNING_MS = 30_000;
+const SLOW_SUBSCRIBE_WARNING_MS = 30_000;
 
 /** Keeps the imported event triggers from firing on the import's own DDL. */
 const DISABLE_TRIGGERS_SQL = 'SET session_replication_role = replica';
@@ -47,12 +51,15 @@ const DISABLE_TRIGGERS_SQL = 'SET session_replication_role = replica';
 /** Replicates one database's tables by logical replication where possible. Everything else is copied at the cutover. */
 export class DatabaseSubscription {
   readonly #options: SubscriptionOptions;
-  #schema = '';
+  #schemaDump = '';
   #columnsDigest: string | undefined;
   #publishedTables: readonly string[] = [];
-  /** Statements that re-enable the ALWAYS and REPLICA triggers. These triggers are disabled during the import, because they have already fired on the source and their changes are replicated too. */
+  /**
+   * Statements that re-enable the ALWAYS and REPLICA triggers. These triggers are disabled during the import, because
+   * they have already fired on the source and their changes are replicated too.
+   */
   #enableTriggerStatements: readonly string[] = [];
-  #deferredTables: readonly string[] = [];
+  #unpublishedTables: readonly string[] = [];
   #addConstraintStatements: readonly string[] = [];
 
   constructor(subscriptionOptions: SubscriptionOptions) {
@@ -71,15 +78,15 @@ export class DatabaseSubscription {
   async inspectSource(): Promise<readonly { readonly name: string; readonly bytes: number }[]> {
     const { source } = this.#options;
     [this.#columnsDigest] = await queryColumn(source, COLUMNS_DIGEST_SQL);
-    this.#schema = await this.#dumpSchema();
+    this.#schemaDump = await this.#dumpSchema();
     const tables = await runStatements(source, [USER_TABLES_SQL]);
-    const hidden = tables.find(table => table['hidden'] === 't');
-    if (hidden)
+    const unreadableTable = tables.find(table => table['hidden'] === 't');
+    if (unreadableTable)
       throw new PostgresError(
         'clone-failed',
-        `the role cannot read all rows of ${source.database}.${hidden['name']}: it needs SELECT, and BYPASSRLS where there are policies`,
+        `the role cannot read all rows of ${source.database}.${unreadableTable['name']}: it needs SELECT, and BYPASSRLS where there are policies`,
       );
-    this.#deferredTables = tables.filter(({ followed }) => followed !== 't').map(({ name }) => name!);
+    this.#unpublishedTables = tables.filter(({ followed }) => followed !== 't').map(({ name }) => name!);
     this.#publishedTables = tables.filter(({ followed }) => followed === 't').map(({ name }) => name!);
     return tables
       .filter(({ followed }) => followed !== 't')
@@ -92,27 +99,30 @@ export class DatabaseSubscription {
    */
   async subscribe(passfile: string): Promise<void> {
     const { source, target, name, major, onNote, signal } = this.#options;
-    const constraints = await runStatements(target, [blockingConstraintsSql(this.#deferredTables)]);
+    const constraints = await runStatements(target, [blockingConstraintsSql(this.#unpublishedTables)]);
     await runStatements(target, [DISABLE_TRIGGERS_SQL, ...constraints.map(({ drop }) => drop!)]);
     this.#addConstraintStatements = constraints.map(({ add }) => add!);
-    const firing = "pg_trigger WHERE tgenabled IN ('A', 'R')";
+    const replicaTriggersSql = "pg_trigger WHERE tgenabled IN ('A', 'R')";
     this.#enableTriggerStatements = await queryColumn(
       target,
-      `SELECT format('UPDATE pg_trigger SET tgenabled = %L WHERE oid = %s', tgenabled, oid) FROM ${firing}`,
+      `SELECT format('UPDATE pg_trigger SET tgenabled = %L WHERE oid = %s', tgenabled, oid) FROM ${replicaTriggersSql}`,
     );
-    await runStatements(target, [`UPDATE pg_trigger SET tgenabled = 'D' WHERE oid IN (SELECT oid FROM ${firing})`]);
+    await runStatements(target, [
+      `UPDATE pg_trigger SET tgenabled = 'D' WHERE oid IN (SELECT oid FROM ${replicaTriggersSql})`,
+    ]);
     if (this.slot === null) return;
     await runStatements(
       source,
       [`CREATE PUBLICATION ${name} FOR TABLE ${this.#publishedTables.map(table => `ONLY ${table}`).join(', ')}`],
       signal,
     );
-    const conninfo = pg.escapeLiteral(formatConninfo({ ...buildConninfo(source, PUBLISHER_SETTINGS), passfile }));
-    // Apply changes as the subscription's owner (the superuser), like pg_restore, because a table's owner may be subject to the table's row security policies.
+    const conninfo = pg.escapeLiteral(formatConninfo({ ...buildImportConninfo(source, PUBLISHER_SETTINGS), passfile }));
+    // Apply changes as the subscription's owner (the superuser), like pg_restore, because a table's owner may be
+    // subject to the table's row security policies.
     const options = major >= 16 ? 'streaming = off, run_as_owner = true' : 'streaming = off';
     const slowTimer = setTimeout(
       onNote,
-      SLOW_WARNING_MS,
+      SLOW_SUBSCRIBE_WARNING_MS,
       'The copy waits for transactions that are open on the old server: see pg_stat_activity and pg_prepared_xacts there',
     );
     await runStatements(
@@ -144,11 +154,12 @@ export class DatabaseSubscription {
    */
   async finish(): Promise<void> {
     const { source, target, name, programs, signal } = this.#options;
-    // Stop replication before the sequences are copied. Otherwise a row could arrive later with a value that its copied sequence has not reached.
+    // Stop replication before the sequences are copied. Otherwise a row could arrive later with a value that its copied
+    // sequence has not reached.
     await runStatements(target, [DISABLE_TRIGGERS_SQL, `DROP SUBSCRIPTION IF EXISTS ${name}`]);
     await this.assertColumnsUnchanged();
-    if (!isSameDump(await this.#dumpSchema(), this.#schema)) throw this.#schemaChangedError();
-    await programs.transfer(source, target, [
+    if (!isSameDump(await this.#dumpSchema(), this.#schemaDump)) throw this.#schemaChangedError();
+    await programs.dumpAndRestore(source, target, [
       '--data-only',
       '--encoding=UTF8',
       ...this.#publishedTables.map(table => `--exclude-table-data=${table}`),
@@ -159,7 +170,7 @@ export class DatabaseSubscription {
         DISABLE_TRIGGERS_SQL,
         ...this.#enableTriggerStatements,
         ...this.#addConstraintStatements,
-        ...this.#deferredTables.map(table => `ANALYZE ${table}`),
+        ...this.#unpublishedTables.map(table => `ANALYZE ${table}`),
       ],
       signal,
     );
@@ -171,16 +182,20 @@ export class DatabaseSubscription {
     const { source, target, name } = this.#options;
     // This also drops the slots of tables that are still syncing. The database may not exist yet.
     await runStatements(target, [`DROP SUBSCRIPTION IF EXISTS ${name}`]).catch(() => undefined);
-    const slot = `FROM pg_replication_slots WHERE slot_name = '${name}'`;
+    const slotFromSql = `FROM pg_replication_slots WHERE slot_name = '${name}'`;
     await runStatements(source, [
-      `SELECT pg_terminate_backend(active_pid, 10000) ${slot}`,
-      `SELECT pg_drop_replication_slot(slot_name) ${slot}`,
+      `SELECT pg_terminate_backend(active_pid, 10000) ${slotFromSql}`,
+      `SELECT pg_drop_replication_slot(slot_name) ${slotFromSql}`,
     ]);
     if ((await queryColumn(source, `SELECT oid FROM pg_publication WHERE pubname = '${name}'`)).length > 0)
       await runStatements(source, [`DROP PUBLICATION ${name}`]);
   }
 
-  /** Refreshes materialized views in repeated passes, because a view that reads another, perhaps through a function, fails until that one is populated. A view whose functions rely on a search_path fails here. Guessing the path could resolve names to the wrong tables, so such a view is left to the operator. */
+  /**
+   * Refreshes materialized views in repeated passes, because a view that reads another, perhaps through a function,
+   * fails until that one is populated. A view whose functions rely on a search_path fails here. Guessing the path could
+   * resolve names to the wrong tables, so such a view is left to the operator.
+   */
   async #refreshViews(views: readonly string[]): Promise<void> {
     const { target, onNote, signal } = this.#options;
     const failures = new Map<string, Error>();
@@ -211,9 +226,9 @@ export class DatabaseSubscription {
 }
 
 /** Returns the error for a change on the source that logical replication does not carry. */
-export function changedDuringImportError(what: string): PostgresError {
+export function changedDuringImportError(changedObject: string): PostgresError {
   return new PostgresError(
     'clone-unverified',
-    `${what} changed during the copy, and logical replication does not carry that. Start again, and run no migration until the switch`,
+    `${changedObject} changed during the copy, and logical replication does not carry that. Start again, and run no migration until the switch`,
   );
 }

@@ -1,10 +1,10 @@
 import { describe, expect, it } from 'vitest';
 import {
-  applyTokenFloor,
+  applyConsistencyToken,
   computeFreshnessRequirement,
   EVENTUAL_CONSISTENCY,
-  newRouterCausality,
-  newSessionCausality,
+  newRouterConsistencyState,
+  newSessionConsistencyState,
   recordCommit,
   recordOtherWorkerCommit,
   recordPrimaryPosition,
@@ -21,8 +21,8 @@ const PRIMARY_ONLY = topology([]);
 
 describe('the freshness requirement of a read', () => {
   it('is empty at the eventual and bounded levels, even after a commit', () => {
-    const causality = newRouterCausality();
-    const session = newSessionCausality();
+    const causality = newRouterConsistencyState();
+    const session = newSessionConsistencyState();
     recordCommit(causality, session);
     const view = buildTestView([], { causality });
     for (const level of [EVENTUAL_CONSISTENCY, { kind: 'bounded', maxLagMs: 5 }] as const) {
@@ -34,18 +34,18 @@ describe('the freshness requirement of a read', () => {
   });
 
   it('waits for the first probe at the strong level, to cover commits from before a router restart', () => {
-    const causality = newRouterCausality();
+    const causality = newRouterConsistencyState();
     const view = buildTestView([], { causality });
-    expect(computeFreshnessRequirement(STRONG_CONSISTENCY, newSessionCausality(), view, NOW)).toEqual({
+    expect(computeFreshnessRequirement(STRONG_CONSISTENCY, newSessionConsistencyState(), view, NOW)).toEqual({
       kind: 'pending',
       probeId: 1,
     });
-    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, newSessionCausality(), view, NOW)).toMatchObject({
+    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, newSessionConsistencyState(), view, NOW)).toMatchObject({
       kind: 'floor',
       floor: { lsn: 0n },
     });
     probePrimary(causality, 50n, PRIMARY_ONLY);
-    expect(computeFreshnessRequirement(STRONG_CONSISTENCY, newSessionCausality(), view, NOW)).toMatchObject({
+    expect(computeFreshnessRequirement(STRONG_CONSISTENCY, newSessionConsistencyState(), view, NOW)).toMatchObject({
       kind: 'floor',
       floor: { timeline: 1, lsn: 50n },
     });
@@ -53,7 +53,7 @@ describe('the freshness requirement of a read', () => {
 
   it('is met only by a probe sent after the commit, not by one already in flight', () => {
     const causality = routerAt(10n, PRIMARY_ONLY);
-    const [writer, reader] = [newSessionCausality(), newSessionCausality()];
+    const [writer, reader] = [newSessionConsistencyState(), newSessionConsistencyState()];
     const view = buildTestView([], { causality });
     const inFlightProbe = recordProbeSent(causality.probes);
     recordCommit(causality, writer);
@@ -91,12 +91,12 @@ describe('the freshness requirement of a read', () => {
     recordPrimaryPosition(causality, next, { timeline: 1, lsn: 50n }, PRIMARY_ONLY);
     recordPrimaryPosition(causality, lost, { timeline: 1, lsn: 40n }, PRIMARY_ONLY);
     expect(causality.floor.lsn).toBe(50n);
-    expect(causality.probes.answered).toBe(next);
+    expect(causality.probes.lastAnsweredId).toBe(next);
   });
 
   it('is met by a later probe when one is lost with its connection', () => {
     const causality = routerAt(10n, PRIMARY_ONLY);
-    const session = newSessionCausality();
+    const session = newSessionConsistencyState();
     recordCommit(causality, session);
     recordProbeSent(causality.probes);
     const again = recordProbeSent(causality.probes);
@@ -110,16 +110,20 @@ describe('the freshness requirement of a read', () => {
     const causality = routerAt(10n, PRIMARY_ONLY);
     recordOtherWorkerCommit(causality);
     expect(
-      computeFreshnessRequirement(STRONG_CONSISTENCY, newSessionCausality(), buildTestView([], { causality }), NOW)
-        .kind,
+      computeFreshnessRequirement(
+        STRONG_CONSISTENCY,
+        newSessionConsistencyState(),
+        buildTestView([], { causality }),
+        NOW,
+      ).kind,
     ).toBe('pending');
   });
 
   it('is raised by a token, never lowered', () => {
-    const session = newSessionCausality();
+    const session = newSessionConsistencyState();
     const view = buildTestView([], { causality: routerAt(0n, PRIMARY_ONLY) });
-    applyTokenFloor(session, { timeline: 1, lsn: 70n }, PRIMARY_ONLY);
-    applyTokenFloor(session, { timeline: 1, lsn: 30n }, PRIMARY_ONLY);
+    applyConsistencyToken(session, { timeline: 1, lsn: 70n }, PRIMARY_ONLY);
+    applyConsistencyToken(session, { timeline: 1, lsn: 30n }, PRIMARY_ONLY);
     expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, NOW)).toMatchObject({
       kind: 'floor',
       floor: { lsn: 70n },
@@ -128,7 +132,7 @@ describe('the freshness requirement of a read', () => {
 
   it('includes the position of the primary after a read there, for that session only', () => {
     const causality = routerAt(10n, PRIMARY_ONLY);
-    const [reader, other] = [newSessionCausality(), newSessionCausality()];
+    const [reader, other] = [newSessionConsistencyState(), newSessionConsistencyState()];
     recordPrimaryRead(causality, reader);
     const view = buildTestView([], { causality });
     expect(computeFreshnessRequirement(STRONG_CONSISTENCY, other, view, NOW)).toMatchObject({
@@ -148,25 +152,27 @@ describe('monotonic reads within a session', () => {
   it('keeps the session on its replica until that replica has reported its position', () => {
     const [ahead, behind] = [replicaAt('n2', 50n, NOW), replicaAt('n3', 50n, NOW)];
     const view = buildTestView([ahead, behind]);
-    const session = newSessionCausality();
+    const session = newSessionConsistencyState();
     recordReplicaRead(ahead, session);
     expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, NOW)).toMatchObject({
       kind: 'floor',
-      onlyReplica: 'n2',
+      requiredReplicaId: 'n2',
     });
     report(behind, 80n, NOW);
-    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, NOW)).toMatchObject({ onlyReplica: 'n2' });
+    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, NOW)).toMatchObject({
+      requiredReplicaId: 'n2',
+    });
     report(ahead, 90n, NOW);
     expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, NOW)).toMatchObject({
       kind: 'floor',
       floor: { lsn: 90n },
-      onlyReplica: null,
+      requiredReplicaId: null,
     });
   });
 
   it('does not accept the result of a probe sent before the read', () => {
     const replica = replicaAt('n2', 50n, NOW);
-    const session = newSessionCausality();
+    const session = newSessionConsistencyState();
     const inFlightProbe = recordProbeSent(replica.probes);
     recordReplicaRead(replica, session);
     expect(session.replicaProbeId).toBe(inFlightProbe + 1);
@@ -177,7 +183,7 @@ describe('monotonic reads within a session', () => {
       const replica = replicaAt('n2', 50n, NOW);
       const causality = routerAt(10n, PRIMARY_ONLY);
       const view = buildTestView(gone === 'left' ? [] : [replica], { causality });
-      const session = newSessionCausality();
+      const session = newSessionConsistencyState();
       recordReplicaRead(replica, session);
       const later = NOW + view.policy.balance.maxSilenceMs + 1;
       expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, later)).toEqual({
@@ -188,7 +194,7 @@ describe('monotonic reads within a session', () => {
       expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, later)).toMatchObject({
         kind: 'floor',
         floor: { lsn: 99n },
-        onlyReplica: null,
+        requiredReplicaId: null,
       });
     }
   });

@@ -7,7 +7,7 @@
 // arrives it becomes a floor: the minimum WAL position that a replica must have replayed to serve the read.
 
 import type { MemberId } from '../cluster/member.ts';
-import { type Floor, mergeFloors, NO_FLOOR } from './floors.ts';
+import { type LsnFloor, mergeLsnFloors, NO_LSN_FLOOR } from './floors.ts';
 import { newProbeCounters, nextProbeId, type ProbeCounters, recordProbeAnswered } from './probes.ts';
 import type { ReplicaState } from './replica-state.ts';
 import type { Topology } from './topology.ts';
@@ -16,19 +16,22 @@ import type { Topology } from './topology.ts';
  * Tracks the commits that the router has acknowledged, shared by all its sessions and workers. The functions in this
  * file mutate it in place.
  */
-export interface RouterCausality {
+export interface RouterConsistencyState {
   /** Counts the probes for the primary's WAL insert position. */
   readonly probes: ProbeCounters;
   /** The position that the latest probe returned. */
-  floor: Floor;
+  floor: LsnFloor;
   /** ID of the probe whose result covers every commit acknowledged so far, or 0 if no probe is needed. */
   probeId: number;
 }
 
 /** Tracks what one session has written and read. The functions in this file mutate it in place. */
-export interface SessionCausality {
-  floor: Floor;
-  /** ID of the probe of the primary whose result will cover the session's work there, or 0 if `floor` already includes that work. */
+export interface SessionConsistencyState {
+  floor: LsnFloor;
+  /**
+   * ID of the probe of the primary whose result will cover the session's work there, or 0 if `floor` already includes
+   * that work.
+   */
   primaryProbeId: number;
   /**
    * The replica that served the session's last read, until a probe has returned that replica's position. Null
@@ -39,21 +42,24 @@ export interface SessionCausality {
   replicaProbeId: number;
 }
 
-/** Creates the router's state. Reads must also see commits that the router acknowledged before it restarted, so the state requires probe 1 although no commit has been recorded yet. */
-export function newRouterCausality(): RouterCausality {
-  return { probes: newProbeCounters(), floor: NO_FLOOR, probeId: 1 };
+/**
+ * Creates the router's state. Reads must also see commits that the router acknowledged before it restarted, so the
+ * state requires probe 1 although no commit has been recorded yet.
+ */
+export function newRouterConsistencyState(): RouterConsistencyState {
+  return { probes: newProbeCounters(), floor: NO_LSN_FLOOR, probeId: 1 };
 }
 
 /** Creates the state of a session that has not read or written anything. */
-export function newSessionCausality(): SessionCausality {
-  return { floor: NO_FLOOR, primaryProbeId: 0, replicaId: null, replicaProbeId: 0 };
+export function newSessionConsistencyState(): SessionConsistencyState {
+  return { floor: NO_LSN_FLOOR, primaryProbeId: 0, replicaId: null, replicaProbeId: 0 };
 }
 
 /**
  * Records that a transaction that may have written has committed on the primary. Call it before the commit is
  * acknowledged to the client.
  */
-export function recordCommit(router: RouterCausality, session: SessionCausality): void {
+export function recordCommit(router: RouterConsistencyState, session: SessionConsistencyState): void {
   const probeId = nextProbeId(router.probes);
   router.probeId = probeId;
   session.primaryProbeId = probeId;
@@ -63,7 +69,7 @@ export function recordCommit(router: RouterCausality, session: SessionCausality)
  * Records a read on the primary, so that this session's later reads cannot see older data. Other sessions are
  * unaffected. Call it after the response has arrived.
  */
-export function recordPrimaryRead(router: RouterCausality, session: SessionCausality): void {
+export function recordPrimaryRead(router: RouterConsistencyState, session: SessionConsistencyState): void {
   session.primaryProbeId = nextProbeId(router.probes);
 }
 
@@ -71,14 +77,14 @@ export function recordPrimaryRead(router: RouterCausality, session: SessionCausa
  * Records a read on a replica, so that this session's later reads cannot see older data. Call it after the response has
  * arrived.
  */
-export function recordReplicaRead(replica: ReplicaState, session: SessionCausality): void {
+export function recordReplicaRead(replica: ReplicaState, session: SessionConsistencyState): void {
   session.replicaId = replica.server.id;
   session.replicaProbeId = nextProbeId(replica.probes);
 }
 
 /** Raises the session's floor to that of a consistency token. The floor is never lowered. */
-export function applyTokenFloor(session: SessionCausality, floor: Floor, topology: Topology): void {
-  session.floor = mergeFloors(session.floor, floor, topology);
+export function applyConsistencyToken(session: SessionConsistencyState, floor: LsnFloor, topology: Topology): void {
+  session.floor = mergeLsnFloors(session.floor, floor, topology);
 }
 
 /**
@@ -86,20 +92,20 @@ export function applyTokenFloor(session: SessionCausality, floor: Floor, topolog
  * ignored.
  */
 export function recordPrimaryPosition(
-  router: RouterCausality,
+  router: RouterConsistencyState,
   probeId: number,
-  floor: Floor,
+  floor: LsnFloor,
   topology: Topology,
 ): void {
-  if (probeId <= router.probes.answered) return;
+  if (probeId <= router.probes.lastAnsweredId) return;
   recordProbeAnswered(router.probes, probeId);
-  router.floor = mergeFloors(router.floor, floor, topology);
+  router.floor = mergeLsnFloors(router.floor, floor, topology);
 }
 
 /**
  * Records that another worker of this router acknowledged a commit, which reads that begin from now on must see. Call
  * it before starting such a read.
  */
-export function recordOtherWorkerCommit(router: RouterCausality): void {
+export function recordOtherWorkerCommit(router: RouterConsistencyState): void {
   router.probeId = nextProbeId(router.probes);
 }

@@ -4,35 +4,43 @@
 import { readdirSync, readFileSync } from 'node:fs';
 
 /** The state of a server's processes, obtained without querying the server. */
-export interface ProcessVitals {
+export interface ServerProcessStats {
   /** True if the postmaster was stopped by a signal, such as SIGSTOP or a debugger. It will not continue by itself. */
   readonly stopped: boolean;
   /** True if one of its processes is in uninterruptible sleep, usually for disk I/O. */
   readonly waitsForDisk: boolean;
-  /** The cumulative time spent waiting for a CPU, in milliseconds, for each server process and each thread of the calling process. The values are not summed, because a task's counter disappears when it exits, so a sum could decrease between two samples. */
-  readonly waitedForCpuMs: ReadonlyMap<string, number>;
+  /**
+   * The cumulative time spent waiting for a CPU, in milliseconds, for each server process and each thread of the
+   * calling process. The values are not summed, because a task's counter disappears when it exits, so a sum could
+   * decrease between two samples.
+   */
+  readonly cpuWaitMsByTask: ReadonlyMap<string, number>;
 }
 
 /** At most this many children are examined. A sample is enough to detect a shortage of CPU. */
 const MAX_CHILDREN = 200;
 
-/** Reads the scheduler state of a postmaster and its children from proc(5). Returns null outside Linux, or if the process has exited. The reads are synchronous, because these files are generated in memory and a CPU-starved machine would delay asynchronous ones. */
-export function readVitals(postmasterPid: number): ProcessVitals | null {
+/**
+ * Reads the scheduler state of a postmaster and its children from proc(5). Returns null outside Linux, or if the
+ * process has exited. The reads are synchronous, because these files are generated in memory and a CPU-starved machine
+ * would delay asynchronous ones.
+ */
+export function readServerProcessStats(postmasterPid: number): ServerProcessStats | null {
   const stat = tryRead(`/proc/${postmasterPid}/stat`);
   const children = tryRead(`/proc/${postmasterPid}/task/${postmasterPid}/children`);
   if (stat === null || children === null) return null;
   const pids = [String(postmasterPid), ...children.split(' ').filter(Boolean).slice(0, MAX_CHILDREN)];
-  const tasks = [...pids.map(pid => `/proc/${pid}`), ...listOwnThreads()];
-  const waitedForCpuMs = new Map(tasks.map(task => [task, parseSchedstat(tryRead(`${task}/schedstat`) ?? '')]));
+  const tasks = [...pids.map(pid => `/proc/${pid}`), ...listCurrentProcessThreads()];
+  const cpuWaitMsByTask = new Map(tasks.map(task => [task, parseSchedstat(tryRead(`${task}/schedstat`) ?? '')]));
   const waitsForDisk = pids.some(pid => parseProcessState(tryRead(`/proc/${pid}/stat`) ?? '') === 'D');
-  return { stopped: isStoppedState(stat), waitsForDisk, waitedForCpuMs };
+  return { stopped: isStoppedState(stat), waitsForDisk, cpuWaitMsByTask };
 }
 
 /**
  * Returns the WAL file that a starting server is replaying, from the title of its startup process. Returns null if it
  * is replaying none, or /proc is unavailable.
  */
-export function readReplayingWalFile(postmasterPid: number): string | null {
+export function findWalFileBeingReplayed(postmasterPid: number): string | null {
   const children = tryRead(`/proc/${postmasterPid}/task/${postmasterPid}/children`) ?? '';
   for (const pid of children.split(' ').filter(Boolean).slice(0, MAX_CHILDREN)) {
     const file = parseRecoveryTitle(tryRead(`/proc/${pid}/cmdline`) ?? '');
@@ -49,7 +57,10 @@ export function parseRecoveryTitle(title: string): string | null {
   return /\bstartup recovering ([0-9A-F]{24})/.exec(title)?.[1] ?? null;
 }
 
-/** True if a process was stopped by a signal, and false if unknown. It reads one small file, so the agent can call it in every iteration of its loop. */
+/**
+ * True if a process was stopped by a signal, and false if unknown. It reads one small file, so the agent can call it in
+ * every iteration of its loop.
+ */
 export function isProcessStopped(pid: number): boolean {
   return isStoppedState(tryRead(`/proc/${pid}/stat`) ?? '');
 }
@@ -64,14 +75,17 @@ function parseProcessState(stat: string): string {
   return stat.slice(stat.lastIndexOf(')') + 2, stat.lastIndexOf(')') + 3);
 }
 
-function listOwnThreads(): readonly string[] {
+function listCurrentProcessThreads(): readonly string[] {
   return readdirSync('/proc/self/task').map(id => `/proc/self/task/${id}`);
 }
 
-/** Returns the total time in milliseconds that the tasks in the `later` sample have waited for a CPU since the `earlier` one. */
-export function cpuWaitSinceMs(before: ProcessVitals, now: ProcessVitals): number {
+/**
+ * Returns the total time in milliseconds that the tasks in the `later` sample have waited for a CPU since the `earlier`
+ * one.
+ */
+export function cpuWaitBetweenMs(earlier: ServerProcessStats, later: ServerProcessStats): number {
   let sumMs = 0;
-  for (const [task, ms] of now.waitedForCpuMs) sumMs += Math.max(0, ms - (before.waitedForCpuMs.get(task) ?? 0));
+  for (const [task, ms] of later.cpuWaitMsByTask) sumMs += Math.max(0, ms - (earlier.cpuWaitMsByTask.get(task) ?? 0));
   return sumMs;
 }
 

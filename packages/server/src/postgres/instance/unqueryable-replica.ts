@@ -1,12 +1,13 @@
-// Observes and promotes a standby that has reached consistency but cannot be queried, because it accepts no connections. Such a standby can only be inspected through its files. Member reports call it `closed`.
+// Observes and promotes a standby that has reached consistency but cannot be queried, because it accepts no
+// connections. Such a standby can only be inspected through its files. Member reports call it `closed`.
 
 import { join } from 'node:path';
-import type { ReplicaServer, ServerReport } from '@understudy/core/cluster';
+import type { ReplicaServerReport, ServerReport } from '@understudy/core/cluster';
 import { loadReplicationSettings } from '../config/settings-files.ts';
 import { readControlFile } from '../formats/control-file.ts';
 import type { MemberPaths } from '../formats/layout.ts';
-import { readTimelineHistory, reserveTimeline } from '../formats/timeline-files.ts';
-import { readWalEnd } from '../formats/wal-reader.ts';
+import { readTimelineHistory, reservePromotionTimeline } from '../formats/timeline-files.ts';
+import { readWalEndFromFiles } from '../formats/wal-reader.ts';
 import type { Account } from '../os/account.ts';
 import { exists, writeFileAtomically } from '../os/files.ts';
 import { readLog } from './log-file.ts';
@@ -14,16 +15,20 @@ import { readLog } from './log-file.ts';
 /**
  * Tracks a standby through its files while it accepts no connections. One instance covers one run of the postmaster.
  *
- * A consistent standby refuses connections while it waits for the end of a transaction with more subtransactions than PostgreSQL tracks in memory, because it cannot build a snapshot until then (ProcArrayApplyRecoveryInfo in procarray.c). It still has all of its data, so it can be promoted.
+ * A consistent standby refuses connections while it waits for the end of a transaction with more subtransactions than
+ * PostgreSQL tracks in memory, because it cannot build a snapshot until then (ProcArrayApplyRecoveryInfo in
+ * procarray.c). It still has all of its data, so it can be promoted.
  */
-export class ClosedReplica {
+export class UnqueryableReplica {
   readonly #paths: MemberPaths;
   /** The offset in the log file at which this run starts. */
   readonly #logOffset: number;
-  /** True if the standby cannot be receiving WAL: it was started without an upstream and has not been given one since. */
+  /**
+   * True if the standby cannot be receiving WAL: it was started without an upstream and has not been given one since.
+   */
   #isIsolated: boolean;
   #isConsistent = false;
-  #cachedReport: ReplicaServer | null = null;
+  #cachedReport: ReplicaServerReport | null = null;
 
   constructor(paths: MemberPaths, logOffset: number, isIsolated: boolean) {
     this.#paths = paths;
@@ -35,14 +40,14 @@ export class ClosedReplica {
    * Call when the standby gets an upstream or exits. From then on, the WAL end read from its files is no longer
    * reliable.
    */
-  endIsolation(): void {
+  markMayReceiveWal(): void {
     this.#isIsolated = false;
   }
 
   async isConsistent(): Promise<boolean> {
     const { dataDirectory, logFile } = this.#paths;
     this.#isConsistent ||=
-      (await exists(join(dataDirectory, 'standby.signal'))) && (await isConsistentByLog(logFile, this.#logOffset));
+      (await exists(join(dataDirectory, 'standby.signal'))) && (await logShowsConsistency(logFile, this.#logOffset));
     return this.#isConsistent;
   }
 
@@ -50,10 +55,10 @@ export class ClosedReplica {
    * Reports the standby as a replica, with its WAL end, only if it is certain to receive no WAL. Otherwise reports it
    * as starting.
    */
-  async observe(): Promise<ReplicaServer | Extract<ServerReport, { kind: 'starting' }>> {
+  async observe(): Promise<ReplicaServerReport | Extract<ServerReport, { kind: 'starting' }>> {
     const { dataDirectory } = this.#paths;
     if (this.#isIsolated) {
-      const report = this.#cachedReport ?? (await observeIsolated(dataDirectory));
+      const report = this.#cachedReport ?? (await readReportFromFiles(dataDirectory));
       if (report.walEnd !== null) this.#cachedReport = report;
       // The standby may have been given an upstream during the read.
       if (this.#isIsolated) return report;
@@ -64,14 +69,14 @@ export class ClosedReplica {
   }
 }
 
-async function isConsistentByLog(logFile: string, offset: number): Promise<boolean> {
+async function logShowsConsistency(logFile: string, offset: number): Promise<boolean> {
   const { text } = await readLog(logFile, offset);
   const start = text.lastIndexOf('starting PostgreSQL');
   return start >= 0 && text.includes('consistent recovery state reached', start);
 }
 
-async function observeIsolated(dataDirectory: string): Promise<ReplicaServer> {
-  const end = await readWalEnd(dataDirectory);
+async function readReportFromFiles(dataDirectory: string): Promise<ReplicaServerReport> {
+  const end = await readWalEndFromFiles(dataDirectory);
   const timeline = end?.timeline ?? (await readControlFile(dataDirectory)).timeline;
   const history = await readTimelineHistory(dataDirectory, timeline);
   const walEnd = end && { ...end, history };
@@ -91,13 +96,14 @@ async function observeIsolated(dataDirectory: string): Promise<ReplicaServer> {
 /**
  * Promotes a replica that accepts no connections, as pg_ctl does: writes the `promote` file and signals the postmaster.
  */
-export async function requestPromotion(
+export async function promoteBySignal(
   account: Account | null,
   dataDirectory: string,
   postmasterPid: number,
-  timelines: { readonly current: number; readonly wanted: number | null },
+  timelines: { readonly currentTimeline: number; readonly targetTimeline: number | null },
 ): Promise<void> {
-  if (timelines.wanted !== null) await reserveTimeline(account, dataDirectory, timelines.current, timelines.wanted);
+  if (timelines.targetTimeline !== null)
+    await reservePromotionTimeline(account, dataDirectory, timelines.currentTimeline, timelines.targetTimeline);
   await writeFileAtomically(account, join(dataDirectory, 'promote'), '');
   process.kill(postmasterPid, 'SIGUSR1');
 }

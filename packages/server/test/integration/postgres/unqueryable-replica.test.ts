@@ -8,7 +8,7 @@ import {
   startPrimary,
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
-import { readWalEnd } from '../../../src/postgres/formats/wal-reader.ts';
+import { readWalEndFromFiles } from '../../../src/postgres/formats/wal-reader.ts';
 import { cloneServer } from '../../../src/postgres/index.ts';
 
 /**
@@ -41,8 +41,8 @@ test('a replica that never accepted connections reports the end of its WAL, and 
   await cloneServer(n2.spec, { source, systemId: await n1.server.systemId(), slotName: 'slot_n2' });
 
   await n2.server.start({ role: 'replica', upstream: { ...source, applicationName: 'n2_t1', slotName: 'slot_n2' } });
-  await eventually(() => n2.server.isClosed(), 'n2 is closed');
-  expect(await n2.server.observeClosed()).toEqual({ kind: 'starting', sinceMs: 0, closed: { followsAs: 'n2_t1' } });
+  await eventually(() => n2.server.isUnqueryableReplica(), 'n2 is closed');
+  expect(await n2.server.observeFromFiles()).toEqual({ kind: 'starting', sinceMs: 0, closed: { followsAs: 'n2_t1' } });
 
   // Cross page and segment boundaries, with records that are longer than a page.
   await sql(n1, "SELECT pg_logical_emit_message(false, 'understudy', repeat('x', 30000)) FROM generate_series(1, 400)");
@@ -55,8 +55,8 @@ test('a replica that never accepted connections reports the end of its WAL, and 
 
   await n2.server.fence();
   await n2.server.start({ role: 'replica', upstream: null });
-  await eventually(() => n2.server.isClosed(), 'n2 is closed again');
-  const isolated = await n2.server.observeClosed();
+  await eventually(() => n2.server.isUnqueryableReplica(), 'n2 is closed again');
+  const isolated = await n2.server.observeFromFiles();
   if (isolated.kind !== 'replica') throw new Error(`n2 is ${isolated.kind}`);
   expect(isolated).toMatchObject({
     followsAs: null,
@@ -69,7 +69,7 @@ test('a replica that never accepted connections reports the end of its WAL, and 
   const { timeline, switchLsn, xidBoundary } = await n2.server.promote(5, 60_000);
   expect([timeline, switchLsn, xidBoundary]).toEqual([5, isolated.walEnd?.lsn, null]);
   expect(await sql(n2, 'SELECT i FROM t')).toEqual([{ i: 1 }]);
-  expect(await n2.server.isClosed()).toBe(false);
+  expect(await n2.server.isUnqueryableReplica()).toBe(false);
 });
 
 test('the WAL files of an isolated replica give the same end position as the server, on a timeline newer than its last restartpoint', async () => {
@@ -92,16 +92,16 @@ test('the WAL files of an isolated replica give the same end position as the ser
   await follow(n3, n2);
   // A clean shutdown sends all WAL first, so n2 can follow n3 later without a rewind.
   await n2.server.stop(20_000);
-  await n3.server.isolate(20_000);
+  await n3.server.stopReceivingWal(20_000);
   await n3.server.promote(7, 60_000);
   await n3.server.setSynchronousNames({ kind: 'none' }, 20_000);
   await follow(n2, n3);
   await sql(n3, 'INSERT INTO t VALUES (2)');
   await eventually(async () => (await sql(n2, 'SELECT 1 FROM t WHERE i = 2')).length === 1, 'n2 has the row');
-  await n2.server.isolate(20_000);
+  await n2.server.stopReceivingWal(20_000);
   const seen = await eventually(async () => {
     const now = await n2.server.observe(20_000);
     return now.kind === 'replica' ? now.walEnd : null;
   }, 'n2 knows its end');
-  expect(await readWalEnd(n2.spec.paths.dataDirectory)).toEqual({ timeline: 7, lsn: seen.lsn });
+  expect(await readWalEndFromFiles(n2.spec.paths.dataDirectory)).toEqual({ timeline: 7, lsn: seen.lsn });
 });

@@ -1,4 +1,5 @@
-// The interfaces through which the dispatcher, the request sender, the outcome handler and session recovery reach a session's state and main loop, without depending on `Session`.
+// The interfaces through which the dispatcher, the request sender, the outcome handler and session recovery reach a
+// session's state and main loop, without depending on `Session`.
 
 import type { SqlClassifier } from '@understudy/core/sql';
 import type { CatalogCache } from '../catalog/catalog-cache.ts';
@@ -18,7 +19,7 @@ import type { SessionContext } from './session-context.ts';
 export type RouteListener = (request: ClientRequest, route: LastRoute) => void;
 
 /** The objects that make up one client's session. */
-export interface SessionParts {
+export interface SessionComponents {
   readonly context: SessionContext;
   readonly database: string;
   readonly classifier: SqlClassifier;
@@ -35,11 +36,14 @@ export interface SessionParts {
   readonly recordRoute: RouteListener;
 }
 
-/** The session's main loop, as seen by its components. They call it after every event that may let the session make progress. */
+/**
+ * The session's main loop, as seen by its components. They call it after every event that may let the session make
+ * progress.
+ */
 export interface SessionLoop {
   readonly ended: boolean;
   /** Dispatches queued requests until the queue is empty or the first request must wait. */
-  pump(): void;
+  processQueue(): void;
   /** Flushes output to the client, and pauses the backends on backpressure. */
   flushClient(): void;
   /** Sends this error and ends the session. */

@@ -7,19 +7,22 @@ import type { LocalConfigLayout } from '@understudy/core/adoption';
 import type { Connection } from '../client/connection.ts';
 import type { AdoptionRecord } from '../config/adoption-record.ts';
 
-/** Lists the settings in the user's configuration files. The last row for a name wins. max_connections is always included, because a replica must not have a lower value than its primary, and any member may become the primary. */
+/**
+ * Lists the settings in the user's configuration files. The last row for a name wins. max_connections is always
+ * included, because a replica must not have a lower value than its primary, and any member may become the primary.
+ */
 const FILE_SETTINGS_SQL = `SELECT pg_catalog.lower(name) AS name, setting, seqno FROM pg_catalog.pg_file_settings
     WHERE name IS NOT NULL AND sourcefile !~ '/(postgresql[.]auto|understudy(-defaults)?)[.]conf$'
   UNION ALL SELECT 'max_connections', pg_catalog.current_setting('max_connections'), NULL ORDER BY seqno NULLS LAST`;
 
 /** Reads the configuration that a clone of this running server would inherit. Needs a superuser connection. */
-export async function readCopyFacts(
+export async function readInheritedConfig(
   connection: Connection,
   { dataDirectory, configFile, hbaFile }: AdoptionRecord,
 ): Promise<LocalConfigLayout> {
   const [rows = []] = await connection.query(FILE_SETTINGS_SQL);
   return {
-    configured: Object.fromEntries(rows.map(row => [row['name'] ?? '', row['setting'] ?? ''])),
+    fileSettings: Object.fromEntries(rows.map(row => [row['name'] ?? '', row['setting'] ?? ''])),
     isConfigCopied: dirname(configFile) === dataDirectory,
     isHbaCopied: dirname(hbaFile) === dataDirectory,
   };

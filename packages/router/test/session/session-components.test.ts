@@ -1,18 +1,18 @@
-import { backend, Frontend } from '@understudy/wire';
+import { backend, FrontendMessageType } from '@understudy/wire';
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import type { BackendConnection } from '../../src/backend/connection.ts';
 import { Deque } from '../../src/backend/deque.ts';
 import {
-  escapeUnknownStatementName,
-  type PreparedStatement,
-  restoreNamesInError,
+  type ClientPreparedStatement,
+  escapeReservedStatementName,
+  restoreClientStatementNamesInError,
 } from '../../src/backend/prepared-statements.ts';
 import { buildSettingsSql, SettingsSet } from '../../src/backend/settings-set.ts';
 import { createRequest } from '../../src/requests/client-request.ts';
-import { encodeLocalResponse, tagOnlyResult } from '../../src/requests/local-response.ts';
+import { commandTagResult, encodeLocalResponse } from '../../src/requests/local-response.ts';
 import { RequestQueue } from '../../src/requests/request-queue.ts';
-import { SessionPins } from '../../src/state/pins.ts';
+import { BackendPins } from '../../src/state/pins.ts';
 import {
   applyRouterSetting,
   type RouterSettings,
@@ -68,13 +68,13 @@ describe('UnitQueue', () => {
     open.bytes = 150;
     queue.enqueue(open);
     expect([queue.size, queue.bytes]).toEqual([1, 150]);
-    queue.markServed(open);
+    queue.markDispatched(open);
     expect([queue.size, queue.bytes]).toEqual([1, 0]);
     open.complete = true;
-    queue.markServed(open);
+    queue.markDispatched(open);
     expect([queue.size, queue.bytes]).toEqual([0, 0]);
     queue.requeue([open]);
-    expect([queue.size, queue.bytes, open.sent]).toEqual([1, 150, 0]);
+    expect([queue.size, queue.bytes, open.sentMessageCount]).toEqual([1, 150, 0]);
   });
 });
 
@@ -139,7 +139,7 @@ describe('SessionSettings', () => {
       SettingsSet.EMPTY,
       new Set(),
     );
-    settings.markPossiblyLapsed(['app.start']);
+    settings.markPossiblyAtServerDefault(['app.start']);
     for (const effect of requestFromSql("set app.new = 'z'").effects) settings.applyEffect(effect);
     expect([...settings.customNames].sort()).toEqual(['app.emptied', 'app.new', 'app.set', 'app.start']);
     const values = { 'app.set': 'y', 'app.emptied': '', 'app.new': 'z', 'app.start': '' };
@@ -173,15 +173,15 @@ describe('SessionSettings', () => {
 
   it('sets with equal content are the same object, and track the settings that affect parsing', () => {
     expect(settingsWith({ a: '1', b: '2' })).toBe(settingsWith({ b: '2', a: '1' }));
-    expect(settingsWith({ work_mem: '1MB' }).parseScope).toBe('');
-    expect(settingsWith({ datestyle: 'German' }).parseScope).not.toBe('');
+    expect(settingsWith({ work_mem: '1MB' }).parseSettingsKey).toBe('');
+    expect(settingsWith({ datestyle: 'German' }).parseSettingsKey).not.toBe('');
   });
 });
 
 describe('startup settings', () => {
   const parse = (parameters: Readonly<Record<string, string>>): unknown => {
-    const { settings, fixed } = parseStartupSettings(new Map(Object.entries(parameters)));
-    return [Object.fromEntries(settings.values), Object.fromEntries(fixed)];
+    const { settings, startupOnly } = parseStartupSettings(new Map(Object.entries(parameters)));
+    return [Object.fromEntries(settings.values), Object.fromEntries(startupOnly)];
   };
 
   it('parameters that SET can change are settings, and the rest are fixed', () => {
@@ -197,24 +197,26 @@ describe('startup settings', () => {
 });
 
 describe('Pins', () => {
-  const pinsAfter = (...texts: readonly string[]): SessionPins => {
-    const pins = new SessionPins();
+  const pinsAfter = (...texts: readonly string[]): BackendPins => {
+    const pins = new BackendPins();
     for (const text of texts) for (const effect of requestFromSql(text).effects) pins.applyEffect(effect);
     return pins;
   };
 
   it('temporary objects pin reads until they are discarded', () => {
-    expect(pinsAfter('create temp table t (i int)').pinsReads).toBe(true);
-    expect(pinsAfter('create temp table t (i int)', 'discard temp').pinsReads).toBe(false);
-    expect(pinsAfter('create temp table t (i int)', 'discard all').pinsReads).toBe(false);
+    expect(pinsAfter('create temp table t (i int)').requiresReadsOnPrimary).toBe(true);
+    expect(pinsAfter('create temp table t (i int)', 'discard temp').requiresReadsOnPrimary).toBe(false);
+    expect(pinsAfter('create temp table t (i int)', 'discard all').requiresReadsOnPrimary).toBe(false);
   });
 
   it('locks, cursors and prepared statements are reported as lost with the primary', () => {
-    expect(pinsAfter('select pg_advisory_lock(1)').takeLost()).toBe('advisory locks');
-    expect(pinsAfter('select pg_advisory_xact_lock(1)').takeLost()).toBe('');
-    expect(pinsAfter('select pg_advisory_lock(1)', 'select pg_advisory_unlock_all()').takeLost()).toBe('');
-    expect(pinsAfter('prepare x as select 1', 'deallocate all').takeLost()).toBe('');
-    expect(pinsAfter('declare c cursor with hold for select 1').takeLost()).toBe('cursors with hold');
+    expect(pinsAfter('select pg_advisory_lock(1)').clearAndDescribeLostState()).toBe('advisory locks');
+    expect(pinsAfter('select pg_advisory_xact_lock(1)').clearAndDescribeLostState()).toBe('');
+    expect(pinsAfter('select pg_advisory_lock(1)', 'select pg_advisory_unlock_all()').clearAndDescribeLostState()).toBe(
+      '',
+    );
+    expect(pinsAfter('prepare x as select 1', 'deallocate all').clearAndDescribeLostState()).toBe('');
+    expect(pinsAfter('declare c cursor with hold for select 1').clearAndDescribeLostState()).toBe('cursors with hold');
   });
 
   it('an audit overrides the pins that it can detect', () => {
@@ -222,7 +224,7 @@ describe('Pins', () => {
     expect([pins.isPinned, pins.needsAudit]).toEqual([true, true]);
     pins.applyAudit({ pins: ['advisory locks'], channels: ['b'] });
     expect([pins.isPinned, pins.needsAudit, [...pins.channels]]).toEqual([true, false, ['b']]);
-    expect(pins.takeLost()).toBe('loaded libraries, advisory locks');
+    expect(pins.clearAndDescribeLostState()).toBe('loaded libraries, advisory locks');
   });
 
   it('a statement that may release a pin requires an audit', () => {
@@ -249,14 +251,14 @@ describe('SessionState', () => {
       state.applyDeferredTransactionControl(requestFromSql('begin'));
       const primary = { role: 'primary' } as BackendConnection;
       if (state.transaction !== null) state.transaction.connection = primary;
-      state.connectionLost(primary, false);
+      state.recordConnectionLost(primary, false);
     };
     lose();
     expect(['select 1', 'select 2', 'rollback'].map(respond)).toEqual(['57P01 E', '25P02 E', 'done I']);
-    expect(state.hasPendingLoss).toBe(false);
+    expect(state.hasUnresolvedLoss).toBe(false);
     lose();
     expect(['commit'].map(respond)).toEqual(['57P01 I']);
-    expect(state.hasPendingLoss).toBe(false);
+    expect(state.hasUnresolvedLoss).toBe(false);
   });
 
   it('sends reads to the primary at isolation level serializable', () => {
@@ -294,18 +296,18 @@ describe('router commands', () => {
     const types = (parts: readonly Buffer[]): string =>
       parts.map(part => String.fromCharCode(part[0] as number)).join('');
     expect(types(encodeLocalResponse(unit, [{ columns: ['a'], rows: [['1']], tag: 'SHOW' }], 'I'))).toBe('TDCZ');
-    expect(types(encodeLocalResponse(unit, [tagOnlyResult('SET')], 'T'))).toBe('CZ');
-    expect(encodeLocalResponse(unit, [tagOnlyResult('SET')], 'T').at(-1)).toEqual(backend.READY_FOR_QUERY.T);
+    expect(types(encodeLocalResponse(unit, [commandTagResult('SET')], 'T'))).toBe('CZ');
+    expect(encodeLocalResponse(unit, [commandTagResult('SET')], 'T').at(-1)).toEqual(backend.READY_FOR_QUERY.T);
   });
 });
 
 describe('prepared statement names', () => {
   const statement = {
     clientName: 's1',
-    backendStatement: { serverName: 'understudy_7' },
+    backendStatement: { backendStatementName: 'understudy_7' },
     conflictsWith: null,
     deallocates: null,
-  } as PreparedStatement;
+  } as ClientPreparedStatement;
 
   it("errors use the client's statement names", () => {
     const fields = {
@@ -313,14 +315,16 @@ describe('prepared statement names', () => {
       code: '26000',
       message: 'prepared statement "understudy_7" does not exist',
     } as const;
-    expect(restoreNamesInError(fields, [{ type: Frontend.bind, statement }])?.toString('latin1')).toContain(
-      'prepared statement "s1" does not exist',
-    );
-    expect(restoreNamesInError({ ...fields, code: '22012' }, [{ type: Frontend.bind, statement }])).toBeNull();
+    expect(
+      restoreClientStatementNamesInError(fields, [{ type: FrontendMessageType.bind, statement }])?.toString('latin1'),
+    ).toContain('prepared statement "s1" does not exist');
+    expect(
+      restoreClientStatementNamesInError({ ...fields, code: '22012' }, [{ type: FrontendMessageType.bind, statement }]),
+    ).toBeNull();
   });
 
   it("a client cannot refer to the router's statement names", () => {
-    expect(escapeUnknownStatementName('understudy_7')).not.toBe('understudy_7');
-    expect(escapeUnknownStatementName('mine')).toBe('mine');
+    expect(escapeReservedStatementName('understudy_7')).not.toBe('understudy_7');
+    expect(escapeReservedStatementName('mine')).toBe('mine');
   });
 });

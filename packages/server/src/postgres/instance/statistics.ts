@@ -1,12 +1,12 @@
 // Reads the operational statistics of a server that status and metrics report.
 
-import { type Connection, type Endpoint, type Row, withConnection } from '../client/connection.ts';
+import { type Connection, type Endpoint, type QueryRow, withConnection } from '../client/connection.ts';
 
 /**
  * Statistics that warn an operator before a server runs into trouble: disk usage, blocked sessions and transaction ID
  * age.
  */
-export interface ServerLoad {
+export interface ServerStatistics {
   readonly databases: readonly {
     readonly name: string;
     readonly bytes: number;
@@ -20,16 +20,16 @@ export interface ServerLoad {
   /** max_connections. */
   readonly sessionsLimit: number;
   /** The number of sessions that are waiting for a lock. */
-  readonly blocked: number;
+  readonly blockedSessions: number;
   /** The number of sessions that have been blocked for over a minute. `blockerPids` has the PIDs that block them. */
-  readonly waitingLong: number;
-  readonly blockers: readonly number[];
+  readonly longBlockedSessions: number;
+  readonly blockerPids: readonly number[];
   /** The age of the oldest open client transaction, or 0 if there is none. */
   readonly longestTransactionMs: number;
   /** The WAL retained by each replication slot. */
-  readonly slots: readonly { readonly name: string; readonly heldBytes: number }[];
+  readonly slots: readonly { readonly name: string; readonly retainedWalBytes: number }[];
   /** The number of queries cancelled by recovery conflicts since the statistics were reset. */
-  readonly conflicts: number;
+  readonly recoveryConflicts: number;
   /** Checkpoints since the statistics were reset: scheduled ones, and those requested earlier because of WAL volume. */
   readonly checkpoints: { readonly timed: number; readonly requested: number };
 }
@@ -63,7 +63,7 @@ const serverStatsSql = (major: number): string => {
 /**
  * Reads the statistics of a running server. Needs a superuser or a member of pg_monitor, and throws connection errors.
  */
-export async function readServerLoad(endpoint: Endpoint, major: number): Promise<ServerLoad> {
+export async function readServerStatistics(endpoint: Endpoint, major: number): Promise<ServerStatistics> {
   const queryAll = (connection: Connection): ReturnType<Connection['query']> =>
     connection.query([serverStatsSql(major), DATABASES_SQL, SESSIONS_SQL, SLOTS_SQL, LOCK_WAITS_SQL].join(';'));
   const [server, databases = [], sessions = [], slots = [], waiting] = await withConnection(
@@ -71,7 +71,7 @@ export async function readServerLoad(endpoint: Endpoint, major: number): Promise
     { timeoutMs: TIMEOUT_MS },
     queryAll,
   );
-  const readNumber = (row: Row | undefined, column: string): number => Math.max(0, Number(row?.[column] ?? 0));
+  const readNumber = (row: QueryRow | undefined, column: string): number => Math.max(0, Number(row?.[column] ?? 0));
   const row = server?.[0];
   return {
     databases: databases.map(each => ({
@@ -82,12 +82,12 @@ export async function readServerLoad(endpoint: Endpoint, major: number): Promise
     walBytes: readNumber(row, 'wal'),
     sessions: Object.fromEntries(sessions.map(each => [each['state'] ?? 'other', readNumber(each, 'sessions')])),
     sessionsLimit: readNumber(row, 'sessions_limit'),
-    blocked: sessions.reduce((sum, each) => sum + readNumber(each, 'blocked'), 0),
-    waitingLong: readNumber(waiting?.[0], 'waiting'),
-    blockers: (waiting?.[0]?.['blockers'] ?? '').split(' ').filter(Boolean).map(Number),
+    blockedSessions: sessions.reduce((sum, each) => sum + readNumber(each, 'blocked'), 0),
+    longBlockedSessions: readNumber(waiting?.[0], 'waiting'),
+    blockerPids: (waiting?.[0]?.['blockers'] ?? '').split(' ').filter(Boolean).map(Number),
     longestTransactionMs: Math.max(0, ...sessions.map(each => readNumber(each, 'longest_ms'))),
-    slots: slots.map(each => ({ name: each['name'] ?? '', heldBytes: readNumber(each, 'held') })),
-    conflicts: readNumber(row, 'conflicts'),
+    slots: slots.map(each => ({ name: each['name'] ?? '', retainedWalBytes: readNumber(each, 'held') })),
+    recoveryConflicts: readNumber(row, 'conflicts'),
     checkpoints: { timed: readNumber(row, 'timed'), requested: readNumber(row, 'requested') },
   };
 }

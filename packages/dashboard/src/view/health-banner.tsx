@@ -4,21 +4,25 @@ import type { JSX } from 'preact';
 import type { ArchiveStatus } from '../../../server/src/api/types.ts';
 import { summarizeArchive } from '../model/archive.ts';
 import { electionDurationMs } from '../model/elections.ts';
-import { formatClock, formatDuration, formatList } from '../model/format.ts';
-import { buildNotices, type HealthNotice } from '../model/notices.ts';
-import { connectionState, elections, resourceLoad, status } from '../state/store.ts';
-import { GlossaryTerm } from './explained.tsx';
+import { formatDuration, formatList, formatTimeOfDay } from '../model/format.ts';
+import { buildHealthNotices, type HealthNotice } from '../model/notices.ts';
+import { clusterStatus, connectionState, elections, resourceUsage } from '../state/store.ts';
+import { GlossaryTerm } from './glossary-tooltip.tsx';
 import { Icon } from './icons.tsx';
-import { MessageText } from './prose.tsx';
+import { MessageText } from './message-text.tsx';
 
 /** Shows the most severe notice as a headline, styled by its severity, and the other notices below it. */
 export function HealthBanner(): JSX.Element {
-  const [headline, ...others] = buildNotices(status.value, connectionState.value, resourceLoad.value?.warnings);
+  const [headline, ...others] = buildHealthNotices(
+    clusterStatus.value,
+    connectionState.value,
+    resourceUsage.value?.warnings,
+  );
   return (
-    <section class={`verdict tone-${headline.tone}`} aria-label="State of the cluster">
-      <div class="headline" role={headline.tone === 'danger' ? 'alert' : 'status'}>
+    <section class={`verdict tone-${headline.severity}`} aria-label="State of the cluster">
+      <div class="headline" role={headline.severity === 'danger' ? 'alert' : 'status'}>
         <h2>
-          <ToneIcon tone={headline.tone} />
+          <SeverityIcon severity={headline.severity} />
           {headline.title}
         </h2>
         <p>
@@ -28,8 +32,8 @@ export function HealthBanner(): JSX.Element {
       {others.length > 0 && (
         <ul class="notices">
           {others.map(notice => (
-            <li key={notice.title} class={`tone-${notice.tone}`}>
-              <ToneIcon tone={notice.tone} />
+            <li key={notice.title} class={`tone-${notice.severity}`}>
+              <SeverityIcon severity={notice.severity} />
               <span>
                 <strong>{notice.title.replace(/[.]$/, '')}.</strong> <MessageText text={notice.text} />
               </span>
@@ -42,27 +46,27 @@ export function HealthBanner(): JSX.Element {
   );
 }
 
-function ToneIcon({ tone }: { readonly tone: HealthNotice['tone'] }): JSX.Element {
-  return <Icon name={tone === 'good' ? 'check' : tone === 'note' ? 'info' : 'warning'} />;
+function SeverityIcon({ severity }: { readonly severity: HealthNotice['severity'] }): JSX.Element {
+  return <Icon name={severity === 'good' ? 'check' : severity === 'note' ? 'info' : 'warning'} />;
 }
 
 /** Shows the primary, when and why it was elected, and how acknowledged commits are protected. */
 function KeyFigures(): JSX.Element {
-  const cluster = status.value;
-  const last = elections.value.find(election => election.outcome === 'complete');
-  const currentElection = cluster?.primary && last?.to === cluster.primary ? last : null;
+  const cluster = clusterStatus.value;
+  const lastElection = elections.value.find(election => election.outcome === 'complete');
+  const currentElection = cluster?.primary && lastElection?.to === cluster.primary ? lastElection : null;
   return (
     <dl class={cluster?.archive ? 'facts with-archive' : 'facts'}>
       <div>
         <dt>Primary</dt>
         <dd>{cluster ? (cluster.primary ?? 'none') : '–'}</dd>
         <dd class="aside" title={currentElection?.reason}>
-          {currentElection ? `since ${formatClock(currentElection.endedAtMs)}` : '\u00a0'}
+          {currentElection ? `since ${formatTimeOfDay(currentElection.endedAtMs)}` : '\u00a0'}
         </dd>
       </div>
       <div>
         <dt>
-          <GlossaryTerm word="term">Term</GlossaryTerm>
+          <GlossaryTerm glossaryKey="term">Term</GlossaryTerm>
         </dt>
         <dd>{cluster?.term ?? '–'}</dd>
         <dd class="aside">
@@ -82,13 +86,13 @@ function KeyFigures(): JSX.Element {
 }
 
 function ArchiveSummary({ archive }: { readonly archive: ArchiveStatus }): JSX.Element {
-  const { fact, aside } = summarizeArchive(archive, Date.now());
+  const { recoveryWindow, note } = summarizeArchive(archive, Date.now());
   return (
     <div>
       <dt>Restorable</dt>
-      <dd title="understudy restore --to TIME, understudy fork --at TIME">{fact}</dd>
+      <dd title="understudy restore --to TIME, understudy fork --at TIME">{recoveryWindow}</dd>
       <dd class="aside" title={archive.to}>
-        {aside}
+        {note}
       </dd>
     </div>
   );

@@ -3,12 +3,12 @@ import { once } from 'node:events';
 import { expect, test } from 'vitest';
 import { has } from '../../../../../test/support/requirements.ts';
 import {
-  cpuWaitSinceMs,
+  cpuWaitBetweenMs,
   isProcessStopped,
   parseRecoveryTitle,
   parseSchedstat,
-  readVitals,
-} from '../../../src/postgres/os/vitals.ts';
+  readServerProcessStats,
+} from '../../../src/postgres/os/process-stats.ts';
 
 test.each([
   ['1000000 2500000 7\n', 2.5],
@@ -32,13 +32,13 @@ test.runIf(process.platform === 'linux')(
     const child = spawn('sleep', ['600']);
     await once(child, 'spawn');
     const { pid } = child as { pid: number };
-    expect(readVitals(pid)).toMatchObject({ stopped: false });
+    expect(readServerProcessStats(pid)).toMatchObject({ stopped: false });
     child.kill('SIGSTOP');
-    await expect.poll(() => readVitals(pid)?.stopped).toBe(true);
+    await expect.poll(() => readServerProcessStats(pid)?.stopped).toBe(true);
     expect(isProcessStopped(pid)).toBe(true);
     child.kill('SIGKILL');
     await once(child, 'exit');
-    expect([readVitals(pid), isProcessStopped(pid)]).toEqual([null, false]);
+    expect([readServerProcessStats(pid), isProcessStopped(pid)]).toEqual([null, false]);
   },
 );
 
@@ -50,8 +50,10 @@ test.runIf(has('taskset'))('includes the CPU wait time of children', async () =>
   await once(child, 'spawn');
   const { pid } = child as { pid: number };
   try {
-    const before = readVitals(pid)!;
-    await expect.poll(() => cpuWaitSinceMs(before, readVitals(pid)!), { timeout: 20_000 }).toBeGreaterThan(50);
+    const before = readServerProcessStats(pid)!;
+    await expect
+      .poll(() => cpuWaitBetweenMs(before, readServerProcessStats(pid)!), { timeout: 20_000 })
+      .toBeGreaterThan(50);
   } finally {
     process.kill(-pid, 'SIGKILL');
   }

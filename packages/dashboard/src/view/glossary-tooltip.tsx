@@ -10,19 +10,19 @@ const WIDTH = 260;
 
 /** A term that shows its definition on hover, touch or keyboard focus. */
 export function GlossaryTerm({
-  word,
+  glossaryKey,
   children,
 }: {
-  readonly word: GlossaryKey;
+  readonly glossaryKey: GlossaryKey;
   readonly children: string;
 }): JSX.Element {
   const id = useId();
-  const tip = useRef<HTMLSpanElement>(null);
+  const tooltip = useRef<HTMLSpanElement>(null);
   // Position the tooltip relative to the window, because cards clip their overflow.
   const positionTooltip = ({ currentTarget }: TargetedEvent<HTMLElement>): void => {
     const { left, bottom } = currentTarget.getBoundingClientRect();
-    tip.current!.style.left = `${Math.max(MARGIN, Math.min(left, window.innerWidth - WIDTH - MARGIN))}px`;
-    tip.current!.style.top = `${bottom}px`;
+    tooltip.current!.style.left = `${Math.max(MARGIN, Math.min(left, window.innerWidth - WIDTH - MARGIN))}px`;
+    tooltip.current!.style.top = `${bottom}px`;
   };
   return (
     <span class="word">
@@ -35,8 +35,8 @@ export function GlossaryTerm({
       >
         {children}
       </button>
-      <span role="tooltip" id={id} ref={tip} style={{ width: `${WIDTH}px` }}>
-        {GLOSSARY[word]}
+      <span role="tooltip" id={id} ref={tooltip} style={{ width: `${WIDTH}px` }}>
+        {GLOSSARY[glossaryKey]}
       </span>
     </span>
   );
@@ -47,10 +47,10 @@ export function TextWithGlossary({ text }: { readonly text: string }): JSX.Eleme
   return (
     <>
       {splitAtGlossaryTerms(text).map((part, i) =>
-        part.word === null ? (
+        part.glossaryKey === null ? (
           part.text
         ) : (
-          <GlossaryTerm key={`${i} ${part.word}`} word={part.word}>
+          <GlossaryTerm key={`${i} ${part.glossaryKey}`} glossaryKey={part.glossaryKey}>
             {part.text}
           </GlossaryTerm>
         ),
