@@ -1,5 +1,5 @@
-// Writes the reference that is made from the code: errors, events, settings, commands, metrics. Run by `npm run docs --
-// reference`.
+// Generates the reference pages from the code: errors, events, settings, commands and metrics.
+// Usage: npm run docs -- reference
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
@@ -18,11 +18,11 @@ import { createProgram } from '../packages/server/src/cli/program/program.ts';
 import { toEnvironmentVariable } from '../packages/server/src/settings/environment.ts';
 import { MAY_DIFFER } from '../test/twin/may-differ.ts';
 
-const MADE = '<!-- Made from the code by `npm run docs -- reference`; edit the code, not this file. -->';
+const GENERATED_NOTICE = '<!-- Made from the code by `npm run docs -- reference`; edit the code, not this file. -->';
 
 const DOCS = fileURLToPath(new URL('../docs', import.meta.url));
 
-/** Path below docs/, and text. */
+/** Returns the text of each generated page, keyed by its path relative to docs/. */
 export function referenceFiles(): ReadonlyMap<string, string> {
   return new Map([
     ['errors.md', errorsPage()],
@@ -30,12 +30,12 @@ export function referenceFiles(): ReadonlyMap<string, string> {
     ['reference/configuration.md', configurationPage()],
     ['reference/cli.md', cliPage()],
     ['reference/metrics.md', metricsPage()],
-    ['compatibility.md', withPart('compatibility.md', 'what differs', differences())],
+    ['compatibility.md', replaceSection('compatibility.md', 'what differs', differences())],
   ]);
 }
 
 function page(title: string, introduction: string, body: readonly string[]): string {
-  return `# ${title}\n\n${MADE}\n\n${introduction}\n\n${body.join('\n')}\n`;
+  return `# ${title}\n\n${GENERATED_NOTICE}\n\n${introduction}\n\n${body.join('\n')}\n`;
 }
 
 function table(titles: readonly string[], rows: readonly (readonly string[])[]): readonly string[] {
@@ -44,19 +44,19 @@ function table(titles: readonly string[], rows: readonly (readonly string[])[]):
   return [line(titles), line(titles.map(() => '---')), ...rows.map(line)];
 }
 
-/** A page that is written by hand, with the part between its two marks made anew. */
-function withPart(name: string, mark: string, lines: readonly string[]): string {
+/** Returns a handwritten page with the section between its two markers replaced by `lines`. */
+function replaceSection(name: string, marker: string, lines: readonly string[]): string {
   const page = readFileSync(join(DOCS, name), 'utf8');
   const [begin, end] = [
-    `<!-- ${mark}: made from the code by \`npm run docs -- reference\` -->`,
-    `<!-- end of ${mark} -->`,
+    `<!-- ${marker}: made from the code by \`npm run docs -- reference\` -->`,
+    `<!-- end of ${marker} -->`,
   ];
   const [before, after] = [page.indexOf(begin), page.indexOf(end)];
-  if (before < 0 || after < before) throw new Error(`docs/${name} has no part ${mark}`);
+  if (before < 0 || after < before) throw new Error(`docs/${name} has no part ${marker}`);
   return `${page.slice(0, before)}${begin}\n\n${lines.join('\n')}\n\n${page.slice(after)}`;
 }
 
-/** What the twin lets pass, and what it never meets. */
+/** Returns the table of differences from plain PostgreSQL that the differential test allows or never exercises. */
 function differences(): readonly string[] {
   return table(
     ['What', 'Through the router', 'Why'],
@@ -143,7 +143,7 @@ function cliPage(): string {
     ['Exit code', 'Meaning'],
     (Object.keys(EXIT_CODES) as (keyof typeof EXIT_CODES)[]).map(name => [String(EXIT_CODES[name]), exits[name]]),
   );
-  const program = createProgram(NOWHERE, () => {}, '');
+  const program = createProgram(UNUSED_CONTEXT, () => {}, '');
   return page('Commands', introduction, [
     ...codes,
     '',
@@ -165,8 +165,8 @@ function metricsPage(): string {
   return page('Metrics', introduction, table(['Metric', 'Type', 'Labels', 'Meaning'], rows));
 }
 
-/** The tree of commands is only looked at. */
-const NOWHERE = {} as CommandContext;
+/** The commands are only inspected, never run, so they need no real context. */
+const UNUSED_CONTEXT = {} as CommandContext;
 
 function commandLines(command: Command, parents: readonly string[]): readonly string[] {
   const path = [...parents, command.name()];

@@ -1,5 +1,6 @@
-// node scripts/pack.mjs DIR: the packages that a machine needs, as they would be published: `npm install -g DIR/*.tgz`
-// is then the whole installation.
+// Packs the packages that a machine needs into tarballs, as they would be published. `npm install -g DIR/*.tgz` then
+// installs Understudy.
+// Usage: node scripts/pack.mjs DIR
 import { spawnSync } from 'node:child_process';
 import { mkdirSync } from 'node:fs';
 import { dirname, join, resolve } from 'node:path';

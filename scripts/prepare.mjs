@@ -1,5 +1,6 @@
-// What a fresh checkout lacks before it can start or be tested: dependencies and the build. Quick when nothing is
-// missing. Uses nothing but Node.js and npm. All output goes to stderr: stdout belongs to the command that follows.
+// Installs dependencies and builds the packages, so that a fresh checkout can be started or tested. Steps that are up
+// to date are skipped. Needs only Node.js and npm. All output goes to stderr, because stdout belongs to the command
+// that runs next.
 import { spawnSync } from 'node:child_process';
 import { createHash } from 'node:crypto';
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
@@ -15,41 +16,41 @@ if (major < 20 || (major === 20 && minor < 19)) {
   process.exit(1);
 }
 
-function run(what, command, args) {
+function run(label, command, args) {
   const startedAt = Date.now();
-  process.stderr.write(`${what}…\n`);
+  process.stderr.write(`${label}…\n`);
   const result = spawnSync(command, args, { cwd: root, stdio: ['ignore', 2, 2], shell: process.platform === 'win32' });
   if (result.status !== 0) {
-    process.stderr.write(`error: ${what} failed (${command} ${args.join(' ')}).\n`);
+    process.stderr.write(`error: ${label} failed (${command} ${args.join(' ')}).\n`);
     process.exit(1);
   }
-  process.stderr.write(`${what}: done in ${((Date.now() - startedAt) / 1000).toFixed(1)} s\n`);
+  process.stderr.write(`${label}: done in ${((Date.now() - startedAt) / 1000).toFixed(1)} s\n`);
 }
 
 const lockDirectory = join(root, '.preparing');
-const LOCK_LIMIT_MS = 15 * 60_000;
+const LOCK_TIMEOUT_MS = 15 * 60_000;
 
 /**
- * Two first commands at once would install into each other: the second waits for the first. A lock whose process is
- * gone counts for nothing.
+ * Takes the checkout's lock, waiting for it if necessary, so that concurrent commands do not corrupt each other's
+ * installation. A lock whose process has exited is removed.
  */
 function takeLock() {
-  const holder = join(lockDirectory, 'pid');
-  const until = Date.now() + LOCK_LIMIT_MS;
-  for (let told = false; ; told = true) {
+  const pidFile = join(lockDirectory, 'pid');
+  const deadline = Date.now() + LOCK_TIMEOUT_MS;
+  for (let hasLogged = false; ; hasLogged = true) {
     try {
       mkdirSync(lockDirectory);
-      writeFileSync(holder, String(process.pid));
+      writeFileSync(pidFile, String(process.pid));
       break;
     } catch (error) {
       if (error.code !== 'EEXIST') throw error;
     }
-    if (isAbandoned(holder)) {
+    if (isAbandoned(pidFile)) {
       rmSync(lockDirectory, { recursive: true, force: true });
       continue;
     }
-    if (!told) process.stderr.write('Another command prepares this checkout; waiting for it…\n');
-    if (Date.now() > until) {
+    if (!hasLogged) process.stderr.write('Another command is preparing this checkout; waiting for it…\n');
+    if (Date.now() > deadline) {
       process.stderr.write(
         `error: another command has been preparing this checkout for too long; if there is none, remove ${lockDirectory}.\n`,
       );
@@ -60,9 +61,9 @@ function takeLock() {
   process.on('exit', () => rmSync(lockDirectory, { recursive: true, force: true }));
 }
 
-function isAbandoned(holder) {
-  const pid = existsSync(holder) ? Number(readFileSync(holder, 'utf8')) : 0;
-  // Made a moment ago, and not signed yet.
+function isAbandoned(pidFile) {
+  const pid = existsSync(pidFile) ? Number(readFileSync(pidFile, 'utf8')) : 0;
+  // The holder may have just created the directory and not yet written its pid.
   if (pid === 0)
     return Date.now() - (statSync(lockDirectory, { throwIfNoEntry: false })?.mtimeMs ?? Date.now()) > 10_000;
   try {
@@ -74,28 +75,28 @@ function isAbandoned(holder) {
 
 takeLock();
 
-function stampOf(name) {
+function readStamp(name) {
   const file = join(stamps, name);
   return existsSync(file) ? readFileSync(file, 'utf8') : '';
 }
 
-function setStamp(name, value) {
+function writeStamp(name, value) {
   mkdirSync(stamps, { recursive: true });
   writeFileSync(join(stamps, name), value);
 }
 
-function filesBelow(directory) {
+function listFiles(directory) {
   return readdirSync(directory, { withFileTypes: true }).flatMap(entry => {
     if (entry.name === 'node_modules' || entry.name === 'dist') return [];
     const path = join(directory, entry.name);
-    return entry.isDirectory() ? filesBelow(path) : [path];
+    return entry.isDirectory() ? listFiles(path) : [path];
   });
 }
 
-/** Names, sizes and times of the sources: cheap, and any edit changes it. */
-function sourcesOf(...directories) {
+/** Hashes the names, sizes and modification times of the sources. This is cheap and detects any edit. */
+function hashSources(...directories) {
   const hash = createHash('sha256');
-  for (const path of directories.flatMap(directory => filesBelow(join(root, directory))).sort()) {
+  for (const path of directories.flatMap(directory => listFiles(join(root, directory))).sort()) {
     const info = statSync(path);
     hash.update(`${path}\0${info.size}\0${info.mtimeMs}\n`);
   }
@@ -105,23 +106,23 @@ function sourcesOf(...directories) {
 const lock = createHash('sha256')
   .update(readFileSync(join(root, 'package-lock.json')))
   .digest('hex');
-// Linters, test runners and type checks take most of the time, and are of no use to somebody who only wants a cluster.
+// Linters, test runners and type checks take most of the time, and are not needed just to start a cluster.
 const isForStart = process.env.npm_lifecycle_event === 'prestart';
 const withoutTools = `${lock} without tools`;
-if (stampOf('installed') !== lock && !(isForStart && stampOf('installed') === withoutTools)) {
-  // npm would remove the tools where somebody has installed them.
+if (readStamp('installed') !== lock && !(isForStart && readStamp('installed') === withoutTools)) {
+  // With --omit=dev, npm would remove development tools that are already installed.
   const omitsTools = isForStart && !existsSync(join(root, 'node_modules', 'vitest'));
   const options = ['--prefer-offline', '--no-save', '--no-audit', '--no-fund', '--loglevel=error'];
-  // Not `npm ci`: it refuses a lock file that lacks an optional package of some other platform, which registries do not
-  // always have.
+  // `npm ci` is avoided because it rejects a lock file that lacks another platform's optional package, and registries
+  // do not always have those.
   run('Installing dependencies', 'npm', ['install', omitsTools ? '--omit=dev' : '--include=dev', ...options]);
-  setStamp('installed', omitsTools ? withoutTools : lock);
+  writeStamp('installed', omitsTools ? withoutTools : lock);
 }
 
 const packages = ['core', 'wire', 'router', 'client', 'server'];
-const code = sourcesOf(...packages.map(name => `packages/${name}`));
+const code = hashSources(...packages.map(name => `packages/${name}`));
 if (
-  stampOf('built') !== code ||
+  readStamp('built') !== code ||
   packages.some(name => !existsSync(join(root, 'packages', name, 'dist'))) ||
   !existsSync(join(root, 'packages/client/dist/index.cjs')) ||
   !existsSync(join(root, 'packages/server/dist/bundle/cli-main.js'))
@@ -130,13 +131,13 @@ if (
   run('Building', process.execPath, [join(root, 'node_modules', 'typescript', 'bin', 'tsc'), '-b', ...check]);
   run('Bundling the client', process.execPath, [join(root, 'packages/client/build.mjs')]);
   run('Bundling the programs', process.execPath, [join(root, 'packages/server/build.mjs')]);
-  setStamp('built', code);
+  writeStamp('built', code);
 }
 
 if (existsSync(join(root, 'packages/dashboard/vite.config.ts'))) {
-  const page = sourcesOf('packages/dashboard');
-  if (stampOf('dashboard') !== page || !existsSync(join(root, 'packages/dashboard/dist/index.html'))) {
+  const page = hashSources('packages/dashboard');
+  if (readStamp('dashboard') !== page || !existsSync(join(root, 'packages/dashboard/dist/index.html'))) {
     run('Building the dashboard', 'npm', ['run', '--silent', 'build', '-w', 'packages/dashboard']);
-    setStamp('dashboard', page);
+    writeStamp('dashboard', page);
   }
 }

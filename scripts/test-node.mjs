@@ -1,5 +1,6 @@
-// npm run check -- node 22 24: the unit tests, and one cluster from its start to its end, under these major versions of
-// Node.js. Without a version: under all that are supported.
+// Runs the unit tests and one end-to-end cluster test under the given major versions of Node.js (by default, all
+// supported versions).
+// Usage: npm run check -- node 22 24
 import { spawnSync } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { delimiter, dirname, join } from 'node:path';
@@ -7,29 +8,29 @@ import { fileURLToPath } from 'node:url';
 
 const SUPPORTED = ['22', '24', '26'];
 const root = dirname(dirname(fileURLToPath(import.meta.url)));
-const wanted = process.argv.slice(2);
-const unknown = wanted.filter(major => !/^\d+$/.test(major));
+const requested = process.argv.slice(2);
+const unknown = requested.filter(major => !/^\d+$/.test(major));
 if (unknown.length > 0) {
   process.stderr.write(`not a major version of Node.js: ${unknown.join(', ')}\n`);
   process.exit(2);
 }
 
-/** npm has the binaries of each release as a package for each platform. They stay until node_modules goes. */
+/** Installs a Node.js release from its npm package, cached in node_modules, and returns its bin directory. */
 function install(major) {
   const name = `node-${process.platform}-${process.arch}`;
   const directory = join(root, 'node_modules', '.cache', `node-${major}`);
-  const programs = join(directory, 'node_modules', name, 'bin');
-  if (!existsSync(join(programs, 'node'))) {
+  const binDirectory = join(directory, 'node_modules', name, 'bin');
+  if (!existsSync(join(binDirectory, 'node'))) {
     const args = ['install', '--prefix', directory, '--no-audit', '--no-fund', '--ignore-scripts', `${name}@${major}`];
     if (spawnSync('npm', args, { stdio: 'inherit' }).status !== 0) process.exit(1);
   }
-  return programs;
+  return binDirectory;
 }
 
-function isFine(major) {
-  const programs = install(major);
-  const node = join(programs, 'node');
-  const env = { ...process.env, PATH: `${programs}${delimiter}${process.env.PATH}`, NO_COLOR: '1' };
+function runTests(major) {
+  const binDirectory = install(major);
+  const node = join(binDirectory, 'node');
+  const env = { ...process.env, PATH: `${binDirectory}${delimiter}${process.env.PATH}`, NO_COLOR: '1' };
   const vitest = (...args) =>
     spawnSync(node, ['node_modules/vitest/vitest.mjs', 'run', ...args], { cwd: root, env, stdio: 'inherit' }).status ===
     0;
@@ -40,5 +41,5 @@ function isFine(major) {
   return unit && cluster;
 }
 
-const results = (wanted.length > 0 ? wanted : SUPPORTED).map(isFine);
+const results = (requested.length > 0 ? requested : SUPPORTED).map(runTests);
 process.exit(results.every(Boolean) ? 0 : 1);

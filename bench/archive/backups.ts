@@ -140,7 +140,7 @@ class UnderstudyArchive {
 
   async restore(): Promise<void> {
     const result = await this.#archive.planRecovery({ kind: 'newest' });
-    if (!result.ok) throw new Error(`no way to the newest state: ${result.error.kind}`);
+    if (!result.ok) throw new Error(`no recovery plan reaches the latest state: ${result.error.kind}`);
     const copy = await this.#bench.member(`own${Math.round(performance.now())}`);
     this.#restored = copy;
     const { plan } = result;

@@ -34,7 +34,7 @@ export class Understudy implements Contender {
 
   async whenReady(): Promise<void> {
     await this.#running.waitForStatus(
-      'every member in its place',
+      'every member in its expected role',
       s => s.verdict === 'healthy' && s.durability.cohort.length === 2,
     );
   }

@@ -49,7 +49,7 @@ const rows = POLICY_NAMES.map(policy => {
   process.stderr.write(`${policy}\n`);
   return [policy, ...latencies, ...counts, outcome.decisionNs.toFixed(0)];
 });
-const summary = `${plan.replicas} replicas, ${plan.clients} clients, ${plan.reads} reads at ${plan.load * 100} % of what the replicas can bear, seed ${plan.seed}.`;
+const summary = `${plan.replicas} replicas, ${plan.clients} clients, ${plan.reads} reads at ${plan.load * 100} % of the replicas' capacity, seed ${plan.seed}.`;
 const markdown = `${summary}\n\n${markdownTable([HEADER, ...rows])}`;
 process.stdout.write(markdown);
 publishResults(

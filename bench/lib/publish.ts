@@ -6,7 +6,7 @@ import { describeMachine } from './machine.ts';
 
 /** All benchmarks, in the order in which the report lists them. */
 const SECTIONS = {
-  results: 'One load, through each way',
+  results: 'One workload, through each access path',
   scaling: 'More replicas',
   client: 'The in-process client',
   failover: 'Failover on one machine',
@@ -14,7 +14,7 @@ const SECTIONS = {
   fleet: 'Large fleets, simulated',
   clone: 'The copy of a new replica',
   archive: 'The archive',
-  idle: 'A cluster at rest',
+  idle: 'An idle cluster',
 } as const;
 
 export type Section = keyof typeof SECTIONS;
@@ -34,7 +34,7 @@ export function publishResults(directory: string, section: Section, numbers: obj
     const file = join(directory, `${name}.md`);
     return existsSync(file) ? [`## ${title}\n\n${readFileSync(file, 'utf8')}`] : [];
   });
-  writeFileSync(join(directory, REPORT), `# What was measured\n\n${parts.join('\n')}`);
+  writeFileSync(join(directory, REPORT), `# Benchmark results\n\n${parts.join('\n')}`);
 }
 
 /** Formats a Markdown table. The first row is the header. */

@@ -4,12 +4,12 @@ import type { Network } from '../../test/machines/network.ts';
 
 /** The faults of the primary's machine, with their descriptions for the results table. */
 export const MACHINE_FAULT_DESCRIPTIONS = {
-  lost: "the primary's machine is gone: no process, no packet",
-  'lost-with-store': "the primary's machine is gone, and the leader of etcd with it",
+  lost: "the primary's machine fails: its processes die and its packets are dropped",
+  'lost-with-store': "the primary's machine fails together with the etcd leader",
   'cut-off': "the primary's machine is cut off from all others",
   'cut-from-replicas': 'the primary is cut off from its replicas only',
-  'cannot-send': "what the primary's machine sends is lost",
-  'cannot-hear': "what is sent to the primary's machine is lost",
+  'cannot-send': "packets from the primary's machine are dropped",
+  'cannot-hear': "packets to the primary's machine are dropped",
 } as const;
 
 export type MachineFault = keyof typeof MACHINE_FAULT_DESCRIPTIONS;

@@ -29,7 +29,7 @@ export class UnderstudyMachines implements Contender<MachineFault> {
 
   async whenReady(): Promise<void> {
     await this.#machines.whenStatus(
-      'every member in its place',
+      'every member in its expected role',
       s => s.verdict === 'healthy' && s.durability.cohort.length === 2,
     );
   }

@@ -111,7 +111,7 @@ function summary(
 }
 
 function formatStage({ replicas, readsPerSecond, writesPerSecond, replicaUsOfRead, shareOfCap }: Stage): string {
-  const share = `${replicaUsOfRead.toFixed(0)} µs of a replica each, ${(100 * shareOfCap).toFixed(0)} % of what they are given`;
+  const share = `${replicaUsOfRead.toFixed(0)} µs of replica CPU each, ${(100 * shareOfCap).toFixed(0)} % of the CPU cap`;
   return `${replicas} replicas: ${readsPerSecond.toFixed(0)} reads/s (${share}), ${writesPerSecond.toFixed(0)} writes/s`;
 }
 

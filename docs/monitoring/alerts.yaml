@@ -1,4 +1,4 @@
-# Alerts on what an operator must know. Each says what it means and which command tells more.
+# Prometheus alerting rules. Each alert explains the problem and names the command that shows details.
 groups:
   - name: understudy
     rules:

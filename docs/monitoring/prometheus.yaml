@@ -1,4 +1,4 @@
-# The least that Prometheus needs: scrape the HTTP API, load the rules.
+# Minimal Prometheus configuration: scrapes the HTTP API and loads the alerting rules.
 global:
   scrape_interval: 5s
   evaluation_interval: 5s

@@ -27,7 +27,7 @@ const { metafile } = buildSync({
 });
 const names = Object.values(metafile.outputs)
   .flatMap(output => output.exports)
-  .concat(exportsOf(readFileSync(join(dist, 'index.js'), 'utf8')));
+  .concat(parseExportNames(readFileSync(join(dist, 'index.js'), 'utf8')));
 const named = [...new Set(names)].filter(name => name !== 'default').sort();
 writeFileSync(
   join(dist, 'index.mjs'),
@@ -35,7 +35,7 @@ writeFileSync(
 );
 
 /** Returns the names that a module compiled by tsc exports. */
-function exportsOf(text) {
+function parseExportNames(text) {
   const lists = [...text.matchAll(/^export \{([^}]*)\}/gm)].flatMap(([, list]) => list.split(','));
   const aliases = lists.map(item =>
     item

@@ -3,13 +3,14 @@
 import { cpSync, existsSync, rmSync } from 'node:fs';
 import { fileURLToPath } from 'node:url';
 
-const at = path => fileURLToPath(new URL(path, import.meta.url));
+const resolvePath = path => fileURLToPath(new URL(path, import.meta.url));
 
 for (const [from, to] of [
   ['../dashboard/dist', 'dist/dashboard'],
   ['../../packaging/systemd', 'dist/systemd'],
 ]) {
-  if (!existsSync(at(from))) throw new Error(`${at(from)} is not there: run \`npm run build\` first`);
-  rmSync(at(to), { recursive: true, force: true });
-  cpSync(at(from), at(to), { recursive: true });
+  if (!existsSync(resolvePath(from)))
+    throw new Error(`${resolvePath(from)} does not exist: run \`npm run build\` first`);
+  rmSync(resolvePath(to), { recursive: true, force: true });
+  cpSync(resolvePath(from), resolvePath(to), { recursive: true });
 }

@@ -1,4 +1,4 @@
-# Understudy with its embedded PostgreSQL, made of its npm packages alone. From the root of the repository:
+# Understudy with its embedded PostgreSQL, built from the npm packages. Run from the repository root:
 #   node scripts/pack.mjs understudy-packages
 #   docker build -f packaging/docker/Dockerfile -t understudy .
 FROM mambaorg/micromamba:2.3.2 AS tools
@@ -7,7 +7,7 @@ RUN micromamba create --yes --quiet --prefix /opt/postgresql --override-channels
  && rm -rf /opt/postgresql/include /opt/postgresql/share/terminfo /opt/postgresql/lib/*.a
 
 FROM node:22-bookworm-slim
-# PostgreSQL does not run as root; neither does anything else here.
+# PostgreSQL refuses to run as root, so everything in this image runs as the postgres user.
 RUN groupadd --gid 999 postgres \
  && useradd --uid 999 --gid postgres --home-dir /var/lib/understudy --create-home postgres \
  && chmod 0755 /var/lib/understudy

@@ -1,4 +1,5 @@
-# Three nodes of etcd, three members and two proxies on one Docker engine, to try the whole thing. First make the packages and the files, here:
+# A trial cluster on one Docker engine: three etcd nodes, three members and two proxies. First create the packages and
+# the configuration files in this directory:
 #   node ../../scripts/pack.mjs ../../understudy-packages
 #   understudy init --etcd etcd1,etcd2,etcd3 --members member1,member2,member3 --proxies proxy1,proxy2 --out machines
 #   chown -R 999:999 machines

@@ -34,16 +34,16 @@ describe('the checker', () => {
 
   it.each([
     ['a lost write', { final: new Map([[1, []]]) }, { lost: ['1:1'] }],
-    ['a write that is there twice', { final: new Map([[1, ['1:1', '1:1']]]) }, { doubled: ['1:1'] }],
+    ['a duplicated write', { final: new Map([[1, ['1:1', '1:1']]]) }, { doubled: ['1:1'] }],
     ['a write that came back', { appends: [append('1:1', { outcome: 'rolled-back' })] }, { undead: ['1:1'] }],
     ['a stale read', { reads: [{ key: 1, sentAtMs: 11, items: [] }] }, { stale: ['key 1 at 11 ms misses 1:1'] }],
     [
-      'something shown that is gone',
+      'a value that was read and then lost',
       { reads: [{ key: 1, sentAtMs: 5, items: ['2:1'] }] },
       { contradicted: ['key 1 at 5 ms'] },
     ],
     [
-      'two primaries of a term',
+      'two primaries in one term',
       {
         elections: [
           { term: 2, primary: 'n1' },

@@ -102,7 +102,7 @@ export const DBA_ACTIONS: readonly DbaAction[] = [
   { name: 'database postgres dropped', perform: ({ sql }) => sql('DROP DATABASE IF EXISTS postgres WITH (FORCE)') },
   { name: 'database postgres made', perform: ({ sql }) => sql('CREATE DATABASE postgres') },
   {
-    name: 'databases dropped that nobody knows',
+    name: 'unknown databases dropped',
     perform: ({ sql, query }) =>
       query(
         "SELECT quote_ident(datname) AS name FROM pg_database WHERE datname NOT IN ('shop', 'work') AND NOT datistemplate",
@@ -181,7 +181,7 @@ export const DBA_ACTIONS: readonly DbaAction[] = [
     },
   },
   {
-    name: 'pg_hba.conf written anew',
+    name: 'pg_hba.conf rewritten',
     perform: async ({ cluster, status, sql }) => {
       const path = join(cluster.data, 'members', primaryOf(status).id, 'data', 'pg_hba.conf');
       writeFileSync(path, 'local all all scram-sha-256\nhost all dba,worker,postgres all scram-sha-256\n');

@@ -9,10 +9,13 @@ import java.sql.Statement;
 import java.util.Properties;
 import org.postgresql.PGConnection;
 
-/** The JDBC driver through the router: server-prepared statements, batches, fetch size, savepoints, metadata, COPY, cancel, errors. */
+/**
+ * Tests the JDBC driver through the router: server-prepared statements, batches, fetch size, savepoints, metadata,
+ * COPY, cancellation and errors.
+ */
 public class Jdbc {
-  static void check(boolean holds, String what) {
-    if (!holds) throw new AssertionError(what);
+  static void check(boolean condition, String label) {
+    if (!condition) throw new AssertionError(label);
   }
 
   public static void main(String[] args) throws Exception {
@@ -51,7 +54,7 @@ public class Jdbc {
       Savepoint before = c.setSavepoint();
       try {
         s.executeUpdate("INSERT INTO books_jdbc (title) VALUES ('book 1')");
-        check(false, "a duplicate went in");
+        check(false, "a duplicate was inserted");
       } catch (SQLException e) {
         check(e.getSQLState().equals("23505"), e.toString());
       }

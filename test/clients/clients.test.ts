@@ -152,19 +152,22 @@ describe.runIf(has('psql'))('real clients through the router', () => {
     };
 
     it('pg, postgres.js', async () => {
-      const [router, primary] = await collectOutputs(process.execPath, url => [program('remembering.mjs'), url.href]);
+      const [router, primary] = await collectOutputs(process.execPath, url => [
+        program('statement-cache.mjs'),
+        url.href,
+      ]);
       expect(router).toBe(primary);
     });
 
     it.runIf(asyncpgPython !== null)('asyncpg, SQLAlchemy, psycopg, ODBC', async () => {
-      const [router, primary] = await collectOutputs(asyncpgPython!, url => [program('remembering.py'), url.href]);
+      const [router, primary] = await collectOutputs(asyncpgPython!, url => [program('statement_cache.py'), url.href]);
       expect(router).toBe(primary);
     });
 
     it.runIf(withJava)('JDBC', async () => {
       const [router, primary] = await collectOutputs('java', ({ host, username, password }) => {
         const address = `jdbc:postgresql://${host}/postgres`;
-        return [...JAVA, program('Remembering.java'), address, username, password, program('steps.txt')];
+        return [...JAVA, program('StatementCache.java'), address, username, password, program('steps.txt')];
       });
       expect(router).toBe(primary);
     });

@@ -1,4 +1,7 @@
-"""psycopg2 through the router: client-side parameters, server-side cursors, COPY, large objects, LISTEN, errors, two-phase-free transactions."""
+"""
+Tests psycopg2 through the router: client-side parameters, server-side cursors, COPY, large objects, LISTEN, errors and
+ordinary (not two-phase) transactions.
+"""
 import io
 import select
 import sys
@@ -25,7 +28,7 @@ try:
     with c, c.cursor() as cur:
         cur.execute("INSERT INTO books_psycopg2 (title) VALUES (%s)", ("fresh",))
         cur.execute("INSERT INTO books_psycopg2 (title) VALUES (%s)", ("book 1",))
-    raise AssertionError("a duplicate went in")
+    raise AssertionError("a duplicate was inserted")
 except psycopg2.errors.UniqueViolation:
     pass
 with c:

@@ -32,7 +32,7 @@ export async function scenario(open) {
     }
     const titles = Array.from({ length: 40 }, (_, i) => `book ${i}`);
     const ids = await Promise.all(titles.map(title => db.add(title)));
-    assert.equal(new Set(ids).size, titles.length, 'every row has an id of its own');
+    assert.equal(new Set(ids).size, titles.length, 'every row has a unique id');
     const byId = titles.map((title, i) => ({ title, id: ids[i] })).sort((a, b) => a.id - b.id);
     assert.deepEqual(
       await db.titles(),
@@ -52,14 +52,14 @@ export async function scenario(open) {
     }
 
     assert.equal(await db.raise(ids[0], 5), 5, 'a transaction reads its own write');
-    assert.equal(await db.raise(ids[0], 5), 10, 'and the next one what was committed');
+    assert.equal(await db.raise(ids[0], 5), 10, 'the next transaction reads the committed data');
 
     const before = await db.titles();
     await assert.rejects(db.failing('never'), 'a transaction that throws fails');
     await assert.rejects(db.add('book 0'), error => sqlStateOf(error) === '23505' || `not a duplicate: ${error}`);
     assert.deepEqual(await db.titles(), before, 'and leaves nothing');
 
-    assert.deepEqual(await db.stream(), before, 'a large result comes in pieces, whole');
+    assert.deepEqual(await db.stream(), before, 'a large result arrives complete, in chunks');
     // Reads go to replicas once the router has loaded the catalog for the new tables. On a slow machine that takes
     // longer than everything above.
     const endMs = performance.now() + 60_000;

@@ -14,7 +14,7 @@ describe('the checker', () => {
   });
 
   it.each([
-    ['older than what anybody was told', { own: 4, seen: 4, value: 4 }, ['stale']],
+    ['older than a write acknowledged to any client', { own: 4, seen: 4, value: 4 }, ['stale']],
     ['older than what its session wrote', { acknowledged: 4, seen: 4, value: 4 }, ['staleOwn']],
     ['older than what its session has read', { acknowledged: 4, own: 4, value: 4 }, ['nonMonotonic']],
     ['older than the bound', { own: 2, seen: 2, value: 2 }, ['stale', 'overBound']],

@@ -118,7 +118,7 @@ export class Disturber {
   /** Queries one value directly from a member, bypassing the router. Waits if the member is starting. */
   #queryMember(member: MemberStatus, sql: string): Promise<string> {
     return until(
-      `an answer of ${member.id}`,
+      `a response from ${member.id}`,
       () => this.#queryMemberOnce(member, sql).catch(ignoreIfUnavailable),
       60_000,
     );

@@ -17,7 +17,7 @@ const { values } = parseArgs({
 });
 const doors = FRONTENDS.filter(door => values.door?.includes(door) ?? true);
 const unknownFrontend = values.door?.find(door => !FRONTENDS.some(known => known === door));
-if (unknownFrontend !== undefined) throw new Error(`--door ${unknownFrontend} is none of ${FRONTENDS.join(', ')}`);
+if (unknownFrontend !== undefined) throw new Error(`--door ${unknownFrontend} must be one of ${FRONTENDS.join(', ')}`);
 
 const report = await runConsistency({
   seed: Number(values.seed),
@@ -27,7 +27,7 @@ const report = await runConsistency({
   onLine: line => process.stderr.write(`${line}\n`),
 });
 process.stdout.write(`${JSON.stringify(report, null, 2)}\n`);
-process.stderr.write('\ndoor       level      reads     stale  stale (own)  non-monotonic  over the bound  lost\n');
+process.stderr.write('\nfrontend   level      reads     stale  stale (own)  non-monotonic  over the bound  lost\n');
 for (const [door, { levels }] of Object.entries(report.doors)) {
   for (const level of CHECKED_LEVELS) {
     const { reads, stale, staleOwn, nonMonotonic, overBound, lost } = levels[level];

@@ -9,10 +9,9 @@ import { DEBIAN_GOPATH, has } from '../support/requirements.ts';
 it.runIf(has('go', 'pgx'))('pgx gets the same results as on a plain server while tables change', async () => {
   const cluster = await TestCluster.start();
   onTestFinished(() => cluster.destroy());
-  const [program, steps] = ['remembering.go', 'steps.txt'].map(name => join(CLIENTS_DIRECTORY, 'migrations', name)) as [
-    string,
-    string,
-  ];
+  const [program, steps] = ['statement-cache.go', 'steps.txt'].map(name =>
+    join(CLIENTS_DIRECTORY, 'migrations', name),
+  ) as [string, string];
   const env = { GO111MODULE: 'off', GOPATH: DEBIAN_GOPATH, CGO_ENABLED: '0' };
   const runAgainst = async (url: string): Promise<string> => {
     const outcome = await run('go', ['run', program, url, steps], { env, timeoutMs: 400_000 });

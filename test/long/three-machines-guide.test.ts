@@ -127,7 +127,7 @@ describe.skipIf(!canSimulateMachines)('the three-machine guide', () => {
     const status = await whenHealthy(4);
     expect(status.members.map(({ host }) => host).toSorted()).toEqual([1, 3, 4].map(n => network.address(n)));
     expect(await answerOf(4, 'select n from kept')).toBe('7');
-    const nodes = await until('three nodes of etcd', async () => {
+    const nodes = await until('three etcd nodes', async () => {
       const { code, stdout } = await fresh.run('understudy machine status --json');
       return code === 0 ? (JSON.parse(stdout) as { url: string }[]) : null;
     });

@@ -1,11 +1,13 @@
 #!/bin/bash
-# boot.sh NAME DIRECTORY LAYER HOSTS: boots Debian's systemd in namespaces of its own, on a file tree that begins as this one's, with the npm packages in LAYER, and forgets all of it in the end. Called in a network
-# namespace; ends when the machine does.
+# Boots Debian's systemd in new namespaces, on a temporary overlay of the host's file system with the npm packages in
+# LAYER. Must be called inside a network namespace. Exits when the simulated machine shuts down.
+# Usage: boot.sh NAME DIRECTORY LAYER HOSTS
 set -euo pipefail
 name=$1 directory=$2 layer=$3 hosts=$4
 
 if [ "${5:-}" != inside ]; then
-  # Each machine has a group of its own in the unified hierarchy, which every kernel has beside the older ones: systemd keeps its services apart by it.
+  # Each machine gets its own cgroup in the unified (v2) hierarchy, which is available even alongside v1. systemd uses
+  # it to separate its services.
   groups=$directory/$name.groups
   mkdir "$groups"
   mount -t cgroup2 none "$groups"
@@ -23,17 +25,17 @@ mount -t tmpfs tmpfs "$memory"
 mkdir "$memory/changes" "$memory/work" "$memory/root"
 mount -t overlay overlay -o "lowerdir=/,upperdir=$memory/changes,workdir=$memory/work" "$memory/root"
 cd "$memory/root"
-# Nothing of what is under test, and no service that this machine happens to have.
+# Remove the host's Understudy and etcd state, so that the machine starts clean.
 rm -rf var/lib/understudy etc/understudy var/lib/etcd etc/systemd/system/understudy-*
-# Of the services that Debian's packages start by themselves, those that the reader is told to stop.
+# Of the services that Debian enables by default, keep only those that the guide tells the reader to stop.
 find etc/systemd/system/multi-user.target.wants -type l ! -name 'etcd*' ! -name 'postgresql*' -delete
 mkdir -p opt/installed
-# What `npm install -g` has put there, once for all machines.
+# The result of `npm install -g`, shared by all machines.
 mount --bind "$layer" opt/installed
 ln -sf /opt/installed/bin/understudy usr/local/bin/understudy
 echo "$name" > etc/hostname
 hostname "$name"
-# As Debian's installer writes it, and as whoever names machines by DNS has them in his own.
+# Map the host name to 127.0.1.1, as Debian's installer does. Machines that are named through DNS have this entry too.
 printf '127.0.0.1 localhost\n127.0.1.1 %s\n' "$name" > etc/hosts
 cat "$hosts" >> etc/hosts
 mount -t proc proc proc

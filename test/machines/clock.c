@@ -1,5 +1,5 @@
-// A clock that can be set, for one machine of the test: what a program takes for the time of day is that of the system and as much more as the file says
-// (microseconds, 64 bits) whose path is in MACHINE_CLOCK. Monotonic clocks go on as they are, as on a machine whose clock is set.
+// An adjustable wall clock for one simulated machine. Adds an offset to the system time, read from the file named by
+// MACHINE_CLOCK (microseconds, 64 bits). Monotonic clocks are unaffected, as when a real clock is set.
 // cc -shared -fPIC -O2 -o clock.so clock.c; then LD_PRELOAD=clock.so
 #define _GNU_SOURCE
 #include <fcntl.h>
@@ -11,8 +11,8 @@
 #include <time.h>
 #include <unistd.h>
 
-static volatile int64_t none = 0;
-static volatile int64_t *offset_us = &none;
+static volatile int64_t zero_offset = 0;
+static volatile int64_t *offset_us = &zero_offset;
 
 __attribute__((constructor)) static void open_clock(void) {
   const char *path = getenv("MACHINE_CLOCK");
@@ -23,11 +23,11 @@ __attribute__((constructor)) static void open_clock(void) {
   if (map != MAP_FAILED) offset_us = map;
 }
 
-static int is_time_of_day(clockid_t clock) { return clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE; }
+static int is_wall_clock(clockid_t clock) { return clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE; }
 
 int clock_gettime(clockid_t clock, struct timespec *at) {
   int result = syscall(SYS_clock_gettime, clock, at);
-  if (result != 0 || !is_time_of_day(clock)) return result;
+  if (result != 0 || !is_wall_clock(clock)) return result;
   int64_t us = *offset_us, ns = at->tv_nsec + us % 1000000 * 1000;
   at->tv_sec += us / 1000000 + (ns >= 1000000000) - (ns < 0);
   at->tv_nsec = (ns + 1000000000) % 1000000000;

@@ -39,7 +39,7 @@ export function readCommandBlocks(page: string): readonly CommandBlock[] {
 function findLocation(before: string, section: string): CommandBlock['place'] {
   const found = Object.entries(LOCATION_PHRASES).map(([place, words]) => [place, lastIndexOf(before, words)] as const);
   const [place, at] = found.toSorted((a, b) => b[1] - a[1])[0]!;
-  if (at === -1) throw new Error(`"${section}" does not say where a block of commands is typed`);
+  if (at === -1) throw new Error(`"${section}" does not state where a block of commands is run`);
   return place as CommandBlock['place'];
 }
 

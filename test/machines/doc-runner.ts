@@ -161,7 +161,7 @@ export function createDocRunner() {
       return null;
     };
     return until(
-      `an answer by the proxy on machine ${n}`,
+      `a response from the proxy on machine ${n}`,
       () => query(n, sql).catch(recordError),
       undefined,
       () => last,

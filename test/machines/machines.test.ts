@@ -118,7 +118,7 @@ describe.runIf(has('root', 'etcd', 'nft', 'ip', 'psql', 'cc', 'as', 'ld', 'postg
       expect(moved, moved.stderr).toMatchObject({ code: 0 });
       expect(await machines.whenEnded(machines.addressOf(old))).toBe(0);
       const after = await machines.whenStatus(
-        'n4 in its place',
+        'n4 as the new primary',
         s => s.verdict === 'healthy' && s.primary === 'n4',
         undefined,
         [queried],

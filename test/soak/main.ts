@@ -119,7 +119,7 @@ async function checkFinalState(
     rows.map(row => row.value),
     expected,
   );
-  await until('the last locks go', async () => {
+  await until('the last locks are released', async () => {
     const locks = await admin.query("/* understudy:primary */ SELECT 1 FROM pg_locks WHERE locktype = 'advisory'");
     return locks.rows.length === 0 ? true : null;
   }).catch((error: Error) => problems.push({ client: -1, what: error.message }));

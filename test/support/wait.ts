@@ -40,7 +40,7 @@ export function untilStatus(
     }
     return null;
   };
-  return until(description, poll, timeoutMs, () => (last === null ? 'Nobody answered.' : describeStatus(last)));
+  return until(description, poll, timeoutMs, () => (last === null ? 'No status was received.' : describeStatus(last)));
 }
 
 function describeStatus({ verdict, summary, alarms, members }: StatusDocument): string {

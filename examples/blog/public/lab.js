@@ -1,21 +1,21 @@
-// What the lab measures, as pictures. Asks once a second, and draws everything anew.
-const at = id => document.getElementById(id);
+// Charts the lab's measurements. Polls the state once a second and redraws everything.
+const byId = id => document.getElementById(id);
 const round = rate => (rate < 10 ? rate.toFixed(1).replace('.0', '') : Math.round(rate).toLocaleString('en-US'));
 const colorOf = index => `var(--s${index % 5})`;
-/** Rates of single seconds jump; these are means of some. */
-const RECENT = 5;
+/** Per-second rates are noisy, so the displayed rates are averaged over this many samples. */
+const RECENT_SAMPLES = 5;
 const WIDTH = 600;
 
-let asked = false;
+let isPolling = false;
 
-async function ask(path, init) {
-  const answer = await fetch(path, init);
-  if (answer.ok) draw(await answer.json());
+async function fetchAndDraw(path, init) {
+  const response = await fetch(path, init);
+  if (response.ok) draw(await response.json());
 }
 
-function mean(samples, of) {
-  const recent = samples.slice(-RECENT);
-  return recent.reduce((sum, sample) => sum + of(sample), 0) / Math.max(1, recent.length);
+function mean(samples, select) {
+  const recent = samples.slice(-RECENT_SAMPLES);
+  return recent.reduce((sum, sample) => sum + select(sample), 0) / Math.max(1, recent.length);
 }
 
 function draw(state) {
@@ -27,16 +27,16 @@ function draw(state) {
   });
   const writes = mean(samples, sample => sample.writes);
   const total = servers.reduce((sum, { reads }) => sum + reads, 0);
-  at('now').textContent =
+  byId('now').textContent =
     `${visitors} readers · ${round(total)} reads and ${round(writes)} writes a second · a page takes ${round(p50Ms)} ms`;
-  at('times').textContent = `${times} × the readers`;
-  if (document.activeElement !== at('crowd')) at('crowd').value = Math.log2(times);
+  byId('times').textContent = `${times} × the readers`;
+  if (document.activeElement !== byId('crowd')) byId('crowd').value = Math.log2(times);
   for (const button of document.querySelectorAll('[data-do]')) button.disabled = busy !== null;
   for (const box of document.querySelectorAll('[data-switch]')) box.checked = state[box.dataset.switch];
   drawServers(servers, writes);
   drawReads(samples, ids);
   drawWrites(samples);
-  at('notes').replaceChildren(
+  byId('notes').replaceChildren(
     ...notes.slice(-3).map(({ atMs, text }) => {
       const line = document.createElement('li');
       line.textContent = `${new Date(atMs).toLocaleTimeString('en-GB')}  ${text}`;
@@ -44,14 +44,14 @@ function draw(state) {
     }),
   );
   const stale = samples.reduce((sum, sample) => sum + sample.stale, 0);
-  at('stale').textContent = stale;
-  at('stale').className = stale > 0 ? 'some' : '';
-  answer(servers, writes, total, stale, state);
+  byId('stale').textContent = stale;
+  byId('stale').className = stale > 0 ? 'some' : '';
+  drawAnswers(servers, writes, total, stale, state);
 }
 
 function drawServers(servers, writes) {
-  const most = Math.max(1, ...servers.map(({ reads }) => reads));
-  at('servers').replaceChildren(
+  const max = Math.max(1, ...servers.map(({ reads }) => reads));
+  byId('servers').replaceChildren(
     ...servers.map(({ id, role, state, color, reads }) => {
       const isPrimary = role === 'primary';
       const column = document.createElement('div');
@@ -64,7 +64,7 @@ function drawServers(servers, writes) {
         return element;
       };
       const bar = part('i', '', '');
-      bar.style.height = `${(reads / most) * 84}px`;
+      bar.style.height = `${(reads / max) * 84}px`;
       const name = part('div', 'name', '');
       name.append(part('b', '', id), part('small', '', ` ${state !== 'running' ? state : role}`));
       column.append(part('b', '', round(reads)), part('small', '', 'reads/s'), bar, name);
@@ -76,59 +76,61 @@ function drawServers(servers, writes) {
   );
 }
 
-/** The reads of all servers on top of each other. */
+/** Draws the reads of all servers as a stacked area chart. */
 function drawReads(samples, ids) {
   const heights = samples.map(({ reads }) => ids.reduce((sum, id) => sum + (reads[id] ?? 0), 0));
-  const most = Math.max(1, ...heights);
+  const max = Math.max(1, ...heights);
   const below = samples.map(() => 0);
   const areas = ids.map((id, i) => {
-    const low = below.map((value, x) => point(x, value, most, 120, samples.length));
+    const low = below.map((value, x) => point(x, value, max, 120, samples.length));
     for (const [x, { reads }] of samples.entries()) below[x] += reads[id] ?? 0;
-    const high = below.map((value, x) => point(x, value, most, 120, samples.length));
+    const high = below.map((value, x) => point(x, value, max, 120, samples.length));
     return `<polygon points="${[...high, ...low.reverse()].join(' ')}" fill="${colorOf(i)}" fill-opacity="0.85"/>`;
   });
-  at('reads').innerHTML = areas.join('');
+  byId('reads').innerHTML = areas.join('');
 }
 
 function drawWrites(samples) {
-  const most = Math.max(10, ...samples.map(({ writes }) => writes));
-  const points = samples.map(({ writes }, x) => point(x, writes, most, 44, samples.length));
-  at('writes').innerHTML =
+  const max = Math.max(10, ...samples.map(({ writes }) => writes));
+  const points = samples.map(({ writes }, x) => point(x, writes, max, 44, samples.length));
+  byId('writes').innerHTML =
     `<polyline points="${points.join(' ')}" fill="none" stroke="var(--writes)" stroke-width="2" vector-effect="non-scaling-stroke"/>`;
 }
 
-/** The newest is at the right edge. */
-function point(x, value, most, height, count) {
-  return `${(WIDTH - ((count - 1 - x) * WIDTH) / 59).toFixed(1)},${(height - (value / most) * (height - 4)).toFixed(1)}`;
+/** Returns the SVG coordinates of a sample. The newest sample is at the right edge. */
+function point(x, value, max, height, count) {
+  return `${(WIDTH - ((count - 1 - x) * WIDTH) / 59).toFixed(1)},${(height - (value / max) * (height - 4)).toFixed(1)}`;
 }
 
-function answer(servers, writes, total, stale, { eventual, late }) {
+function drawAnswers(servers, writes, total, stale, { eventual, late }) {
   const primary = servers.find(({ role }) => role === 'primary');
   const replicas = servers.filter(({ role }) => role === 'replica');
   const share = total === 0 ? 0 : Math.round((replicas.reduce((sum, { reads }) => sum + reads, 0) / total) * 100);
-  at('answer-where').textContent = primary
+  byId('answer-where').textContent = primary
     ? `All ${round(writes)} writes a second go to ${primary.id}, the primary. ${share} % of the reads are answered by replicas.`
     : 'There is no primary at the moment. Writes wait for the next one, and replicas go on with the reads.';
   const each = replicas.length === 0 ? 0 : total / replicas.length;
-  at('answer-double').textContent =
+  byId('answer-double').textContent =
     `A replica. Now ${replicas.length} of them answer about ${round(each)} reads a second each; with one more it would be ${round(total / (replicas.length + 1))}. ` +
     'The writes stay where they are: each replica has to repeat all of them.';
-  at('answer-stale').textContent = eventual
+  byId('answer-stale').textContent = eventual
     ? `The read went to a replica that did not have the letter yet. That has happened ${stale} times in the last minute${late ? '' : '. It happens more often when replicas are late'}.`
     : 'The read went to a replica that did not have the letter yet. Here it does not happen: a read waits for a replica that is fresh enough, or goes to the primary. Tick both boxes to see it happen.';
 }
 
 for (const button of document.querySelectorAll('[data-do]'))
-  button.addEventListener('click', () => ask(`/lab/${button.dataset.do}`, { method: 'POST' }));
+  button.addEventListener('click', () => fetchAndDraw(`/lab/${button.dataset.do}`, { method: 'POST' }));
 for (const box of document.querySelectorAll('[data-switch]'))
   box.addEventListener('change', () =>
-    ask(`/lab/${box.dataset.switch}/${box.checked ? 'on' : 'off'}`, { method: 'POST' }),
+    fetchAndDraw(`/lab/${box.dataset.switch}/${box.checked ? 'on' : 'off'}`, { method: 'POST' }),
   );
-at('crowd').addEventListener('change', () => ask(`/lab/crowd/${2 ** at('crowd').value}`, { method: 'POST' }));
+byId('crowd').addEventListener('change', () =>
+  fetchAndDraw(`/lab/crowd/${2 ** byId('crowd').value}`, { method: 'POST' }),
+);
 
 setInterval(async () => {
-  if (asked) return;
-  asked = true;
-  await ask('/lab/state').catch(() => (at('now').textContent = 'The lab has ended.'));
-  asked = false;
+  if (isPolling) return;
+  isPolling = true;
+  await fetchAndDraw('/lab/state').catch(() => (byId('now').textContent = 'The lab has ended.'));
+  isPolling = false;
 }, 1000);

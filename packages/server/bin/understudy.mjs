@@ -1,4 +1,5 @@
 #!/usr/bin/env node
+// The `understudy` command. Checks the Node.js version, builds the checkout if necessary, and runs the CLI.
 import { spawnSync } from 'node:child_process';
 import { existsSync, statSync } from 'node:fs';
 import { fileURLToPath } from 'node:url';

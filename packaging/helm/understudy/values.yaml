@@ -1,4 +1,4 @@
-# Names the cluster in etcd.
+# The name of the cluster in etcd.
 cluster: main
 
 image:
@@ -7,14 +7,15 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# An etcd that is there already. It must take certificates of the authority in `existingSecret`.
+# An existing etcd cluster. It must accept certificates issued by the CA in `existingSecret`.
 etcd:
   endpoints: ["https://etcd-0.etcd:2379", "https://etcd-1.etcd:2379", "https://etcd-2.etcd:2379"]
 
-# Holds ca.crt, secrets.json, and POD.crt and POD.key for each pod. The notes after `helm install` say how to make it.
+# The Secret with ca.crt, secrets.json, and POD.crt and POD.key for each pod. The notes printed by `helm install`
+# explain how to create it.
 existingSecret: understudy
 
-# Settings of Understudy, the same for members and proxies: see docs/reference/settings.md.
+# Understudy settings, shared by members and proxies. See docs/reference/configuration.md.
 settings: {}
 #  durability: quorum
 #  postgres: { max_connections: 200, shared_buffers: 2GB }
@@ -23,12 +24,12 @@ member:
   replicas: 3
   storage:
     size: 20Gi
-    # Empty: the default class.
+    # If empty, the default storage class is used.
     className: ""
   resources: {}
   #  requests: { cpu: "1", memory: 4Gi }
   #  limits: { memory: 4Gi }
-  # Members are spread over these, and never share a node. Empty: nodes only.
+  # The topology key that members are spread over. They never share a node, even if this is empty.
   spreadOver: topology.kubernetes.io/zone
   nodeSelector: {}
   tolerations: []
@@ -46,12 +47,12 @@ proxy:
   priorityClassName: ""
   podAnnotations: {}
 
-# One pod of each kind at a time may be away for maintenance.
+# At most one pod of each kind may be down for maintenance at a time.
 podDisruptionBudget: true
 
 networkPolicy:
   enabled: false
-  # Who may connect to the proxies, as `from` of a NetworkPolicy. Empty: every pod.
+  # Peers that may connect to the proxies, in the format of a NetworkPolicy's `from`. If empty, every pod may.
   clients: []
-  # Who may read metrics and status of the members. Empty: nobody but the cluster itself.
+  # Peers that may read the members' metrics and status. If empty, only the cluster's own pods may.
   monitoring: []

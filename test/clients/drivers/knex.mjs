@@ -1,6 +1,6 @@
 import knex from 'knex';
 import PgDialect from 'knex/lib/dialects/postgres/index.js';
-import pg from '../door.mjs';
+import pg from '../pg-module.mjs';
 import { scenario } from '../scenario.mjs';
 
 const migrationSource = {

@@ -1,6 +1,6 @@
 import { PostgreSqlKnexDialect } from '@mikro-orm/knex';
 import { EntitySchema, LockMode, MikroORM } from '@mikro-orm/postgresql';
-import pg from '../door.mjs';
+import pg from '../pg-module.mjs';
 import { scenario } from '../scenario.mjs';
 
 const Book = new EntitySchema({

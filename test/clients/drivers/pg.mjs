@@ -1,5 +1,5 @@
 import QueryStream from 'pg-query-stream';
-import pg from '../door.mjs';
+import pg from '../pg-module.mjs';
 import { scenario } from '../scenario.mjs';
 
 await scenario(async url => {

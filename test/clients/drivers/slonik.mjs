@@ -1,5 +1,5 @@
 import { createPool, sql } from 'slonik';
-import '../door.mjs';
+import '../pg-module.mjs';
 import { scenario } from '../scenario.mjs';
 
 await scenario(async url => {

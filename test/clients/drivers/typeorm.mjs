@@ -1,5 +1,5 @@
 import { DataSource, EntitySchema } from 'typeorm';
-import pg from '../door.mjs';
+import pg from '../pg-module.mjs';
 import { scenario } from '../scenario.mjs';
 
 const Book = new EntitySchema({

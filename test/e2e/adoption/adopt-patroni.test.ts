@@ -71,7 +71,7 @@ describe.runIf(has('etcd', 'patroni', 'postgresql-15'))('a cluster that Patroni 
     for (const member of [n1, n2]) {
       expectSuccess(await member.adopt([], password));
       member.start();
-      await n1.waitForStatus(`${member.name} at work`, status =>
+      await n1.waitForStatus(`${member.name} running`, status =>
         status.members.some(m => m.id === member.name && m.state === 'running'),
       );
     }

@@ -125,13 +125,13 @@ describe.runIf(has('etcd', 'postgresql-15'))('a manually configured cluster', ()
   });
 
   it('applies pending settings in a rolling restart', async () => {
-    const waiting = await n1.waitForStatus('settings that wait', status =>
+    const waiting = await n1.waitForStatus('pending settings', status =>
       status.members.every(m => (m.pendingRestart ?? []).length > 0),
     );
     expect(waiting.members[0]!.pendingRestart).toContain('wal_level');
     expectSuccess(await n1.operate('restart', '--yes'));
     const after = await n1.waitForStatus(
-      'no more',
+      'no pending settings',
       ({ verdict, members: all }) => verdict === 'healthy' && all.every(m => !m.pendingRestart?.length),
     );
     expect(after.primary).not.toBe('n1');

@@ -154,12 +154,12 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
     writeSync(fd, Buffer.alloc(4000, 7), 0, 4000, 10 * 8192 + 100);
     closeSync(fd);
     process.kill(postmasterPid!, 'SIGKILL');
-    await until('somebody meets the page, and it is named', async () => {
+    await until('a query hits the corrupt page, and it is reported', async () => {
       await onReplica('SELECT count(*) FROM d').catch(() => undefined);
       const events = await fetch(`http://127.0.0.1:${cluster.httpPort}/events?limit=2000`);
       return /Block 10 of public\.d in database shop/.test(await events.text()) ? true : null;
     });
-    await until('it is well', () =>
+    await until('the table is readable again', () =>
       onReplica('SELECT count(*)::int AS n FROM d').then(
         ({ rows }) => (rows[0].n === 30_000 ? true : null),
         () => null,

@@ -234,11 +234,14 @@ describe.runIf(isPossible)('members as services, with durability async and TLS b
     signalAll(receivers, 'SIGSTOP');
     await client.query('insert into notes select generate_series(1, 100)');
     await machines.crash(old.id);
-    await machines.whenStatus('the replica leads', s => s.primary === replica.id && s.verdict !== 'no-primary');
+    await machines.whenStatus(
+      'the replica is the primary',
+      s => s.primary === replica.id && s.verdict !== 'no-primary',
+    );
     machines.startMember(old.id);
     await machines.whenStatus('the old primary follows', s => s.primary === replica.id && s.verdict === 'healthy');
     // A member's events reach the other members with a short delay.
-    const repairs = await until('the news of it', async () => {
+    const repairs = await until('the repair events', async () => {
       const { events } = await machines.get<{ events: ClusterEvent[] }>('/events?limit=1000');
       const since = events.slice(events.findLastIndex(({ kind }) => kind === 'primary-elected'));
       const found = since.filter(({ kind }) => /^(wal-archived|rewind-finished|clone-)/.test(kind));

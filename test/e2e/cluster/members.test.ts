@@ -44,7 +44,9 @@ describe('adding and removing members under load', () => {
     expect(removed.code).toBe(0);
     const shrunk = await cluster.waitUntilHealthy();
     expect(shrunk.members.map(m => m.id)).toEqual(['n1', 'n2']);
-    await until('its directory gone', () => (existsSync(join(cluster.data, 'members', 'n3')) ? null : true));
+    await until("the member's directory is removed", () =>
+      existsSync(join(cluster.data, 'members', 'n3')) ? null : true,
+    );
 
     const before = statements;
     await until('statements afterwards', () => (statements > before + 50 ? true : null));

@@ -25,7 +25,7 @@ describe('PostgreSQL settings and rolling restarts', () => {
     return rows[0];
   };
   const whenPending = () =>
-    cluster.waitForStatus('settings that wait on every member', ({ members }) =>
+    cluster.waitForStatus('pending settings on every member', ({ members }) =>
       members.every(m => m.pendingRestart?.join() === 'max_connections'),
     );
 

@@ -140,7 +140,7 @@ describe('delayed, cascading and zoned replicas', () => {
     const inOtherZone = (primary: string | null) => ids.filter(id => (id === west) !== (primary === west));
     const isCohortInOtherZone = (s: StatusDocument) =>
       s.verdict === 'healthy' && s.durability.cohort.join() === inOtherZone(s.primary).sort().join();
-    const across = await cluster.waitForStatus('the other zone alone counts', isCohortInOtherZone);
+    const across = await cluster.waitForStatus('only the other zone counts', isCohortInOtherZone);
     await onRouter('insert into t values (8)');
 
     const target = inOtherZone(across.primary)[0]!;

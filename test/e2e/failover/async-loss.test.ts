@@ -44,7 +44,10 @@ describe('durability async', () => {
     await client.query(`insert into ${table} select generate_series(1, 100)`);
     // Freeze the primary's whole machine. A primary that merely crashed would be restarted and lose nothing.
     const thaw = await freeze(cluster, old);
-    await cluster.waitForStatus('the replica leads', s => s.primary === replica.id && s.verdict !== 'no-primary');
+    await cluster.waitForStatus(
+      'the replica is the primary',
+      s => s.primary === replica.id && s.verdict !== 'no-primary',
+    );
     const folder = join(cluster.data, 'members', old.id);
     beforeRejoin(folder);
     thaw();
@@ -88,7 +91,10 @@ describe('durability async', () => {
     rmSync(join(data, 'global', 'pg_control'));
     thaw();
     await until('an event', async () => (await matchingEvents())[0] ?? null);
-    await cluster.waitForStatus('it is missed', s => s.members.find(m => m.id === id)?.state === 'unreachable');
+    await cluster.waitForStatus(
+      'the missing member is detected',
+      s => s.members.find(m => m.id === id)?.state === 'unreachable',
+    );
     const checks = (await matchingEvents()).filter(e => e.message.includes('could not be checked'));
     expect(checks.map(e => e.message)).toEqual([expect.stringMatching(/rename its data directory/)]);
     renameSync(data, `${data}.damaged`);

@@ -79,7 +79,7 @@ describe('durability of commits', () => {
     const { bavail, bsize } = statfsSync(cluster.data);
     execFileSync('fallocate', ['-l', String(bavail * bsize - FREE_MB * 1024 ** 2), filler]);
     await cluster.waitForStatus('an alarm', ({ alarms }) => alarms.some(({ code }) => code === 'primary-disk-full'));
-    await until('a write is told', () =>
+    await until('a write is acknowledged', () =>
       query('insert into notes values (7)').then(
         () => null,
         (error: pg.DatabaseError) => (
@@ -97,7 +97,7 @@ describe('durability of commits', () => {
       s => s.verdict === 'healthy' && s.durability.protected && s.alarms.length === 0,
     );
     // The router learns of the free space later than the status shows it.
-    await until('a write is taken', () =>
+    await until('a write is accepted', () =>
       query('insert into notes values (8)').then(
         () => true,
         (error: pg.DatabaseError) => (expect(error).toMatchObject({ code: '53100' }), null),
@@ -109,7 +109,7 @@ describe('durability of commits', () => {
   // Only root may create device files.
   it.runIf(has('root', 'mknod')).each([
     ['is full', 'as /dev/full', 7, 'disk-full'],
-    ['takes no fsync', 'as /dev/null', 3, 'fsync'],
+    ['fails fsync', 'as /dev/null', 3, 'fsync'],
   ])('a primary whose disk %s (%s) is replaced, and rejoins when the disk recovers', async (_, __, minor, fault) => {
     const before = await cluster.waitForStatus(
       'a protected cluster',

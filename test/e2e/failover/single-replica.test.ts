@@ -47,7 +47,7 @@ describe('a cluster that blocks commits when it has no replica', () => {
     const alone = await cluster.waitForStatus('the replica given up', s =>
       s.members.some(m => m.id === replica.id && m.state !== 'running'),
     );
-    await cluster.waitForStatus('a verdict that says so', s => s.verdict !== 'healthy');
+    await cluster.waitForStatus('a verdict that reports the problem', s => s.verdict !== 'healthy');
     expect([acknowledged, alone.durability.acks, alone.durability.cohort]).toEqual([false, 1, [replica.id]]);
     thaw();
     await insert;

@@ -190,6 +190,6 @@ function waitForStderr(child: ChildProcess, pattern: RegExp): Promise<void> {
       text += data.toString();
       if (pattern.test(text)) resolve();
     });
-    child.once('close', () => reject(new Error(`it ended, and said: ${text}`)));
+    child.once('close', () => reject(new Error(`the process exited with this output: ${text}`)));
   });
 }

@@ -133,6 +133,6 @@ function waitForStderr(child: ChildProcess, expected: string): Promise<void> {
       text += data.toString();
       if (text.includes(expected)) resolve();
     });
-    child.once('close', () => reject(new Error(`it ended, and said: ${text}`)));
+    child.once('close', () => reject(new Error(`the process exited with this output: ${text}`)));
   });
 }

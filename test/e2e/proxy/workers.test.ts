@@ -54,7 +54,7 @@ describe('several workers act as one proxy', () => {
     if (outcome.code !== 0) throw new Error(outcome.stderr);
     [a, b] = await Promise.all([connectToWorker('1'), connectToWorker('2')]);
     await a.query('CREATE TABLE notes (i int)');
-    await until('the end of those that came to the wrong worker', async () =>
+    await until('the connections to the wrong worker are closed', async () =>
       (await a.query('SHOW understudy.clients')).rows.length === 2 ? true : null,
     );
   });
@@ -122,7 +122,7 @@ describe('several workers act as one proxy', () => {
       const sleeping = client
         .query('/* understudy:primary */ SELECT pg_sleep(60)')
         .catch((error: { code: string }) => error.code);
-      await until('it sleeps', async () => {
+      await until('the query is sleeping', async () => {
         const other = client === a ? b : a;
         const { rows } = await other.query(
           "/* understudy:primary */ SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'",

@@ -65,7 +65,7 @@ describe('a failover that the pool is not notified of', () => {
       client.release(true);
       return reported === 'commits' ? true : null;
     };
-    await eventually(check, 'a new client has what its role wants');
+    await eventually(check, 'a new client gets the settings of its role');
   });
 
   it('continues an open transaction on the new primary', async () => {

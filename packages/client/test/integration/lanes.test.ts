@@ -111,7 +111,7 @@ describe('shared connections', () => {
     await eventually(async () => {
       for (const member of [...bench.replicas, bench.primary]) await sql(member, cancel);
       return slowIsOver;
-    }, 'the end of the slow one');
+    }, 'the end of the slow query');
     expect(await slow).toMatchObject({ code: '57014' });
   });
 

@@ -173,7 +173,7 @@ const BEHAVIOURS: Readonly<Record<string, Behaviour>> = {
       client.release();
       return states;
     }),
-  "a pg.Query of one's own tells its rows by events": (m, c) =>
+  "a caller's pg.Query emits its rows as events": (m, c) =>
     withPool(m, c, async pool => {
       const client = await pool.connect();
       const seen: unknown[] = [];
@@ -215,7 +215,7 @@ const BEHAVIOURS: Readonly<Record<string, Behaviour>> = {
           )
         ).rows,
     ),
-  'onConnect, and what a listener of connect sets': (m, c) =>
+  'onConnect, and settings made by a connect listener': (m, c) =>
     withPool(
       m,
       {

@@ -107,11 +107,11 @@ describe('checkAdoption', () => {
       /^stop: It is PostgreSQL 14\.9, and/,
     ],
     [
-      'that the programs cannot read',
+      'that the installed binaries cannot read',
       { options: { ...OPTIONS, binaries: { ...OPTIONS.binaries, incompatibilityReason: 'invalid value' } } },
       /lack a compression method/,
     ],
-    ['of another account', { server: found({ owner: { uid: 7, name: 'pg' } }) }, /belongs to the account pg/],
+    ['owned by another account', { server: found({ owner: { uid: 7, name: 'pg' } }) }, /belongs to the account pg/],
     [
       'whose account cannot reach its member',
       { options: { ...OPTIONS, canEnterDirectory: false } },
@@ -119,7 +119,7 @@ describe('checkAdoption', () => {
     ],
     ['run by Patroni', { server: found({ patroniSessionCount: 2 }) }, /^stop: Patroni runs this server/],
     [
-      'that something else may promote',
+      'that another tool may promote',
       { server: found({}, { promote_trigger_file: '/tmp/x' }) },
       /promote_trigger_file/,
     ],
@@ -129,16 +129,32 @@ describe('checkAdoption', () => {
       /cannot be reached at 10\.0\.0\.1:5432/,
     ],
     ['on another port', { server: found({}, { port: '5433' }) }, /listens on port 5433/],
-    ['whose superuser is none', { server: found({ superuserState: 'not-superuser' }) }, /not a superuser/],
+    [
+      'whose configured superuser is not a superuser',
+      { server: found({ superuserState: 'not-superuser' }) },
+      /not a superuser/,
+    ],
     [
       'with an error in its files',
       { server: found({ configErrors: ['pg_hba.conf line 3: x'] }) },
       /pg_hba\.conf line 3/,
     ],
-    ['that nobody can stream from', { server: found({}, { wal_level: 'minimal' }) }, /wal_level is minimal/],
-    ['without room for senders', { server: found({}, { max_wal_senders: '3' }) }, /max_wal_senders is 3/],
-    ['without room for slots', { server: found({}, { max_replication_slots: '2' }) }, /max_replication_slots is 2/],
-    ['that is to be delayed and leads', { options: { ...OPTIONS, isDelayedReplica: true } }, /applyDelayMs is set/],
+    [
+      'whose wal_level does not allow streaming',
+      { server: found({}, { wal_level: 'minimal' }) },
+      /wal_level is minimal/,
+    ],
+    ['with too few WAL senders', { server: found({}, { max_wal_senders: '3' }) }, /max_wal_senders is 3/],
+    [
+      'with too few replication slots',
+      { server: found({}, { max_replication_slots: '2' }) },
+      /max_replication_slots is 2/,
+    ],
+    [
+      'that is a primary but is configured as a delayed replica',
+      { options: { ...OPTIONS, isDelayedReplica: true } },
+      /applyDelayMs is set/,
+    ],
     [
       'that is a delayed replica',
       {
@@ -160,7 +176,7 @@ describe('checkAdoption', () => {
       /knows n1 on timeline 4, and it writes timeline 3/,
     ],
     [
-      'while others make a cluster',
+      'while other members are creating a cluster',
       { state: buildState({ rule: null, systemId: null }) },
       /have started to create a new cluster/,
     ],
@@ -176,7 +192,7 @@ describe('checkAdoption', () => {
       /knows n1 as its primary/,
     ],
     [
-      'a replica that the primary does not let in',
+      'a replica whose login the primary rejects',
       {
         server: found(replica(500n)),
         state: STATE_WITH_PRIMARY,
@@ -194,7 +210,7 @@ describe('checkAdoption', () => {
       /identifier 8/,
     ],
     [
-      'a replica that went another way',
+      'a replica that has diverged',
       { server: found(replica(300n, 2)), state: STATE_WITH_PRIMARY, clusterPrimary: LEADER },
       /not part of the history of n9/,
     ],
@@ -204,7 +220,7 @@ describe('checkAdoption', () => {
       /not part of the history of n9/,
     ],
     [
-      'a replica that still replays',
+      'a replica that is still replaying',
       { server: found(replica(null)), state: STATE_WITH_PRIMARY, clusterPrimary: LEADER },
       /Where its WAL ends is not known/,
     ],
@@ -218,7 +234,7 @@ describe('checkAdoption', () => {
       /An election is under way \(term 8\)/,
     ],
     [
-      'a replica that has promised more',
+      'a replica that has promised a higher term',
       {
         server: found(replica(500n)),
         state: STATE_WITH_PRIMARY,

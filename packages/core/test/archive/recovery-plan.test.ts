@@ -167,17 +167,17 @@ describe('continuing an archive', () => {
       { timeline: 1, lsn: lsn(3) },
     ],
     [
-      'on the new one, when it has all of the old',
+      'on the new timeline, when the archive has all of the old one',
       { timeline: 1, lsn: lsn(4, 700), history: [] },
       { timeline: 3, lsn: lsn(4) },
     ],
     [
-      'on the new one, when it has more of the old than anybody else',
+      'on the new timeline, when the archive has more of the old one than any server',
       { timeline: 1, lsn: lsn(5, 1), history: [] },
       { timeline: 3, lsn: lsn(4) },
     ],
     [
-      'where histories part, when it follows one that was given up',
+      'at the fork, when the archive follows an abandoned timeline',
       { timeline: 2, lsn: lsn(5), history: [{ timeline: 1, endLsn: lsn(4, 10) }] },
       { timeline: 1, lsn: lsn(4) },
     ],

@@ -72,13 +72,13 @@ test.each([
   {
     recruits: ['n5'],
     may: true,
-    why: 'the primary of the newest rule was elected with all that was acknowledged before',
+    why: 'the primary of the newest rule was elected with all previously acknowledged writes',
   },
   { recruits: ['n4'], may: false, why: 'n3 and n2 may have acknowledged in term 6' },
-  { recruits: ['n3', 'n4'], may: false, why: 'of term 5, n2 alone may hold a commit' },
+  { recruits: ['n3', 'n4'], may: false, why: 'n2 may be the only holder of a commit of term 5' },
   { recruits: ['n2', 'n4'], may: true, why: 'n2 was elected for term 6 with all of term 5' },
   { recruits: ['n1', 'n3', 'n4'], may: true, why: 'all three terms are covered' },
-  { recruits: ['n1', 'n2', 'n3'], may: false, why: 'nobody of the newest rule' },
+  { recruits: ['n1', 'n2', 'n3'], may: false, why: 'no voter belongs to the newest rule' },
 ])('under an unestablished rule, $recruits is a quorum: $may, because $why', ({ recruits, may }) => {
   expect(hasElectionQuorum(newest, new Set(recruits))).toBe(may);
 });

@@ -16,8 +16,8 @@ const cases: readonly (readonly [name: string, a: WalPosition, b: WalPosition, c
   ['at the fork', at(100n), at(150n, [1, 100n]), 100n],
   ['past the fork', at(120n), at(150n, [1, 100n]), 100n],
   ['siblings of one parent', { ...at(150n, [1, 100n]), timeline: 2 }, { ...at(160n, [1, 90n]), timeline: 3 }, 90n],
-  ['two forks on', at(120n), at(300n, [1, 100n], [2, 200n]), 100n],
-  ['in the second of three', at(180n, [1, 100n]), at(300n, [1, 100n], [2, 200n]), 180n],
+  ['two forks later', at(120n), at(300n, [1, 100n], [2, 200n]), 100n],
+  ['in the second of three timelines', at(180n, [1, 100n]), at(300n, [1, 100n], [2, 200n]), 180n],
   [
     'a history that skips a timeline',
     at(180n, [1, 100n]),

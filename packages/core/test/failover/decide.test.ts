@@ -106,7 +106,7 @@ describe('failure detection', () => {
     ['hangs for less than the timeout', { kind: 'unresponsive', forMs: 1400, was: 'primary' }, []],
     ['hangs', { kind: 'unresponsive', forMs: 1500, was: 'primary' }, ['change-store']],
     [
-      'has a disk that takes no fsync',
+      'has a disk that does not complete fsync',
       { kind: 'failing', forMs: 1500, was: 'primary', fault: 'fsync' },
       ['change-store'],
     ],
@@ -291,9 +291,9 @@ describe('an election', () => {
       vote('n3', { receiver: { applicationName: 'n3_t7', streaming: true, lastMessageAgeMs: 0 } }),
       'waits',
     ],
-    ['still replays what it has', vote('n3', { walEnd: null }), 'waits'],
+    ['is still replaying its WAL', vote('n3', { walEnd: null }), 'waits'],
     ['is being promoted', report('n3', replica(), { promisedTerm: 8, operation: { kind: 'promoting' } }), 'waits'],
-    ['has half a clone', report('n3', { kind: 'absent' }, { promisedTerm: 8 }), 'needs-members'],
+    ['has an incomplete clone', report('n3', { kind: 'absent' }, { promisedTerm: 8 }), 'needs-members'],
     ['belongs to another cluster', report('n3', replica(), { promisedTerm: 8, systemId: '43' }), 'needs-members'],
   ])('does not count a member that %s', (_name, third, alarm) => {
     const reports = [report('n1', primary()), vote('n2'), third];
@@ -773,7 +773,7 @@ describe('operator requests', () => {
     ['does not exist', 'n9', {}],
     ['is the primary', 'n1', {}],
     [
-      'must not lead',
+      'must not become the primary',
       'n2',
       {
         state: { members: { n1: memberSpec('n1'), n2: memberSpec('n2', { nofailover: true }), n3: memberSpec('n3') } },

@@ -22,15 +22,15 @@ describe('idle detection', () => {
   it.each<[string, Partial<ViewParts>]>([
     ['a replica is behind', { reports: healthyReports({ n3: streaming('n3', { replayLsn: 900n }) }) }],
     ['a replica does not stream', { reports: healthyReports({ n3: replica() }) }],
-    ['a member is silent', { silentMs: { n3: 1100 } }],
+    ['a member is unresponsive', { silentMs: { n3: 1100 } }],
     ['a report of the primary is overdue', { self: 'n2', silentMs: { n1: 500 } }],
     [
-      'a term is asked for',
+      'a term is proposed',
       { state: { proposal: { term: 8, by: 'n2', trigger: 'primary-lost', atMs: 0, noticedMs: 0 } } },
     ],
-    ['the primary leads by its lease', { state: { rule: { ...DEFAULT_RULE, cohort: [], acks: 0 } } }],
+    ['the primary relies on its lease', { state: { rule: { ...DEFAULT_RULE, cohort: [], acks: 0 } } }],
     [
-      'the primary is alone, and would find its lease over when a replica is added',
+      'the primary is alone, and its lease would have expired when a replica is added',
       { state: { rule: { ...DEFAULT_RULE, cohort: [], acks: 0 }, members: { n1: memberSpec('n1') } } },
     ],
   ])('does not report idle when %s', (_, parts) => {

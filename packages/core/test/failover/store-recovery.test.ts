@@ -62,13 +62,18 @@ describe('recovery of a lost store', () => {
   const standby = { source: { hosts: [{ host: 'a.test', port: 5432 }], user: null, tls: null }, sinceMs: 0 };
   const recoveredStandby = createRecoveredState({ ...old, standby }, 'n1', 0);
   test.each([
-    ['is as it was', newer, newer, null],
+    ['is unchanged', newer, newer, null],
     ['was recovered from an older copy', recovered, newer, null],
     ['of a standby cluster was recovered from an older copy', recoveredStandby, { ...newer, standby }, null],
     ['is an old snapshot', old, newer, expect.stringContaining('term 50')],
-    ['was begun anew with the same data', { ...old, id: 'another' }, old, expect.stringContaining('another cluster')],
-    ['has forgotten a demotion', recovered, { ...newer, standby }, expect.stringContaining('demotion')],
-    ['has forgotten a promotion', recoveredStandby, newer, expect.stringContaining('promotion')],
+    [
+      'was initialized again with the same data',
+      { ...old, id: 'another' },
+      old,
+      expect.stringContaining('another cluster'),
+    ],
+    ['lacks a demotion', recovered, { ...newer, standby }, expect.stringContaining('demotion')],
+    ['lacks a promotion', recoveredStandby, newer, expect.stringContaining('promotion')],
   ])('checks for a contradiction in a state that %s', (_, state, savedState, why) => {
     const persisted = { savedState, promisedTerm: savedState.rule!.term };
     expect(findConflictWithPersistedState(mergeIntoRecoveredState(state, persisted), persisted)).toEqual(why);

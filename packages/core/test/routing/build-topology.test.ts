@@ -134,11 +134,11 @@ describe('the primary accepts no new work', () => {
   });
 
   test.each<[string, ClusterOverrides]>([
-    ['another wish', { state: { intent: switchover }, drain: { intentId: 'v', untilMs: 5000 } }],
-    ['a wish of an older term', { state: { intent: { ...switchover, fromTerm: 6 } }, drain }],
-    ['a failover by order', { state: { intent: { ...switchover, kind: 'failover', acceptDataLoss: false } }, drain }],
-    ['no wish any more', { drain }],
-    ['a wish that this router has not seen', { state: { intent: switchover } }],
+    ['a different intent', { state: { intent: switchover }, drain: { intentId: 'v', untilMs: 5000 } }],
+    ['an intent of an older term', { state: { intent: { ...switchover, fromTerm: 6 } }, drain }],
+    ['a manual failover', { state: { intent: { ...switchover, kind: 'failover', acceptDataLoss: false } }, drain }],
+    ['an intent that was removed', { drain }],
+    ['an intent that this router has not seen', { state: { intent: switchover } }],
   ])('but not for %s', (_what, overrides) => {
     expect(topology(overrides).primary.kind).toBe('open');
   });
@@ -165,18 +165,18 @@ describe('a replica', () => {
   const members = buildState().members;
 
   test.each<[string, ClusterOverrides]>([
-    ['that was not heard of', { reports: { n2: undefined as never } }],
+    ['that has sent no report', { reports: { n2: undefined as never } }],
     ['whose replay is paused', n2(streaming('n2', { replayPaused: true }))],
-    ['that follows nobody', n2(replica())],
+    ['that has no upstream', n2(replica())],
     ['that follows under an older term', n2(replica({ followsAs: 'n2_t6' }))],
     ['that follows under a newer term', n2(replica({ followsAs: 'n2_t8' }))],
-    ['that follows under a name that is not ours', n2(replica({ followsAs: 'walreceiver' }))],
+    ['that follows under an unmanaged name', n2(replica({ followsAs: 'walreceiver' }))],
     ['that is a primary by mistake', n2(primary())],
-    ['that does not answer', n2({ kind: 'unresponsive', forMs: 600, was: 'replica' })],
+    ['that is unresponsive', n2({ kind: 'unresponsive', forMs: 600, was: 'replica' })],
     ['with a failing disk', n2({ kind: 'failing', forMs: 600, was: 'replica', fault: 'fsync' })],
     ['of another cluster', n2(streaming('n2'), { systemId: '43' })],
     ['of an unknown cluster', n2(streaming('n2'), { systemId: null })],
-    ['that sorts text otherwise than the primary', n2(streaming('n2'), { findings: [COLLATION] })],
+    ['whose collation differs from that of the primary', n2(streaming('n2'), { findings: [COLLATION] })],
     ['that is leaving', { state: { members: { ...members, n2: memberSpec('n2', { lifecycle: 'leaving' }) } } }],
   ])('%s serves no reads', (_what, overrides) => {
     expect(ids(topology(overrides))).toEqual(['n3']);

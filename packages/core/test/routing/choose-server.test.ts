@@ -39,7 +39,7 @@ const at = (lsn: bigint) => routerAt(lsn, topology([]));
 
 describe('a statement that needs the primary', () => {
   it.each([
-    ['goes there', undefined, { kind: 'primary', reason: 'write' }],
+    ['goes to the primary', undefined, { kind: 'primary', reason: 'write' }],
     ['is held while there is none', absent, { kind: 'hold', reason: 'primary-absent' }],
     ['is held until the new one is confirmed', unconfirmed, { kind: 'hold', reason: 'primary-unconfirmed' }],
     ['is held during a switchover', draining, { kind: 'hold', reason: 'primary-draining' }],
@@ -116,12 +116,17 @@ describe('a read', () => {
       {},
       { kind: 'wait-replay', floor: { timeline: 1, lsn: 60n }, timeoutMs: 20, reason: 'replicas-stale' },
     ],
-    ['takes the primary after waiting', {}, { waitedMs: 20 }, { kind: 'primary', reason: 'replicas-stale' }],
-    ['takes the primary at once', { onStale: 'primary' }, {}, { kind: 'primary', reason: 'replicas-stale' }],
+    ['falls back to the primary after waiting', {}, { waitedMs: 20 }, { kind: 'primary', reason: 'replicas-stale' }],
+    [
+      'falls back to the primary immediately',
+      { onStale: 'primary' },
+      {},
+      { kind: 'primary', reason: 'replicas-stale' },
+    ],
     ['is an error', { onStale: 'error' }, {}, { kind: 'error', reason: 'replicas-stale' }],
-    ['waits though it must not go to the primary', { readsOnPrimary: 'never' }, {}, { kind: 'wait-replay' }],
+    ['waits when it may not go to the primary', { readsOnPrimary: 'never' }, {}, { kind: 'wait-replay' }],
     ['is an error when it may not go to the primary', { readsOnPrimary: 'never' }, { waitedMs: 20 }, { kind: 'error' }],
-    ['is an error when it was to go to a replica', {}, { preference: 'replica', waitedMs: 20 }, { kind: 'error' }],
+    ['is an error when it requested a replica', {}, { preference: 'replica', waitedMs: 20 }, { kind: 'error' }],
   ] as const)('with only stale replicas %s', (_, policy, request, expected) => {
     const view = buildTestView([replicaAt('n2', 50n, NOW)], { causality: at(60n), policy });
     expect(route(view, request)).toMatchObject(expected);

@@ -83,7 +83,7 @@ function findWrongStatuses(steps: readonly Step[], fault: Fault): readonly strin
       const reportedCommitted =
         verdict === 'query-status' && wal.some(record => record.kind === 'commit' && record.xid === lost.xid);
       return verdict === 'unknown' || reportedCommitted !== isCommitted
-        ? [`${lost.xid} of timeline ${lost.timeline}: told ${reportedCommitted}, is ${isCommitted}`]
+        ? [`${lost.xid} of timeline ${lost.timeline}: reported ${reportedCommitted}, actually ${isCommitted}`]
         : [];
     });
 }

@@ -24,43 +24,38 @@ const THIRD_TIMELINE = topology([server('n2', { timeline: 3 })], {
 
 describe('a floor across failovers', () => {
   it.each([
-    ['on the present timeline stays', { timeline: 3, lsn: 2500n }, { timeline: 3, lsn: 2500n }],
-    ['before the fork keeps its place', { timeline: 1, lsn: 900n }, { timeline: 3, lsn: 900n }],
+    ['on the current timeline is unchanged', { timeline: 3, lsn: 2500n }, { timeline: 3, lsn: 2500n }],
+    ['before the fork keeps its LSN', { timeline: 1, lsn: 900n }, { timeline: 3, lsn: 900n }],
     [
-      'past the fork falls back to it: what lay there is lost',
+      'past the fork falls back to the fork, because the later WAL is lost',
       { timeline: 1, lsn: 1500n },
       { timeline: 3, lsn: 1000n },
     ],
-    ['of each timeline has its own fork', { timeline: 2, lsn: 1500n }, { timeline: 3, lsn: 1500n }],
-    ['without a timeline is on the present one', { timeline: 0, lsn: 2100n }, { timeline: 3, lsn: 2100n }],
-    ['of a timeline nobody knows asks for the newest fork', { timeline: -1, lsn: 5n }, { timeline: 3, lsn: 2000n }],
-    ['of a newer timeline than is known stays', { timeline: 4, lsn: 5n }, { timeline: 4, lsn: 5n }],
-    ['that is none stays none', NO_LSN_FLOOR, NO_LSN_FLOOR],
+    ['is compared with the fork of its own timeline', { timeline: 2, lsn: 1500n }, { timeline: 3, lsn: 1500n }],
+    ['without a timeline is mapped to the current one', { timeline: 0, lsn: 2100n }, { timeline: 3, lsn: 2100n }],
+    ['on an unknown timeline requires the newest fork', { timeline: -1, lsn: 5n }, { timeline: 3, lsn: 2000n }],
+    ['on a timeline newer than the topology is unchanged', { timeline: 4, lsn: 5n }, { timeline: 4, lsn: 5n }],
+    ['that is unset stays unset', NO_LSN_FLOOR, NO_LSN_FLOOR],
   ])('%s', (_, floor, expected) => {
     expect(mapLsnFloorToCurrentTimeline(floor, THIRD_TIMELINE)).toEqual(expected);
   });
 
   it.each([
-    ['is there', { timeline: 3, lsn: 2500n }, { timeline: 3, lsn: 2500n }, true],
-    ['is not there yet', { timeline: 3, lsn: 2499n }, { timeline: 3, lsn: 2500n }, false],
-    ['has the older timeline whole', { timeline: 3, lsn: 2000n }, { timeline: 1, lsn: 5000n }, true],
+    ['has reached the floor', { timeline: 3, lsn: 2500n }, { timeline: 3, lsn: 2500n }, true],
+    ['has not reached the floor yet', { timeline: 3, lsn: 2499n }, { timeline: 3, lsn: 2500n }, false],
+    ['has all of the older timeline', { timeline: 3, lsn: 2000n }, { timeline: 1, lsn: 5000n }, true],
     [
       'is still on the shared part of an older timeline',
       { timeline: 2, lsn: 1800n },
       { timeline: 3, lsn: 1700n },
       true,
     ],
-    ['is on the shared part and not far enough', { timeline: 2, lsn: 1800n }, { timeline: 3, lsn: 1900n }, false],
-    ['went past the fork on the old timeline: astray', { timeline: 2, lsn: 2001n }, { timeline: 3, lsn: 1900n }, false],
-    ['follows a timeline of which nothing is known', { timeline: 9, lsn: 9999n }, { timeline: 3, lsn: 1n }, false],
-    ['has not promoted with the floor', { timeline: 3, lsn: 9999n }, { timeline: 4, lsn: 1n }, false],
-    ['needs nothing', { timeline: 0, lsn: 0n }, NO_LSN_FLOOR, true],
-    [
-      'and its old primary agree on the same old timeline',
-      { timeline: 2, lsn: 1900n },
-      { timeline: 2, lsn: 1900n },
-      true,
-    ],
+    ['is on the shared part but behind the floor', { timeline: 2, lsn: 1800n }, { timeline: 3, lsn: 1900n }, false],
+    ['diverged past the fork on the old timeline', { timeline: 2, lsn: 2001n }, { timeline: 3, lsn: 1900n }, false],
+    ['follows an unknown timeline', { timeline: 9, lsn: 9999n }, { timeline: 3, lsn: 1n }, false],
+    ['is on an older timeline than the floor', { timeline: 3, lsn: 9999n }, { timeline: 4, lsn: 1n }, false],
+    ['has no floor to reach', { timeline: 0, lsn: 0n }, NO_LSN_FLOOR, true],
+    ['is on the same old timeline as the floor', { timeline: 2, lsn: 1900n }, { timeline: 2, lsn: 1900n }, true],
   ])('a server that %s', (_, position, floor, expected) => {
     expect(hasReachedLsnFloor(position, floor, THIRD_TIMELINE)).toBe(expected);
   });

@@ -372,7 +372,7 @@ function resume(world: SimWorld): void {
 
 /** Ends all faults. From here on, the cluster must converge to a healthy state. */
 export function healAllFaults(world: SimWorld): void {
-  world.trace('fault', 'everything is mended');
+  world.trace('fault', 'all faults are repaired');
   world.healed = true;
   world.disturb([STORE_NODE, ...world.agents.keys()]);
   world.armed = [];

@@ -64,7 +64,7 @@ export class InvariantChecker {
   storeChanged(before: ClusterState, after: ClusterState, by: string): void {
     const [old, rule] = [before.rule, after.rule];
     this.#world.trace('store', describeState(after));
-    if ((after.proposal?.term ?? 0) < (before.proposal?.term ?? 0)) this.#fail('S1', 'the proposed term fell');
+    if ((after.proposal?.term ?? 0) < (before.proposal?.term ?? 0)) this.#fail('S1', 'the proposed term decreased');
     if (after.proposal !== null && after.proposal.term !== before.proposal?.term) this.#checkProposal(after, by);
     if (rule === null || rule === old) return;
     if (old !== null && rule.term < old.term) this.#fail('S1', `term ${rule.term} after ${old.term}`);
@@ -75,7 +75,7 @@ export class InvariantChecker {
       return;
     }
     if (rule.timeline <= this.#highestTimeline && old !== null)
-      this.#fail('S1', `timeline ${rule.timeline} was given out before`);
+      this.#fail('S1', `timeline ${rule.timeline} was already allocated`);
     this.#highestTimeline = rule.timeline;
     if (old !== null) this.#checkElection(before, rule);
   }
@@ -93,7 +93,7 @@ export class InvariantChecker {
       if (holders.length < rule.acks)
         this.#fail(
           'S5',
-          `the store says ${rule.acks} of ${rule.cohort.join(',')}, and only ${holders.join(',')} hold the last acknowledged write`,
+          `the store requires ${rule.acks} of ${rule.cohort.join(',')}, and only ${holders.join(',')} hold the last acknowledged write`,
         );
     }
     this.#world.fireTrigger(rule.established === old.established ? 'cohort' : 'established');
@@ -109,7 +109,7 @@ export class InvariantChecker {
     if (before.proposal?.trigger === 'primary-unheard') this.#checkWinnerReachable(before.rule!, rule);
     this.#world.fireTrigger('election');
     const server = this.#world.servers.get(rule.primary)!;
-    if (server.data !== 'whole') this.#fail('S8', `${rule.primary} was elected with half a clone`);
+    if (server.data !== 'whole') this.#fail('S8', `${rule.primary} was elected with an incomplete clone`);
     const lost = this.acknowledged.filter(
       record => !containsRecord(server.wal, record) || record.index >= server.flushed,
     );
@@ -157,7 +157,7 @@ export class InvariantChecker {
         Math.min(network.unchangedMs(id, rule.primary), network.unchangedMs(id, STORE_NODE)) > 3000,
     );
     if (connected.length >= rule.acks)
-      this.#fail('V', `${by} would replace ${rule.primary}, to which ${connected.join(', ')} have a way`);
+      this.#fail('V', `${by} would replace ${rule.primary}, which ${connected.join(', ')} can reach`);
   }
 
   /** V: a primary is not declared lost while a replica that is visible to the proposer streams from it. */
@@ -175,7 +175,7 @@ export class InvariantChecker {
         world.now - connection.replica.lastMessageAtMs < 300 &&
         world.now - connection.steadySinceMs > 1500;
       if (agent.isRunning && steady && world.isUndisturbed(id) && world.isUndisturbed(by))
-        this.#fail('V', `${by} called ${primary.id} lost while ${id} streams from it`);
+        this.#fail('V', `${by} declared ${primary.id} lost while ${id} streams from it`);
     }
   }
 
@@ -194,7 +194,7 @@ export class InvariantChecker {
     if (sawTermBegin && primary.isPrimary && !primary.frozen && sinceMs < 0.98 * world.config.flapBlockMs)
       this.#fail(
         'L2',
-        `${by} would replace ${rule.primary}, which answers, ${Math.round(sinceMs)} ms after the last failover`,
+        `${by} would replace ${rule.primary}, which is responsive, ${Math.round(sinceMs)} ms after the last failover`,
       );
   }
 
@@ -202,7 +202,7 @@ export class InvariantChecker {
   promoted(server: SimPostgres): void {
     this.#world.trace(server.id, `promoted to timeline ${server.timeline}`);
     if (this.#promotedTimelines.has(server.timeline))
-      this.#fail('S1', `timeline ${server.timeline} was begun twice, now by ${server.id}`);
+      this.#fail('S1', `timeline ${server.timeline} was started twice, now by ${server.id}`);
     this.#promotedTimelines.add(server.timeline);
   }
 
@@ -211,7 +211,11 @@ export class InvariantChecker {
     const rule = this.#world.store.state.rule;
     if (rule === null || rule.primary !== server.id || rule.timeline !== server.timeline) return;
     const lost = this.acknowledged.find(record => !containsRecord(server.wal, record));
-    if (lost) this.#fail('S4', `${server.id} leads term ${rule.term} without the acknowledged write at ${lost.endLsn}`);
+    if (lost)
+      this.#fail(
+        'S4',
+        `${server.id} is the primary of term ${rule.term} without the acknowledged write at ${lost.endLsn}`,
+      );
   }
 
   /** S5: every set that can acknowledge now intersects every set that can elect. */
@@ -253,7 +257,7 @@ export class InvariantChecker {
       if (isSyncCommit || !cannotFenceYet)
         this.#fail(
           'S3',
-          `${server.id} of timeline ${server.timeline} acknowledged a write while ${rule.primary} leads term ${rule.term}`,
+          `${server.id} of timeline ${server.timeline} acknowledged a write while ${rule.primary} is the primary of term ${rule.term}`,
         );
       return;
     }
@@ -273,7 +277,7 @@ export class InvariantChecker {
   replies(replica: SimPostgres, applicationName: string): void {
     const term = parseAnyApplicationName(applicationName)?.term ?? 0;
     const { votedTerm } = this.#world.agents.get(replica.id)!;
-    if (votedTerm > term) this.#fail('S7', `${applicationName} acknowledges after it answered term ${votedTerm}`);
+    if (votedTerm > term) this.#fail('S7', `${applicationName} acknowledges after it voted in term ${votedTerm}`);
   }
 
   /** S2: a promise is on disk before it is published, and is never withdrawn. */
@@ -290,15 +294,16 @@ export class InvariantChecker {
   /** S8: no data is deleted or rewound unless a primary has every acknowledged write in it. */
   discardsData(agent: SimAgent, primary: MemberId): void {
     const server = this.#world.servers.get(primary)!;
-    if (!server.isPrimary) this.#fail('S8', `${agent.id} gives up its data while ${primary} leads nothing`);
+    if (!server.isPrimary)
+      this.#fail('S8', `${agent.id} discards its data while ${primary} is not acting as the primary`);
     const own = this.acknowledged.find(
       record => containsRecord(agent.postgres.wal, record) && !containsRecord(server.wal, record),
     );
-    if (own) this.#fail('S8', `${agent.id} gives up the acknowledged write at ${own.endLsn} that ${primary} lacks`);
+    if (own) this.#fail('S8', `${agent.id} discards the acknowledged write at ${own.endLsn} that ${primary} lacks`);
   }
 
   streams(prefix: boolean, primary: SimPostgres, replica: SimPostgres): void {
-    if (!prefix) this.#fail('corrupt', `${replica.id} took WAL of ${primary.id} on top of a different history`);
+    if (!prefix) this.#fail('corrupt', `${replica.id} received WAL from ${primary.id} on top of a different history`);
   }
 
   /** S11: a paused cluster takes no automatic action. */
@@ -312,7 +317,7 @@ export class InvariantChecker {
         action.nextState.proposal === view.state.proposal;
       const second = action.kind === 'fence' && view.state.rule?.primary !== view.self;
       if (!refusal && !second && action.kind !== 'alarm')
-        this.#fail('S11', `${view.self} does ${action.kind} while paused`);
+        this.#fail('S11', `${view.self} executes ${action.kind} while paused`);
     }
   }
 
@@ -321,9 +326,9 @@ export class InvariantChecker {
     if (!containsRecord(server.wal, record))
       this.#fail(
         'C1',
-        `transaction ${record.xid} was told to be committed, and what ${server.id} knows by that number is another one`,
+        `transaction ${record.xid} was reported as committed, but on ${server.id} that XID belongs to another transaction`,
       );
-    this.#world.trace('router', `transaction ${record.xid} is committed after all`);
+    this.#world.trace('router', `transaction ${record.xid} turned out to be committed`);
     this.acknowledge(record, server, isSyncCommit);
   }
 
@@ -332,7 +337,7 @@ export class InvariantChecker {
    * both survive.
    */
   retried(record: SimWalRecord, again: SimWalRecord): void {
-    this.#world.trace('router', `transaction ${record.xid} was rolled back, and is done again as ${again.xid}`);
+    this.#world.trace('router', `transaction ${record.xid} was rolled back, and is retried as ${again.xid}`);
     this.#retriedCommits.push([record, again]);
     this.#checkNoDuplicateCommit();
   }
@@ -342,7 +347,7 @@ export class InvariantChecker {
     const twice = this.#retriedCommits.find(
       both => activePrimary !== null && both.every(record => containsRecord(activePrimary.wal, record)),
     );
-    if (twice) this.#fail('C2', `transaction ${twice[0].xid} was done twice, then as ${twice[1].xid}`);
+    if (twice) this.#fail('C2', `transaction ${twice[0].xid} was applied twice, the second time as ${twice[1].xid}`);
   }
 
   /**

@@ -8,25 +8,25 @@ const MAX_SEEDS = 8000;
 
 /** The invariants that must catch each mutation. A mere liveness violation does not count. */
 const CAUGHT_BY: Readonly<Record<string, readonly string[]>> = {
-  'one promise elects': ['S3', 'S4'],
-  'rules before the present one are ignored': ['S3', 'S4'],
-  'the store follows a smaller cohort without a barrier': ['S4', 'S5'],
-  'promoted before its synchronous names are set': ['S4', 'S5'],
+  'a single vote wins an election': ['S3', 'S4'],
+  'rules before the current one are ignored': ['S3', 'S4'],
+  'a smaller cohort is stored without a barrier': ['S4', 'S5'],
+  'a replica is promoted before synchronous_standby_names is set': ['S4', 'S5'],
   'an older term counts before the new one is established': ['S4', 'S5'],
-  'the promise is not synced': ['S2'],
-  'receive LSN taken for the end after a restart': ['S4'],
-  'wall clock in the lease': ['S3'],
-  'LSNs compared across timelines': ['S3', 'S4'],
+  'the promise is not synced to disk': ['S2'],
+  'the receive LSN is used as the end of WAL after a restart': ['S4'],
+  'the lease uses the wall clock': ['S3'],
+  'LSNs are compared across timelines': ['S3', 'S4'],
   'a half-cloned member is electable': ['S4', 'S8'],
   'the veto of streaming replicas is ignored': ['V'],
-  'names are changed while a change of the store is unsettled': ['S5'],
-  'answered before isolated': ['S7'],
+  'synchronous_standby_names changes while a store write is unresolved': ['S5'],
+  'a member votes before it is isolated': ['S7'],
   'a cancelled wait counts as acknowledged': ['S4'],
-  'no fence when the lease ends': ['S3'],
-  'a primary that is not heard is replaced though there is a way to it': ['V'],
-  'a lost commit is asked for without a boundary': ['C1'],
-  'the boundary is taken after the promotion': ['C1'],
-  'a commit without an answer is repeated': ['C2'],
+  'the primary is not fenced when its lease expires': ['S3'],
+  'a primary that sends no reports is replaced although it is reachable': ['V'],
+  'the status of a lost commit is queried without an XID boundary': ['C1'],
+  'the XID boundary is taken after the promotion': ['C1'],
+  'a commit without a response is retried without a status check': ['C2'],
 };
 
 /**
@@ -34,12 +34,12 @@ const CAUGHT_BY: Readonly<Record<string, readonly string[]>> = {
  * may succeed.
  */
 const FIRST_SEED: Readonly<Record<string, number>> = {
-  'one promise elects': 66,
-  'the store follows a smaller cohort without a barrier': 169,
-  'wall clock in the lease': 3230,
-  'LSNs compared across timelines': 785,
+  'a single vote wins an election': 66,
+  'a smaller cohort is stored without a barrier': 169,
+  'the lease uses the wall clock': 3230,
+  'LSNs are compared across timelines': 785,
   'a half-cloned member is electable': 919,
-  'names are changed while a change of the store is unsettled': 2047,
+  'synchronous_standby_names changes while a store write is unresolved': 2047,
 };
 
 describe('the simulator catches each injected bug', () => {

@@ -87,7 +87,7 @@ export function runScenario(
     if (world.store.state.rule === null) return outcome(null);
     const before = world.checks.acknowledgements;
     if (!world.runUntil(() => world.checks.acknowledgements > before, 5000))
-      return outcome({ code: 'L1', message: 'L1: healthy, yet no write is acknowledged' });
+      return outcome({ code: 'L1', message: 'L1: the cluster is healthy, but no write is acknowledged' });
     world.checks.atEnd();
     return outcome(null);
   } catch (error) {

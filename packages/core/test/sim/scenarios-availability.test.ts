@@ -98,7 +98,7 @@ describe('known causes of stalls and needless failovers', () => {
       durability: { mode: 'quorum', acks: 2, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 0 },
     });
     cluster.inject('n1', 'crash-host');
-    cluster.waitFor('somebody is elected', () => cluster.term === 2, 5000);
+    cluster.waitFor('a primary is elected', () => cluster.term === 2, 5000);
     cluster.inject(cluster.primary, 'crash-host');
     cluster.waitForFailover();
     cluster.healAndRecover();

@@ -97,7 +97,7 @@ export class ScriptedCluster {
       this.world.checks.acknowledge(record, server, true);
     });
     const record = server.wal.at(-1)!;
-    expect(accepted, `${id} takes a write`).toBe(true);
+    expect(accepted, `${id} accepts a write`).toBe(true);
     return result;
   }
 

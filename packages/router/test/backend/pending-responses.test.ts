@@ -68,7 +68,7 @@ describe('PendingResponses', () => {
   });
 
   it.each([
-    ['a row before anything was asked', [], 'D'],
+    ['a row before any request', [], 'D'],
     ['rows for a Parse', ['parse'], 'D'],
     ['a ReadyForQuery too early', ['execute', 'sync'], 'Z'],
     ['a BindComplete for a Parse', ['parse'], '2'],
@@ -109,7 +109,7 @@ describe('PendingResponses', () => {
 
   it.each([
     [
-      'what is sent behind the end of a simple COPY in is answered',
+      'messages sent after the end of a simple COPY in get responses',
       ['query'],
       'G',
       ['copy-end', 'sync', 'parse', 'sync'],
@@ -117,7 +117,7 @@ describe('PendingResponses', () => {
       0,
     ],
     [
-      'so is what was sent behind it before the server asked for the data',
+      'messages sent after a COPY in get responses even if sent before CopyInResponse',
       ['query', 'copy-end', 'parse', 'sync'],
       'GCZ1Z',
       [],
@@ -132,7 +132,7 @@ describe('PendingResponses', () => {
       '',
       2,
     ],
-    ['an end of data that nobody waits for means nothing', ['query', 'copy-end', 'query'], 'CZCZ', [], '', 0],
+    ['an end of data outside a COPY is ignored', ['query', 'copy-end', 'query'], 'CZCZ', [], '', 0],
     ['a statement among the data ends the COPY, and is not run', ['query'], 'G', ['query'], 'EZ', 0],
   ] as const)('%s', (_name, first, begin, later, end, ignored) => {
     const pending = new PendingResponses();

@@ -31,7 +31,7 @@ function requestOf(...messages: readonly Buffer[]): ClientRequest {
   };
   const reader = new RequestReader(receiver, classifier, texts, 1 << 20);
   for (const message of messages) reader.onFrame(message[0] as number, message, 0, message.length);
-  if (request === null) throw new Error('no unit');
+  if (request === null) throw new Error('no request');
   return request;
 }
 
@@ -69,15 +69,18 @@ describe('which reads can be multiplexed', () => {
     ['a write', () => withRunHistory(requestOf(...extended('insert into w values (1)')))],
     ['locking', () => withRunHistory(requestOf(...extended('select 1 from l for update')))],
     ['two statements', () => withRunHistory(requestOf(frontend.query('select 1 from t1; select 2 from t2')))],
-    ['some rows of it only', () => withRunHistory(requestOf(...extended('select 1 from limited', 5)))],
+    ['an Execute with a row limit', () => withRunHistory(requestOf(...extended('select 1 from limited', 5)))],
     [
-      'two executions in one unit',
+      'two executions in one request',
       () =>
         withRunHistory(requestOf(...extended('select 1 from twice').slice(0, 4), ...extended('select 1 from twice'))),
     ],
-    ['cut short', () => ({ ...withRunHistory(requestOf(...extended('select 1 from open'))), complete: false })],
     [
-      'sent back by a lane',
+      'an incomplete request',
+      () => ({ ...withRunHistory(requestOf(...extended('select 1 from open'))), complete: false }),
+    ],
+    [
+      'a request that a lane rejected',
       () => ({ ...withRunHistory(requestOf(...extended('select 1 from back'))), needsDedicatedConnection: true }),
     ],
   ])('rejects a request: %s', (_why, make) => {

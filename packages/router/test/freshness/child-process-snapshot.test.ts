@@ -32,8 +32,8 @@ describe.runIf(existsSync('/proc/thread-self/children'))('the children of a proc
   });
 
   test.each([
-    ['one more lives', 'tail -f /dev/null &'],
-    ['one has come and gone', '/bin/true'],
+    ['a new child process is running', 'tail -f /dev/null &'],
+    ['a child process has started and exited', '/bin/true'],
   ])('have changed when %s', async (_, command) => {
     await run(command);
     (await vi.waitUntil(() => ChildProcessSnapshot.forSiblingsOf(child), { timeout: 20_000 })).close();

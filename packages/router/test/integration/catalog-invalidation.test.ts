@@ -74,12 +74,12 @@ describe('the catalog fingerprint', () => {
 
 test.each([
   [
-    'a label that is given anew',
+    'an enum label that is redefined',
     "SELECT 'x'::label::text",
     "ALTER TYPE label RENAME VALUE 'x' TO 'old'; ALTER TYPE label ADD VALUE 'x'",
     'x',
   ],
-  ['a table that hides another', 'SELECT word FROM words', "CREATE TABLE other.words AS SELECT 'new' AS word", 'new'],
+  ['a table that shadows another', 'SELECT word FROM words', "CREATE TABLE other.words AS SELECT 'new' AS word", 'new'],
   [
     'a better overload',
     'SELECT word(1)',
@@ -101,7 +101,7 @@ test.each([
   const waitForCatalog = (): Promise<unknown> =>
     eventually(
       async () => (await migrator.query(text)) && (await lastRoute(migrator)).startsWith('n2'),
-      'the definitions are known',
+      'the catalog snapshot is loaded',
     );
   await waitForCatalog();
   for (let i = 0; i < 4; i++) await runQuery();
@@ -136,14 +136,14 @@ test('a frequently repeated query is parsed again after a configuration reload c
   // The router shares no prepared statements while its catalog is stale.
   await eventually(
     async () => (await c.query('TABLE events')) && (await lastRoute(c)).startsWith('n2'),
-    'the definitions are known',
+    'the catalog snapshot is loaded',
   );
   for (let i = 0; i < 4; i++) await isLocal();
   await sql(fixture.primary, "ALTER SYSTEM SET timezone = 'Asia/Kathmandu'");
   await sql(fixture.primary, 'SELECT pg_reload_conf()');
   const offset = async (): Promise<unknown> =>
     (await c.query("INSERT INTO events VALUES (now()) RETURNING to_char(at, 'OF') AS o")).rows[0].o;
-  await eventually(async () => (await offset()) === '+05:45', 'the server has read its configuration');
+  await eventually(async () => (await offset()) === '+05:45', 'the server has reloaded its configuration');
   // After a pause the query is parsed once anyway, so a stale cached statement would only show in the following runs.
   await eventually(
     async () => (await isLocal()) && (await isLocal()) && (await isLocal()),
@@ -172,7 +172,7 @@ test('a catalog that has changed but cannot be read is treated as stale', async 
   }
   await eventually(
     async () => (await c.query('TABLE words')) && (await lastRoute(c)).startsWith('n2'),
-    'the definitions are known',
+    'the catalog snapshot is loaded',
   );
 });
 

@@ -63,13 +63,13 @@ const KINDS: readonly (readonly [kind: string, definition: string, ...statements
     COUNT_OWN_WRITES,
   ],
   [
-    'a cast that is written',
+    'an explicit cast',
     'CREATE TYPE k.c AS (a int); CREATE FUNCTION k.to_c(int) RETURNS k.c LANGUAGE sql AS $$ SELECT ROW(k.write())::k.c $$; CREATE CAST (int AS k.c) WITH FUNCTION k.to_c',
     'SELECT 5::k.c',
     COUNT_OWN_WRITES,
   ],
   [
-    'a cast that is not',
+    'an implicit cast',
     `CREATE TYPE k.d AS (a int); CREATE TABLE k.of_d (d k.d); INSERT INTO k.of_d VALUES (ROW(1)::k.d);
      CREATE FUNCTION k.of(k.d) RETURNS int LANGUAGE sql AS $$ SELECT k.write() $$; CREATE CAST (k.d AS int) WITH FUNCTION k.of AS IMPLICIT`,
     'SELECT d + 1 FROM k.of_d',
@@ -83,19 +83,19 @@ const KINDS: readonly (readonly [kind: string, definition: string, ...statements
     COUNT_OWN_WRITES,
   ],
   [
-    'a function that only says that it is stable',
+    'a function wrongly declared STABLE',
     'CREATE FUNCTION k.liar() RETURNS int STABLE SECURITY DEFINER LANGUAGE plpgsql AS $$ BEGIN RETURN k.write(); END $$',
     'SELECT k.liar()',
     COUNT_OWN_WRITES,
   ],
   [
-    'a body of standard SQL',
+    'a SQL-standard function body',
     'CREATE FUNCTION k.atomic() RETURNS int BEGIN ATOMIC SELECT k.write(); END',
     'SELECT * FROM k.atomic()',
     COUNT_OWN_WRITES,
   ],
   [
-    'SQL made of strings',
+    'dynamic SQL',
     `CREATE FUNCTION k.made() RETURNS SETOF int STABLE LANGUAGE plpgsql AS $$ BEGIN RETURN QUERY EXECUTE 'SELECT k.' || 'write()'; END $$`,
     'SELECT * FROM k.made()',
     COUNT_OWN_WRITES,
@@ -137,7 +137,7 @@ const KINDS: readonly (readonly [kind: string, definition: string, ...statements
     'SELECT pg_advisory_unlock(42)',
   ],
   [
-    'a temporary table that a function makes, in front of another one',
+    'a temporary table that a function creates, shadowing another table',
     `CREATE FUNCTION k.shadow() RETURNS void LANGUAGE plpgsql AS $$ BEGIN CREATE TEMP TABLE t AS SELECT 99 AS a; END $$`,
     'SET search_path = k',
     'SELECT shadow()',
@@ -193,7 +193,7 @@ const KINDS: readonly (readonly [kind: string, definition: string, ...statements
     READ_SETTING,
   ],
   [
-    'a setting, by a block of code',
+    'a setting, by a DO block',
     '',
     `DO $$ BEGIN PERFORM set_config('k.kept', 'by a block', false); END $$`,
     READ_SETTING,
@@ -213,7 +213,7 @@ describe('routing follows what a statement does indirectly, not only its text', 
     directPort = fixture.primary.spec.settings.port;
     await eventually(
       async () => (await sql(laggingReplica(), "SELECT to_regclass('k.tr') AS last"))[0]?.['last'],
-      'the replica has them, too',
+      'the replica has replayed the definitions',
     );
   });
 

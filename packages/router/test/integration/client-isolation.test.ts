@@ -282,7 +282,7 @@ describe('clients that share a few backends are isolated from each other', () =>
         const start = await transactions();
         for (let i = 0; i < 10; i++) await (i % 2 === 0 ? a : b).query('INSERT INTO t VALUES (1)');
         return (await transactions()) - start < 15;
-      }, 'the proxy knows the database');
+      }, 'the proxy has loaded the catalog of the database');
       const before = await transactions();
       for (let i = 0; i < 100; i++) await (i % 2 === 0 ? a : b).query('INSERT INTO t VALUES (1)');
       await eventually(async () => (await transactions()) - before >= 100, 'the transactions are counted');
@@ -676,7 +676,7 @@ describe('clients that share a few backends are isolated from each other', () =>
               ),
             )
           ).some(rows => rows.length > 0),
-        'it sleeps',
+        'the backend is sleeping',
       );
       const wrong = { processId: target.key?.processId ?? 0, secret: Buffer.alloc(4, 9) };
       await Promise.all(Array.from({ length: 100 }, (_, i) => target.cancel(i % 2 === 0 ? wrong : target.key)));
@@ -707,7 +707,7 @@ describe('clients that share a few backends are isolated from each other', () =>
               ),
             )
           ).some(rows => rows.length > 0) || c.socket.writableLength > 0,
-        'the way is full',
+        'backpressure has built up',
       );
       c.socket.resume();
       const rows = (await c.untilReady(COUNT)).filter(m => m.type === 'D').map(m => backend.readDataRow(m.frame)[0]);

@@ -240,7 +240,10 @@ describe('an open transaction whose primary is lost', () => {
     await killPrimaryAndFailOver();
     expect(await runStatements(c, ['insert into t values (8)', 'commit'])).toEqual(['INSERT [] T', 'COMMIT [] I']);
     expect(await rowsOnNewPrimary()).toEqual([7, 8, 100, 101, 102, 103, 104]);
-    await eventually(async () => fixture.events.find(({ kind }) => kind === 'interrupted') ?? null, 'it is told');
+    await eventually(
+      async () => fixture.events.find(({ kind }) => kind === 'interrupted') ?? null,
+      'the interrupted event is emitted',
+    );
     expect(fixture.events.find(({ kind }) => kind === 'interrupted')).toMatchObject({
       term: 2,
       counts: { 'carried-over': 1 },
@@ -258,8 +261,12 @@ describe('an open transaction whose primary is lost', () => {
   });
 
   test.each([
-    ['one text', (insert: string) => [frontend.query(`begin; set local geqo = off; ${insert}`)], 'CCCZ'],
-    ['one group', (insert: string) => [extendedQuery('begin'), extendedQuery(insert), frontend.SYNC], '12C12CZ'],
+    ['one query text', (insert: string) => [frontend.query(`begin; set local geqo = off; ${insert}`)], 'CCCZ'],
+    [
+      'one extended-protocol request',
+      (insert: string) => [extendedQuery('begin'), extendedQuery(insert), frontend.SYNC],
+      '12C12CZ',
+    ],
   ])(
     'continues when its first statement was in flight together with BEGIN, as %s',
     async (_, buildMessages, outcome) => {
@@ -320,7 +327,7 @@ describe('an open transaction whose primary is lost', () => {
     const outcome = runStatements(c, ['insert into t values (8)', 'commit']);
     await eventually(
       async () => (await sql(n2, "SELECT 1 AS one FROM pg_stat_activity WHERE wait_event_type = 'Lock'")).length === 1,
-      'it is done again',
+      'the replayed transaction waits for the lock',
     );
     await n2.server.fence();
     await n3.server.stopReceivingWal(5_000);

@@ -62,7 +62,7 @@ describe('a primary is lost', () => {
     expect((await c.query('SELECT * FROM t')).rows).toEqual([{ i: 1 }]);
     await caughtUp();
     await fixture.primary.server.fence();
-    markPrimaryAbsent('n1 is gone');
+    markPrimaryAbsent('n1 is down');
     expect((await c.query('SELECT i, pg_is_in_recovery() AS r FROM t')).rows).toEqual([{ i: 1, r: true }]);
     const writing = c.query('INSERT INTO t VALUES (2)');
     await eventually(async () => fixture.proxy.stats().held === 1, 'the write is held');
@@ -82,7 +82,7 @@ describe('a primary is lost', () => {
     const late = await connectClient(fixture);
     const reading = late.query('SELECT 1 AS one');
     await eventually(async () => fixture.proxy.stats().held >= 1, 'the write is held');
-    markPrimaryAbsent('n1 is gone');
+    markPrimaryAbsent('n1 is down');
     await failOver();
     expect((await writing).rowCount).toBe(1);
     expect((await reading).rows).toEqual([{ one: 1 }]);
@@ -99,7 +99,7 @@ describe('a primary is lost', () => {
     };
     expect((await expectFailure(fill())).code).toBe('08007');
     await fixture.primary.server.fence();
-    markPrimaryAbsent('n1 is gone');
+    markPrimaryAbsent('n1 is down');
     const writing = c.query('INSERT INTO t VALUES (-2)');
     await failOver();
     expect((await writing).rowCount).toBe(1);
@@ -111,7 +111,7 @@ describe('a primary is lost', () => {
     await c.query('INSERT INTO t VALUES (7)');
     await caughtUp();
     await fixture.primary.server.fence();
-    markPrimaryAbsent('n1 is gone');
+    markPrimaryAbsent('n1 is down');
     expect((await expectFailure(c.query('INSERT INTO t VALUES (8)'))).code).toBe('57P01');
     expect((await expectFailure(c.query('SELECT 1'))).code).toBe('25P02');
     expect((await c.query('ROLLBACK')).command).toBe('ROLLBACK');
@@ -141,7 +141,7 @@ describe('a primary is lost', () => {
         (
           await sql(fixture.primary, "SELECT count(*)::int AS n FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
         )[0]?.['n'] === 2,
-      'both run',
+      'both statements are running',
     );
     await fixture.primary.server.fence();
     expect((await writing).code).toBe('08007');
@@ -216,7 +216,7 @@ describe('a primary is lost', () => {
     ]);
     expect((await c.query('SHOW search_path')).rows).toEqual([{ search_path: 'pg_catalog, public' }]);
     await (await connectClient(fixture)).query("NOTIFY news, 'again'");
-    await eventually(async () => payloads.length > 0, 'the notification comes');
+    await eventually(async () => payloads.length > 0, 'the notification arrives');
     expect(payloads).toEqual(['again']);
   });
 
@@ -269,7 +269,10 @@ describe('a primary is lost', () => {
     await eventually(async () => fixture.proxy.stats().held === 1, 'the new write is held');
     await c.query('INSERT INTO t VALUES (3)');
     await c.query('COMMIT');
-    await eventually(async () => fixture.proxy.countBusyOnPrimary === 0, 'what the transaction has left is known');
+    await eventually(
+      async () => fixture.proxy.countBusyOnPrimary === 0,
+      'the session side effects of the transaction are recorded',
+    );
     await caughtUp();
     await fixture.primary.server.stop(10_000);
     await failOver();
@@ -317,7 +320,7 @@ describe('a primary is lost', () => {
       'it runs',
     );
     await fixture.primary.server.fence();
-    markPrimaryAbsent('n1 is gone');
+    markPrimaryAbsent('n1 is down');
     await failOver();
     const rest = await c.untilReady(4);
     expect(

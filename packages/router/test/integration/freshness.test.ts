@@ -54,7 +54,7 @@ describe('a lagging replica', () => {
     await bounded.query('SET understudy.max_lag_ms = 60000');
     await writer.query('INSERT INTO t VALUES (1)');
     for (const c of [writer, strong, session, eventual, bounded])
-      await eventually(async () => (await count(c)).join() === '1,n2', 'all read on the replica');
+      await eventually(async () => (await count(c)).join() === '1,n2', 'all reads go to the replica');
 
     await delayReplay('1h');
     await writer.query('INSERT INTO t VALUES (2)');
@@ -73,7 +73,7 @@ describe('a lagging replica', () => {
     await delayReplay('0');
     await bounded.query('SET understudy.max_lag_ms = 60000');
     for (const c of [writer, strong, session, eventual, bounded])
-      await eventually(async () => (await count(c)).join() === '3,n2', 'all read on the replica again');
+      await eventually(async () => (await count(c)).join() === '3,n2', 'all reads go to the replica again');
   });
 
   test.each([
@@ -105,7 +105,7 @@ describe('a lagging replica', () => {
 
   test.each([
     { what: 'a cancel while it waits', text: 'SELECT count(*) FROM t', code: '57014' },
-    { what: 'a wish that is refused', text: `SET understudy.consistency = 'none'`, code: '22023' },
+    { what: 'an invalid router setting', text: `SET understudy.consistency = 'none'`, code: '22023' },
   ])('$what aborts the transaction back to its savepoint, and takes no stale snapshot', async ({ text, code }) => {
     const longWaitProxy = await startExtraProxy(fixture, { freshWaitMs: 600_000 });
     const c = await WireClient.login(longWaitProxy.port, 'postgres', CREDENTIALS.superuser, {
@@ -170,7 +170,7 @@ describe('a lagging replica', () => {
       code: '22023',
     });
     await delayReplay('0');
-    await eventually(async () => (await count(reader)).join() === `${before + 1},n2`, 'reads on the replica again');
+    await eventually(async () => (await count(reader)).join() === `${before + 1},n2`, 'reads go to the replica again');
   });
 });
 
@@ -183,11 +183,11 @@ describe('a replica whose replay is paused', () => {
       const routes = await Promise.all(sessions.map(count));
       return routes.every(route => route[1] === memberId);
     };
-    await eventually(allReadFrom('n2'), 'all read on the replica');
+    await eventually(allReadFrom('n2'), 'all reads go to the replica');
     await sql(n2, 'SELECT pg_wal_replay_pause()');
-    await eventually(allReadFrom('n1'), 'all read on the primary');
+    await eventually(allReadFrom('n1'), 'all reads go to the primary');
     await sql(n2, 'SELECT pg_wal_replay_resume()');
-    await eventually(allReadFrom('n2'), 'all read on the replica again');
+    await eventually(allReadFrom('n2'), 'all reads go to the replica again');
   });
 });
 
@@ -235,10 +235,10 @@ describe('a session never reads older data than it has already seen', () => {
   });
 
   test.each([
-    ['one text', ['INSERT INTO t VALUES (8); COMMIT; BEGIN']],
-    ['the end of one and the next', ['BEGIN', 'INSERT INTO t VALUES (8)', 'COMMIT; BEGIN']],
-    ['a chain', ['BEGIN', 'INSERT INTO t VALUES (8)', 'COMMIT AND CHAIN']],
-    ['a write behind the commit', ['BEGIN', 'COMMIT; BEGIN; INSERT INTO t VALUES (8)', 'COMMIT']],
+    ['one query text', ['INSERT INTO t VALUES (8); COMMIT; BEGIN']],
+    ['COMMIT and BEGIN in one query text', ['BEGIN', 'INSERT INTO t VALUES (8)', 'COMMIT; BEGIN']],
+    ['COMMIT AND CHAIN', ['BEGIN', 'INSERT INTO t VALUES (8)', 'COMMIT AND CHAIN']],
+    ['a write after the commit', ['BEGIN', 'COMMIT; BEGIN; INSERT INTO t VALUES (8)', 'COMMIT']],
   ])('a commit that also starts the next transaction is visible to other clients: %s', async (_, statements) => {
     const writer = await connectClient(fixture);
     for (const statement of statements) await writer.query(statement);
@@ -290,7 +290,7 @@ test('a transaction that cannot leave its replica gets an error for a primary-on
     const texts = ['ROLLBACK', 'BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY', 'SELECT pg_is_in_recovery()'];
     wire.send(...texts.map(text => frontend.query(text)));
     return (await wire.untilReady(3)).some(({ type, frame }) => type === 'D' && backend.readDataRow(frame)[0] === 't');
-  }, 'a replica has the transaction');
+  }, 'the transaction runs on a replica');
   // While an earlier request is still pending, a request is not split at its Flush.
   wire.send(...run('SELECT 1'), frontend.SYNC, ...run('SELECT 2'), frontend.FLUSH);
   await wire.untilReady();
@@ -333,7 +333,7 @@ test('a read that fails on the disk of a replica is retried on the primary', asy
   );
   await eventually(
     async () => (await sql(n2, `SELECT pg_last_wal_replay_lsn() >= '${row?.['lsn']}' AS there`))[0]?.['there'] === true,
-    'the replica has it',
+    'the replica has replayed the write',
   );
   const path = join(n2.spec.paths.dataDirectory, String(row?.['path']));
   const c = await connectClient(fixture);

@@ -29,7 +29,7 @@ async function waitUntilProbeSkipped(): Promise<void> {
     const before = await countSkippedProbes();
     await count();
     return (await countSkippedProbes()) > before;
-  }, 'a read needs no question to the primary');
+  }, 'a read needs no probe of the primary');
 }
 
 /** Sets the replica's apply delay. With a delay, a read that wrongly skips the probe returns stale data. */
@@ -58,7 +58,7 @@ const pidOf = async (pgClient: pg.Client): Promise<number> =>
 async function disconnectAndWait(pgClient: pg.Client): Promise<void> {
   const pid = await pidOf(pgClient);
   await pgClient.end();
-  await eventually(async () => !existsSync(`/proc/${pid}`), 'its process is gone');
+  await eventually(async () => !existsSync(`/proc/${pid}`), 'the backend has exited');
 }
 
 describe.runIf(existsSync('/proc/thread-self/children'))(
@@ -99,7 +99,7 @@ describe.runIf(existsSync('/proc/thread-self/children'))(
         .query('/* understudy:replica */ SELECT pg_sleep(3600)')
         .catch(() => undefined);
       const sleeping = `FROM pg_stat_activity WHERE wait_event = 'PgSleep'`;
-      await eventually(async () => (await sql(n2, `SELECT ${sleeping}`)).length === 1, 'it is under way');
+      await eventually(async () => (await sql(n2, `SELECT ${sleeping}`)).length === 1, 'the read is running');
       const before = await freezeReplicaCount();
       const directClient = await connectDirectly(fixture);
       await directClient.query('INSERT INTO t VALUES (5)');
@@ -174,7 +174,7 @@ describe.runIf(existsSync('/proc/thread-self/children'))(
       };
       const slow = new pg.Client({ ...at, password, replication: 'database' } as pg.ClientConfig);
       const connected = slow.connect();
-      await eventually(async () => sendPassword !== undefined, 'it is asked for its password');
+      await eventually(async () => sendPassword !== undefined, 'the server has requested the password');
       const before = await countSkippedProbes();
       for (let i = 0; i < 500; i++) await count();
       const after = await countSkippedProbes();

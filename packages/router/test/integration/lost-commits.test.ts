@@ -173,7 +173,7 @@ describe('a commit in flight', () => {
       async () =>
         (await sql(fixture.primary, "SELECT 1 AS one FROM pg_stat_activity WHERE wait_event = 'advisory'")).length ===
         1,
-      'the commit is under way',
+      'the commit is in progress',
     );
     const before = fixture.topology.current();
     fixture.topology.set({ ...before, primary: { kind: 'absent', reason: 'nobody asks it yet' } });
@@ -181,7 +181,7 @@ describe('a commit in flight', () => {
     await eventually(
       async () =>
         (await sql(fixture.primary, 'INSERT INTO t SELECT generate_series(100, 104)').catch(() => null)) !== null,
-      'it is back',
+      'the server accepts writes again',
     );
     fixture.topology.set(before);
     expect(await outcome).toEqual([expect.stringMatching(/^08007 .* I$/), 'SELECT [[1]] I']);
@@ -289,7 +289,7 @@ describe('a commit in flight', () => {
         const openAtMs = performance.now();
         // The router must have known the new primary for a while. Only then can it be sure that the old one sent no
         // response before the failover.
-        await eventually(async () => performance.now() - openAtMs > 500, 'the next one has been open for long');
+        await eventually(async () => performance.now() - openAtMs > 500, 'the new primary has been open for 500 ms');
         for (const { pid } of backends) process.kill(Number(pid), 'SIGCONT');
       } else await fixture.primary.server.fence();
       expect((await outcome).rows).toEqual([{ i: 7 }]);
@@ -366,7 +366,10 @@ describe('a commit in flight', () => {
     let isAcknowledged = false;
     void outcome.then(() => (isAcknowledged = true));
     const waits = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-    await eventually(async () => isAcknowledged || (await sql(fixture.primary, waits)).length, 'it waits again');
+    await eventually(
+      async () => isAcknowledged || (await sql(fixture.primary, waits)).length,
+      'the commit is acknowledged or waits for a standby again',
+    );
     expect(isAcknowledged).toBe(false);
     await fixture.primary.server.setSynchronousNames({ kind: 'none' }, 60_000);
     expect(await outcome).toEqual(['COMMIT [] I']);
@@ -384,7 +387,7 @@ describe('a commit in flight', () => {
     await eventually(async () => {
       await c.query('table seen');
       return !(await lastRoute(c)).startsWith(fixture.primary.id);
-    }, 'it is known to read');
+    }, 'the statement is classified as a read');
     await blockCatalogRefresh();
     await c.query('CREATE OR REPLACE VIEW seen AS SELECT adds() AS i');
     const { outcome } = await blockCommit('replicated', () => runStatements(c, ['table seen']));

@@ -29,7 +29,7 @@ beforeEach(async () => {
   await eventually(async () => {
     await b.query('SELECT * FROM item');
     return !(await lastRoute(b)).startsWith(fixture.primary.id);
-  }, 'the definitions are known');
+  }, 'the catalog snapshot is loaded');
 });
 afterEach(() => fixture?.close());
 

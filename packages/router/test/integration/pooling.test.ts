@@ -317,7 +317,7 @@ describe('backends shared by sessions', () => {
       const other = await startExtraProxy(fixture, { serverIdleMs: 100 });
       const c = await connectClient(other);
       await c.query(onPrimary('SELECT 1'));
-      await eventually(async () => (await countBackends()) <= before, 'it is closed');
+      await eventually(async () => (await countBackends()) <= before, 'the backend connection is closed');
       expect(await queryValue(c, onPrimary('SELECT 1 AS one'))).toBe(1);
     });
   });

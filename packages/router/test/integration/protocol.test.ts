@@ -40,12 +40,12 @@ const TRAPS: Exchanges = {
     ),
   ],
   'trap 1: several simple queries in one packet': [step(3, query('select 1'), query('select 2'), query('select 3'))],
-  'trap 4: Flush answers Describe before the Sync': [
+  'trap 4: Flush returns the response to Describe before the Sync': [
     step('T', parse('', 'select 1 as one'), describeTarget(statement('')), FLUSH),
     step(1, bind('', ''), execute(), SYNC),
   ],
   'trap 4: Flush after Execute': [step('C', parse('', 'select 1'), bind('', ''), execute(), FLUSH), step(1, SYNC)],
-  'Flush after a Parse that fails: all is passed over up to the Sync': [
+  'Flush after a Parse that fails: everything is skipped up to the Sync': [
     step('E', parse('', 'selec 1'), FLUSH),
     step(
       2,
@@ -63,11 +63,11 @@ const TRAPS: Exchanges = {
     step(1, parse('', 'select 1'), SYNC),
     step(1, query('rollback')),
   ],
-  'Flush after Describe, and nothing more of it': [
+  'Flush after Describe, without executing the statement': [
     step('T', parse('', 'select 1 as one'), describeTarget(statement('')), FLUSH),
     step(1, SYNC),
   ],
-  'trap 3: a unit that begins as a read and turns into a write': [
+  'trap 3: a request that begins as a read and turns into a write': [
     step('T', parse('r', 'select 1'), describeTarget(statement('r')), FLUSH),
     step(1, bind('', 'r'), execute(), parse('', 'create temp table turned (i int)'), bind('', ''), execute(), SYNC),
     step(1, query('drop table turned')),
@@ -90,9 +90,9 @@ const TRAPS: Exchanges = {
     ),
   ],
   'trap 7: a failed Parse, then Close of it': [step(2, parse('bad', 'selec 1'), SYNC, close(statement('bad')), SYNC)],
-  'Bind to a statement that is not there': [step(1, bind('', 'nothing'), execute(), SYNC)],
-  'trap 9: Describe of a statement that is not there': [step(1, describeTarget(statement('nothing')), SYNC)],
-  'Bind to a name of the proxy': [step(1, bind('', 'understudy_1'), execute(), SYNC)],
+  'Bind to a statement that does not exist': [step(1, bind('', 'nothing'), execute(), SYNC)],
+  'trap 9: Describe of a statement that does not exist': [step(1, describeTarget(statement('nothing')), SYNC)],
+  'Bind to an internal statement name of the proxy': [step(1, bind('', 'understudy_1'), execute(), SYNC)],
   'the same name parsed twice': [
     step(1, parse('twice', 'select 1'), SYNC),
     step(1, parse('twice', 'select 2'), SYNC),
@@ -120,7 +120,7 @@ const TRAPS: Exchanges = {
     step(1, close(portal('c')), SYNC),
     step(1, query('commit')),
   ],
-  'trap 8: Execute with a row limit, twice in one unit': [
+  'trap 8: Execute with a row limit, twice in one request': [
     step(
       1,
       parse('', 'select generate_series(1, 5)'),
@@ -137,7 +137,7 @@ const TRAPS: Exchanges = {
   'Describe of a portal alone': [
     step(1, parse('', 'select 1 as a, 2 as b'), bind('p', ''), describeTarget(portal('p')), SYNC),
   ],
-  'trap 10: the unnamed statement lives from one unit to the next': [
+  'trap 10: the unnamed statement survives from one request to the next': [
     step(1, parse('', 'select $1::int', [23]), describeTarget(statement('')), SYNC),
     step(1, bind('', '', ['5']), execute(), SYNC),
     step(1, bind('', '', ['6']), execute(), SYNC),
@@ -186,12 +186,12 @@ const TRAPS: Exchanges = {
     step(1, query('copy c2 from stdin'), copyData('1\n'), COPY_DONE),
     step(1, query('select * from c2')),
   ],
-  'trap 20: COPY in that the client gives up': [
+  'trap 20: COPY in that the client aborts': [
     step(1, query('create temp table c3 (i int)')),
     step('G', query('copy c3 from stdin')),
     step(1, copyData('1\n'), copyFail('enough')),
   ],
-  'trap 20: COPY in with bad data, its end still on the way': [
+  'trap 20: COPY in with bad data, before its end has arrived': [
     step(1, query('create temp table c4 (i int)')),
     step('G', query('copy c4 from stdin')),
     step(1, copyData('no number\n'), copyData('2\n'), COPY_DONE),
@@ -235,7 +235,7 @@ const TRAPS: Exchanges = {
     step(1, parse('', 'deallocate d1'), bind('', ''), execute(), SYNC),
     step(1, query('deallocate d1')),
   ],
-  'trap 12: DISCARD ALL forgets statements': [
+  'trap 12: DISCARD ALL drops prepared statements': [
     step(1, parse('gone', 'select 1'), SYNC),
     step(1, query('discard all')),
     step(1, bind('', 'gone'), execute(), SYNC),
@@ -262,12 +262,12 @@ const TRAPS: Exchanges = {
     step(1, query('fetch 2 from h')),
     step(1, query('close h')),
   ],
-  'NOTIFY to oneself': [
+  'NOTIFY to the same session': [
     step(1, query('listen here')),
     step(1, query("notify here, 'hello'")),
     step(1, query('unlisten *')),
   ],
-  'temporary tables hide others': [
+  'temporary tables shadow other tables': [
     step(1, query('create temp table pg_class_like (i int)')),
     step(1, query('insert into pg_class_like values (3)')),
     step(1, query('select * from pg_class_like')),
@@ -349,7 +349,7 @@ const TRAPS: Exchanges = {
     step(2, parse('', 'commit'), bind('', ''), execute(), SYNC, parse('', 'begin'), bind('', ''), execute(), SYNC),
     step(1, query('rollback')),
   ],
-  'trap 32: the options of BEGIN hold': [
+  'trap 32: the options of BEGIN take effect': [
     step(1, query('begin isolation level serializable read only deferrable')),
     step(1, query('show transaction_isolation')),
     step(1, query('show transaction_read_only')),

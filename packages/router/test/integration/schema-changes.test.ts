@@ -52,7 +52,7 @@ describe('statements whose schema changes while they are in use', () => {
     return seen;
   }
 
-  describe.each(['through the router', 'past it'])('changed %s', where => {
+  describe.each(['through the router', 'directly on the server'])('changed %s', where => {
     test.each(Object.entries(SCHEMA_CHANGE_SCENARIOS))('%s', async (_name, { setup, steps }) => {
       await migrator.query(setup);
       const direct = await runScenario(fixture.primary.spec.settings.port, steps, text => sql(fixture.primary, text));

@@ -165,8 +165,14 @@ describe('sessions through the proxy', () => {
       const c = await connectClient(fixture);
       await c.query('CREATE FUNCTION calm() RETURNS bool LANGUAGE sql STABLE AS $$ SELECT pg_is_in_recovery() $$');
       await c.query('CREATE FUNCTION wild() RETURNS bool LANGUAGE sql VOLATILE AS $$ SELECT pg_is_in_recovery() $$');
-      await eventually(async () => (await queryValue(c, 'SELECT calm()')) === true, 'calm() is known');
-      await eventually(async () => (await queryValue(c, 'SELECT wild()')) === true, 'wild() is known');
+      await eventually(
+        async () => (await queryValue(c, 'SELECT calm()')) === true,
+        'calm() is in the catalog snapshot',
+      );
+      await eventually(
+        async () => (await queryValue(c, 'SELECT wild()')) === true,
+        'wild() is in the catalog snapshot',
+      );
       await c.query(
         'CREATE OR REPLACE FUNCTION calm() RETURNS bool LANGUAGE sql STABLE AS $$ SELECT pg_is_in_recovery() FROM pg_advisory_xact_lock(1) $$',
       );

@@ -38,34 +38,37 @@ describe('a transaction gets the same results as on a plain server', () => {
       ],
     ],
     [
-      'a level after BEGIN',
+      'an isolation level after BEGIN',
       ['begin', 'set transaction isolation level serializable', 'show transaction_isolation', 'commit'],
     ],
     [
       'read only after BEGIN',
       ['begin', 'set transaction read only', 'select count(*) from t', 'insert into t values (1)', 'rollback'],
     ],
-    ['modes too late', ['begin read only', 'select 1', 'set transaction isolation level repeatable read', 'rollback']],
-    ['nothing at all', ['begin', 'commit', 'start transaction', 'end', 'begin', 'abort', 'commit']],
     [
-      'a chain',
+      'modes set too late',
+      ['begin read only', 'select 1', 'set transaction isolation level repeatable read', 'rollback'],
+    ],
+    ['an empty transaction', ['begin', 'commit', 'start transaction', 'end', 'begin', 'abort', 'commit']],
+    [
+      'a chained transaction',
       ['begin isolation level repeatable read', 'commit and chain', 'show transaction_isolation', 'rollback'],
     ],
     ['a failed first statement', ['begin', 'selec 1', 'select 1', 'commit', 'select 1']],
-    ['a begun one begins', ['begin', 'begin', 'commit', 'select 1']],
+    ['BEGIN inside a transaction', ['begin', 'begin', 'commit', 'select 1']],
     ['extended', ['!begin', '!select count(*) from t', '!commit', '!begin', '!rollback']],
     ['a held cursor', [HOLD, 'begin read only', 'fetch 1 from c', 'rollback']],
     ['a held cursor, extended', [`!${HOLD}`, '!begin read only', '!fetch 1 from c', 'rollback']],
-    ['a statement of PREPARE', ['prepare p as select 7', 'begin read only', 'execute p', 'rollback']],
+    ['a statement created by PREPARE', ['prepare p as select 7', 'begin read only', 'execute p', 'rollback']],
     [
-      'the same by default',
+      'a statement created by PREPARE, with default_transaction_read_only',
       ['prepare p as select 7', 'set default_transaction_read_only = on', 'begin', 'execute p', 'rollback'],
     ],
     ['a lock', ['select pg_try_advisory_lock(71)', 'begin read only', 'select pg_advisory_unlock(71)', 'commit']],
     ['a temporary table', ['create temp table tt as select 3 as x', 'begin read only', 'select x from tt', 'rollback']],
     ['PREPARE within', ['begin read only', 'prepare q as select 9', 'commit', 'execute q']],
     [
-      'a cursor held within',
+      'a held cursor declared inside the transaction',
       ['begin read only', 'declare d cursor with hold for select 4', 'commit', 'fetch 1 from d'],
     ],
     [
@@ -85,7 +88,7 @@ describe('a transaction gets the same results as on a plain server', () => {
     ],
     ['an error with COMMIT', ['begin read only', 'select 1 / 0; commit', 'select 1', 'rollback', 'select 1']],
     [
-      'a setting that goes along',
+      'a setting that moves with the transaction',
       [
         'begin read only',
         "set local work_mem = '7MB'",
@@ -96,9 +99,9 @@ describe('a transaction gets the same results as on a plain server', () => {
         'show work_mem',
       ],
     ],
-    ["the last number, which is another client's", ['begin', 'select 1', 'select lastval()', 'rollback']],
+    ["lastval(), which must not return another client's value", ['begin', 'select 1', 'select lastval()', 'rollback']],
     [
-      'a setting that stays',
+      'a setting that outlasts the transaction',
       ['begin read only', "set work_mem = '6MB'", 'select 1', 'select one()', 'commit', 'show work_mem'],
     ],
   ])('%s', async (_, statements) => {

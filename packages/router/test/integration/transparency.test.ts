@@ -69,10 +69,10 @@ describe('internal queries of the router are invisible', () => {
   ];
 
   test.each([
-    ['how long statements took', ['SET client_min_messages = log', 'SET log_duration = on']],
-    ['the texts of statements', ['SET client_min_messages = log', 'SET log_min_duration_statement = 0']],
+    ['statement durations', ['SET client_min_messages = log', 'SET log_duration = on']],
+    ['statement texts', ['SET client_min_messages = log', 'SET log_min_duration_statement = 0']],
     ['debug messages', ['SET client_min_messages = debug2']],
-    ['warnings of escapes', ['SET standard_conforming_strings = off', "SET app.path = E'a\\\\b'"]],
+    ['escape string warnings', ['SET standard_conforming_strings = off', "SET app.path = E'a\\\\b'"]],
   ])('to a client that asks for %s', async (_name, before) => {
     await expectSameAsDirect(port => collectResponses(port, exchanges, before));
   });
@@ -133,9 +133,9 @@ describe('an invalid startup packet gets the same response as from PostgreSQL', 
     ['the end of a session that never began', Buffer.from([0x58, 0, 0, 0, 4])],
     ['another protocol', Buffer.from('GET / HTTP/1.1\r\n\r\n')],
     ['a length that is too small', Buffer.from([0, 0, 0, 7, 0, 3, 0, 0])],
-    ['a version to come', startupMessage(new Map([['user', 'postgres']])).fill(4, 5, 6)],
+    ['a future protocol version', startupMessage(new Map([['user', 'postgres']])).fill(4, 5, 6)],
     [
-      'a kind of replication that there is not',
+      'an invalid replication mode',
       startupMessage(new Map(Object.entries({ user: 'postgres', replication: 'maybe' }))),
     ],
   ])('%s', async (_name, bytes) => {
@@ -175,13 +175,13 @@ describe('backend processes', () => {
   test.each([
     ['by itself', [terminate]],
     ['by itself, in a transaction', ['BEGIN', terminate]],
-    ['by itself, in one on a replica', ['BEGIN READ ONLY', terminate]],
+    ['by itself, in a transaction on a replica', ['BEGIN READ ONLY', terminate]],
     [
-      'by the time limit of open transactions',
+      'by the idle-in-transaction timeout',
       ["SET idle_in_transaction_session_timeout = '50ms'", 'BEGIN; CREATE TEMP TABLE left_open (i int)'],
     ],
     [
-      'by the time limit of transactions',
+      'by the transaction timeout',
       ['BEGIN; SELECT 1', "SELECT set_config('transaction_timeout', '50ms', true), pg_sleep(10)"],
     ],
   ])('a session that is terminated %s disconnects its client', async (_name, texts) => {
@@ -232,7 +232,7 @@ describe('backend processes', () => {
     const { stream } = reader.connection;
     stream.pause();
     const reading = reader.query(text);
-    await eventually(() => isReadRunning(operator), 'the read is under way');
+    await eventually(() => isReadRunning(operator), 'the read is running');
     const changing = operator.query(`ALTER TABLE ${table} ADD COLUMN j int`);
     const waiting = "SELECT FROM pg_stat_activity WHERE query LIKE 'ALTER TABLE%' AND wait_event_type = 'Lock'";
     await eventually(async () => (await sql(fixture.primary, waiting)).length, 'the change waits').finally(() =>
@@ -268,7 +268,7 @@ describe('backend processes', () => {
       if ((await c.query('SELECT pg_is_in_recovery() AS is')).rows[0].is) return true;
       await c.query('ROLLBACK');
       return false;
-    }, 'a replica has the transaction');
+    }, 'the transaction runs on a replica');
 
   test('a long read outlasts a statement_timeout that its transaction has disabled', async () => {
     const reader = await connectClient(fixture);
@@ -280,7 +280,7 @@ describe('backend processes', () => {
       AND wait_event = 'PgSleep' AND now() - query_start > '1100 ms'`;
     await eventually(
       async () => (await sql(fixture.primary, outlasts)).length,
-      'it is shown for longer than the limit',
+      'the session has been shown for longer than the timeout',
     );
     await reading;
     await reader.end();
@@ -298,14 +298,14 @@ describe('backend processes', () => {
     const reader = await connectClient(fixture);
     await eventually(
       async () => (await reader.query(`TABLE ${tenant}.own`)) && (await lastRoute(reader)).startsWith('n2'),
-      'it is known',
+      'the table is read on the replica',
     );
     await beginOnReplica(reader);
     for (const text of texts) await reader.query(text);
     const reading = reader.query('SELECT pg_sleep(60), count(*) FROM own').catch(() => null);
     const holds = `SELECT pg_cancel_backend(pid) FROM pg_locks JOIN pg_stat_activity USING (pid)
       WHERE relation = '${tenant}.own'::regclass AND query LIKE '%OFFSET%' AND wait_event = 'PgSleep'`;
-    await eventually(async () => (await sql(fixture.primary, holds)).length, 'the primary holds the table');
+    await eventually(async () => (await sql(fixture.primary, holds)).length, 'the primary holds a lock on the table');
     await reading;
     await reader.end();
   });
@@ -319,7 +319,7 @@ describe('backend processes', () => {
       "SELECT FROM pg_stat_activity WHERE query LIKE 'SELECT pg_sleep(60) AS orphan%OFFSET%' AND wait_event = 'PgSleep'";
     await eventually(async () => (await sql(fixture.primary, shown)).length, 'the read is shown');
     await leaving.proxy.stop();
-    await eventually(async () => (await sql(fixture.primary, shown)).length === 0, 'it is shown no more');
+    await eventually(async () => (await sql(fixture.primary, shown)).length === 0, 'the read is no longer shown');
   });
 });
 
@@ -342,5 +342,5 @@ test('a connection past its lifetime is replaced when it is idle', async () => {
   const c = await connectClient(shortLived);
   const process = async (): Promise<unknown> => (await c.query('SELECT pg_backend_pid() AS p')).rows[0]?.p;
   const first = await process();
-  await eventually(async () => (await process()) !== first, 'another process serves the client', 60_000);
+  await eventually(async () => (await process()) !== first, 'another backend serves the client', 60_000);
 });

@@ -36,13 +36,13 @@ export const ROUTES: readonly RouteCase[] = [
     to: 'primary',
   },
   {
-    what: 'a read of a session that wishes so',
+    what: 'a read of a session whose route is set to primary',
     before: ["SET understudy.route = 'primary'"],
     statement: 'SELECT 1',
     to: 'primary',
   },
   {
-    what: 'a read beside state that only the primary has',
+    what: 'a read of a session with state that only the primary has',
     before: ['CREATE TEMPORARY TABLE mine (i int)'],
     statement: 'SELECT 1',
     to: 'primary',

@@ -1,5 +1,11 @@
 import { expect, test } from 'vitest';
-import { resolveLoginSettings } from '../../src/state/router-settings.ts';
+import {
+  applyRouterSetting,
+  type RouterSettings,
+  resolveLoginSettings,
+  showRouterVariable,
+  toConsistencyLevel,
+} from '../../src/state/router-settings.ts';
 
 const DEFAULTS = {
   consistency: 'strong',
@@ -7,6 +13,8 @@ const DEFAULTS = {
   maxLagMs: 1000,
   levels: { roles: { reporting: 'eventual' }, databases: { archive: 'bounded' } },
 } as const;
+
+const ROUTER_SETTINGS: RouterSettings = { route: 'auto', consistency: 'strong', continuity: 'on', maxLagMs: 1000 };
 
 const login = (parameters: Record<string, string>) =>
   resolveLoginSettings(new Map(Object.entries(parameters)), DEFAULTS);
@@ -61,4 +69,20 @@ test('an invalid setting gives the same message as SET', () => {
     ok: false,
     message: expect.stringContaining('nonsense'),
   });
+});
+
+test('router settings are applied, reset and shown', () => {
+  const next = applyRouterSetting(ROUTER_SETTINGS, { name: 'route', value: 'primary' }, ROUTER_SETTINGS);
+  expect(showRouterVariable('route', next, '', null)).toEqual({
+    columns: ['understudy.route'],
+    rows: [['primary']],
+    tag: 'SHOW',
+  });
+  expect(applyRouterSetting(next, { name: 'route', value: null }, ROUTER_SETTINGS)).toEqual(ROUTER_SETTINGS);
+  expect(showRouterVariable('last_route', next, '', { member: 'n2', reason: 'why' }).rows).toEqual([['n2: why']]);
+  expect(showRouterVariable('token', next, 'u1:1:1:0/1', null).rows).toEqual([['u1:1:1:0/1']]);
+  expect([toConsistencyLevel('bounded', 5), toConsistencyLevel('strong', 5)]).toEqual([
+    { kind: 'bounded', maxLagMs: 5 },
+    { kind: 'strong' },
+  ]);
 });

@@ -38,14 +38,14 @@ const LOCAL = "SET LOCAL understudy.consistency = 'session'";
 describe('a router setting', () => {
   test.each([
     ['stays when it is set outside a transaction', [SET, 'SELECT 1'], 'eventual'],
-    ['goes back to what it was at the start', [SET, 'RESET understudy.consistency'], 'strong'],
+    ['returns to its startup value', [SET, 'RESET understudy.consistency'], 'strong'],
     ['stays when its transaction commits', ['BEGIN', SET, 'COMMIT'], 'eventual'],
     ['is undone with its transaction', ['BEGIN', SET, 'ROLLBACK'], 'strong'],
     ['is undone by the COMMIT of a failed transaction', ['BEGIN', SET, '!SELECT 1/0', 'COMMIT'], 'strong'],
-    ['means nothing as LOCAL outside a transaction', [LOCAL], 'strong'],
+    ['has no effect as LOCAL outside a transaction', [LOCAL], 'strong'],
     ['ends as LOCAL with the transaction', ['BEGIN', LOCAL, 'COMMIT'], 'strong'],
-    ['is in force as LOCAL until then', ['BEGIN', LOCAL], 'session'],
-    ['commits what was set for the session under what was set as LOCAL', ['BEGIN', SET, LOCAL, 'COMMIT'], 'eventual'],
+    ['applies as LOCAL until the transaction ends', ['BEGIN', LOCAL], 'session'],
+    ['keeps the session value after COMMIT when a LOCAL value hid it', ['BEGIN', SET, LOCAL, 'COMMIT'], 'eventual'],
     ['is undone to its savepoint', ['BEGIN', SET, 'SAVEPOINT a', LOCAL, 'ROLLBACK TO a'], 'eventual'],
     [
       'is undone to a savepoint before the first SET',

@@ -64,12 +64,12 @@ describe('inspecting a directory', () => {
   });
 
   test.each<[string, string, string]>([
-    ['cut off', '{"schema":1,', 'state-corrupt'],
+    ['truncated', '{"schema":1,', 'state-corrupt'],
     ['empty', '', 'state-corrupt'],
-    ['of no schema', '{}', 'state-corrupt'],
+    ['without a schema version', '{}', 'state-corrupt'],
     ['with an unknown key', JSON.stringify({ ...MARKER, extra: 1 }), 'state-corrupt'],
     ['null', 'null', 'state-corrupt'],
-    ['of a newer program', JSON.stringify({ ...MARKER, schema: 2 }), 'state-newer'],
+    ['from a newer version', JSON.stringify({ ...MARKER, schema: 2 }), 'state-newer'],
   ])('a marker that is %s is refused and left alone', (_what, content, code) => {
     const p = paths();
     ensureDirectory(p.root);

@@ -30,12 +30,12 @@ test('a lock is taken once, names its process and is free again after release', 
 });
 
 test.each<[string, () => Promise<string> | string]>([
-  ['a process that is gone', async () => `${await deadPid()} 123\n`],
-  ['an earlier process of the same id', () => `${process.pid} 1\n`],
-  ['nobody', () => ''],
+  ['a process that has exited', async () => `${await deadPid()} 123\n`],
+  ['an earlier process with the same pid', () => `${process.pid} 1\n`],
+  ['no process', () => ''],
   ['garbage', () => 'hello world\n'],
   ['process 0', () => '0 0\n'],
-  ['a group of processes', () => '-1 0\n'],
+  ['a process group', () => '-1 0\n'],
 ])('a lock of %s is taken over', async (_what, content) => {
   const path = join(testDirectory(), 'lock');
   writeFileSync(path, await content());

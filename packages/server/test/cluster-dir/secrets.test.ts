@@ -47,9 +47,9 @@ test('the superuser is postgres unless the file names another role', () => {
 test.each<[string, string | null]>([
   ['missing', null],
   ['empty', ''],
-  ['cut off', '{"superuser": "x"'],
-  ['short of one', '{"superuser":"a","replication":"b","router":"c"}'],
-  ['with an empty one', '{"superuser":"a","replication":"b","router":"c","token":""}'],
+  ['truncated', '{"superuser": "x"'],
+  ['missing one secret', '{"superuser":"a","replication":"b","router":"c"}'],
+  ['with an empty secret', '{"superuser":"a","replication":"b","router":"c","token":""}'],
 ])('a file that is %s is refused and not modified', (_what, content) => {
   const path = join(testDirectory(), 'secrets.json');
   if (content !== null) writeFileSync(path, content);

@@ -17,7 +17,7 @@ describe('sockets that systemd passes', () => {
     ['those of a parent', { LISTEN_PID: '6', LISTEN_FDS: '1' }, 0],
     ['no process named', { LISTEN_FDS: '1' }, 0],
     ['no number', { LISTEN_PID: '7', LISTEN_FDS: 'all' }, 0],
-    ['less than none', { LISTEN_PID: '7', LISTEN_FDS: '-1' }, 0],
+    ['a negative number', { LISTEN_PID: '7', LISTEN_FDS: '-1' }, 0],
   ])('are counted: %s', (_what, env: Record<string, string>, count) => {
     expect(countActivatedSockets(env, 7)).toBe(count);
   });

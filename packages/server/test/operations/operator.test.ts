@@ -65,7 +65,7 @@ async function settle(
   reason: string,
   eventDelayMs: number,
 ): Promise<void> {
-  await until(() => store.current.state.intent !== null, 'the wish');
+  await until(() => store.current.state.intent !== null, 'the stored intent');
   const { revision, state } = store.current;
   const after = { ...next(state), intent: null };
   await store.compareAndSwap(revision, after);
@@ -97,7 +97,7 @@ describe('a change of the primary', () => {
   test('succeeds even if the agent died before it sent the event', async () => {
     const made = operator();
     const pending = made.operator.perform(SWITCHOVER, 10_000);
-    await until(() => made.store.current.state.intent !== null, 'the wish');
+    await until(() => made.store.current.state.intent !== null, 'the stored intent');
     const { revision, state } = made.store.current;
     await made.store.compareAndSwap(revision, {
       ...state,
@@ -118,7 +118,7 @@ describe('a change of the primary', () => {
     const made = operator();
     const pending = made.operator.perform(SWITCHOVER, 300);
     const late = expect(pending).rejects.toMatchObject({ code: 'timed-out' });
-    await until(() => made.store.current.state.intent !== null, 'the wish');
+    await until(() => made.store.current.state.intent !== null, 'the stored intent');
     const { revision, state } = made.store.current;
     const proposal = { term: 2, by: 'n1', trigger: 'switchover', atMs: 0, noticedMs: 0 } as const;
     await made.store.compareAndSwap(revision, { ...state, proposal });
@@ -128,14 +128,14 @@ describe('a change of the primary', () => {
 
   test.each<[string, Partial<ClusterState>, string, string]>([
     ['while the cluster is created', { rule: null }, 'n2', 'no-primary'],
-    ['under a pause', { paused: { atMs: 1 } }, 'n2', 'cluster-paused'],
+    ['while paused', { paused: { atMs: 1 } }, 'n2', 'cluster-paused'],
     [
-      'while another is under way',
+      'while another is in progress',
       { intent: { kind: 'switchover', id: 'w', to: null, fromTerm: 1, atMs: 0 } },
       'n2',
       'intent-pending',
     ],
-    ['to a stranger', {}, 'n9', 'unknown-member'],
+    ['to an unknown member', {}, 'n9', 'unknown-member'],
     ['to the primary itself', {}, 'n1', 'intent-refused'],
   ])('%s is refused at once and changes nothing', async (_when, change, to, code) => {
     const made = operator(change);

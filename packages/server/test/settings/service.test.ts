@@ -75,11 +75,15 @@ describe("a service's configuration file", () => {
 
   test.each([
     ['no name', 'secrets: s\netcd: { endpoints: ["http://a:1"] }\n', 'bad-config'],
-    ['a name that is none', MINIMAL.replace('n1', 'N 1'), 'bad-config'],
+    ['an invalid name', MINIMAL.replace('n1', 'N 1'), 'bad-config'],
     ['no etcd', 'name: n1\nsecrets: s\n', 'bad-config'],
-    ['an endpoint that is no URL', MINIMAL.replace('http://10.0.0.1:2379', '10.0.0.1'), 'bad-config'],
+    ['an endpoint that is not a URL', MINIMAL.replace('http://10.0.0.1:2379', '10.0.0.1'), 'bad-config'],
     ['a misspelt key', `${MINIMAL}memberPrt: 1\n`, 'unknown-key'],
-    ['an API with a certificate that nobody names', `${MINIMAL}httpTls: machine\n`, 'machineTls names no certificate'],
+    [
+      'TLS for the API with no certificate configured',
+      `${MINIMAL}httpTls: machine\n`,
+      'machineTls names no certificate',
+    ],
     ['a certificate that is not there', MINIMAL.replace(' }', ', ca: nowhere.crt }'), 'bad-config'],
   ])('is refused with %s', (_what, text, code) => {
     expect(refusalOf(text)).toMatch(code);

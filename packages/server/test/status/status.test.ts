@@ -193,7 +193,7 @@ describe('a degraded cluster', () => {
       },
       'n3 is not streaming',
     ],
-    ['a replica has not been heard of', { ages: { n3: 5000 } }, 'n3 is not responding'],
+    ['a replica has stopped reporting', { ages: { n3: 5000 } }, 'n3 is not responding'],
     ['a replica has lost its agent just now', { agentsEnded: ['n3'] }, 'n3 is without its agent, which is restarting'],
     [
       'a replica has stopped',
@@ -225,7 +225,7 @@ describe('no primary', () => {
   const proposal = { term: 2, by: 'n2', trigger: 'primary-lost', atMs: 0, noticedMs: 0 } as const;
 
   test.each<[string, Scenario, string]>([
-    ['before the cluster is made', { state: { rule: null } }, 'No primary: the cluster is being created.'],
+    ['before the cluster is created', { state: { rule: null } }, 'No primary: the cluster is being created.'],
     ['in an election', { state: { proposal } }, 'No primary: an election for term 2 is under way.'],
     [
       'when it has stopped',

@@ -101,7 +101,7 @@ export function testStoreContract(makeStore: () => Promise<Store> | Store): void
     expect(early.reports.at(-1)).toEqual(makeReport('n1', { sequence: 2 }));
     const late = new RecordingListener();
     store.watch(late);
-    await until(() => late.reports.length > 0, 'a report for who came late');
+    await until(() => late.reports.length > 0, 'a report for a late subscriber');
     expect(late.reports).toEqual([makeReport('n1', { sequence: 2 })]);
     expect(late.states).toHaveLength(1);
   });
@@ -118,7 +118,7 @@ export function testStoreContract(makeStore: () => Promise<Store> | Store): void
     await store.publishReport(makeReport('n1'));
     await until(
       () => subscribed.reports.length === 1 && subscribed.states.at(-1)?.revision === current.revision,
-      'news for who stays',
+      'an update for the remaining subscriber',
     );
     expect(unsubscribed.states).toHaveLength(receivedCount);
     expect(unsubscribed.reports).toHaveLength(0);
@@ -143,7 +143,7 @@ export function testStoreContract(makeStore: () => Promise<Store> | Store): void
     await store.publishReport(makeReport('n1'));
     await until(
       () => listener.reports.length === 1 && listener.states.at(-1)?.revision === current.revision,
-      'news for the other',
+      'an update for the other subscriber',
     );
     expect(thrown).toBeGreaterThanOrEqual(2);
   });

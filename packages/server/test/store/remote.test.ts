@@ -30,7 +30,10 @@ describe('the remote store', () => {
     remotes[1]!.watch(recorder);
     await remotes[0]!.publishReport(makeReport('n1'));
     await remotes[0]!.compareAndSwap(1, { ...threeMembers(), paused: { atMs: 1 } });
-    await until(() => recorder.reports.length === 1 && recorder.states.at(-1)?.revision === 2, 'news from the other');
+    await until(
+      () => recorder.reports.length === 1 && recorder.states.at(-1)?.revision === 2,
+      'an update from the other store',
+    );
     expect((await remotes[1]!.compareAndSwap(1, threeMembers())).kind).toBe('conflict');
   });
 

@@ -1,4 +1,4 @@
-{{- /* The names of pods are in their certificates: they follow from the release alone. */ -}}
+{{- /* Pod names appear in certificates, so they depend only on the release name. */ -}}
 {{- define "understudy.labels" -}}
 app.kubernetes.io/name: understudy
 app.kubernetes.io/instance: {{ .Release.Name }}
@@ -10,7 +10,9 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end -}}
 
-{{- /* What a member and a proxy are told alike. Each pod puts its own name in the place of __NAME__, __HOST__ and __POD__. */ -}}
+{{- /*
+Configuration shared by members and proxies. Each pod substitutes its own values for __NAME__, __HOST__ and __POD__.
+*/ -}}
 {{- define "understudy.config" -}}
 {{- $secret := "/etc/understudy-secret" -}}
 {{- $tls := dict "ca" (printf "%s/ca.crt" $secret) "cert" (printf "%s/__POD__.crt" $secret) "key" (printf "%s/__POD__.key" $secret) -}}

@@ -17,14 +17,14 @@ spec:
         {{- include "understudy.labels" . | nindent 8 }}
         app.kubernetes.io/component: member
       annotations:
-        # Members take new settings at their next start.
+        # Members apply new settings at their next start.
         checksum/config: {{ include "understudy.config" . | sha256sum }}
         {{- with .Values.member.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
       terminationGracePeriodSeconds: 60
-      # Modes of the data are widened once, not at each start; PostgreSQL's own are put right again by the member.
+      # Volume permissions are widened once, not at every start. The member restores those that PostgreSQL requires.
       securityContext: { runAsNonRoot: true, runAsUser: 999, runAsGroup: 999, fsGroup: 999, fsGroupChangePolicy: OnRootMismatch }
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
@@ -53,7 +53,7 @@ spec:
           image: {{ .Values.image.repository }}:{{ .Values.image.tag }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: ["sh", "-c"]
-          # The first pod is the member n1: names of members are letters and digits.
+          # The first pod is member n1, because member names may contain only letters and digits.
           args:
             - >-
               sed "s/__NAME__/n$(( ${HOSTNAME##*-} + 1 ))/; s/__HOST__/$HOSTNAME.{{ .Release.Name }}-members/; s/__POD__/$HOSTNAME/" /etc/understudy/member.yaml > /tmp/member.yaml &&
@@ -62,10 +62,10 @@ spec:
             - { name: postgresql, containerPort: 5433 }
             - { name: api, containerPort: 8008 }
           readinessProbe:
-            # The kubelet asks by HTTPS and does not verify whom.
+            # The kubelet probes over HTTPS without verifying the certificate.
             httpGet: { path: /readiness, port: api, scheme: HTTPS }
             periodSeconds: 2
-          # A member lives while etcd is away, also one that has just begun.
+          # A member passes the liveness probe while etcd is unavailable, even if it has just started.
           livenessProbe:
             httpGet: { path: /liveness, port: api, scheme: HTTPS }
             periodSeconds: 10

@@ -5,7 +5,7 @@ metadata:
   labels: {{- include "understudy.allLabels" . | nindent 4 }}
 spec:
   clusterIP: None
-  # Members find each other before they are ready.
+  # Members must be able to resolve each other before they are ready.
   publishNotReadyAddresses: true
   selector:
     {{- include "understudy.labels" . | nindent 4 }}
@@ -14,7 +14,7 @@ spec:
     - { name: postgresql, port: 5433 }
     - { name: api, port: 8008 }
 ---
-# What applications connect to.
+# The service that applications connect to.
 apiVersion: v1
 kind: Service
 metadata:

@@ -9,7 +9,7 @@ const liveReports = (...reports: readonly MemberReport[]) =>
 const step = (move: typeof MOVE, state: Partial<ClusterState> = {}, reports = liveReports()) =>
   nextMemberMoveStep(buildState(state), reports, move);
 
-describe('nextMoveStep', () => {
+describe('nextMemberMoveStep', () => {
   it('waits for the new member to join, clone, and enter the cohort', () => {
     expect(step({ from: 'n2', to: 'n4' })).toMatchObject({
       kind: 'wait',
@@ -59,7 +59,7 @@ describe('nextMoveStep', () => {
   });
 });
 
-describe('reassignFollowers', () => {
+describe('reassignCascadingReplicas', () => {
   it("points followers at the new member, and the new member at the old member's upstream", () => {
     const members = {
       n2: memberSpec('n2', { follows: 'n1' }),

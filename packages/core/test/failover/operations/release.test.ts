@@ -31,7 +31,7 @@ describe('releasing a cluster', () => {
 
   it('records progress in the store before it stops managing the server', () => {
     const [first] = decideAs('n2', ['n1'], { isReleased: true });
-    if (first?.action.kind !== 'change-store') throw new Error('it says nothing');
+    if (first?.action.kind !== 'change-store') throw new Error('expected a change-store action');
     expect(first.action.nextState.released?.done).toEqual(['n1', 'n2']);
     const before = buildState({ released: { atMs: 0, done: ['n1'] } });
     const events = deriveStateChangeEvents(before, first.action.nextState, {
@@ -58,7 +58,7 @@ describe('releasing a cluster', () => {
   });
 });
 
-describe('findReleaseBlocker', () => {
+describe('findClusterReleaseBlocker', () => {
   const byMember = (reports: readonly MemberReport[]): ReadonlyMap<MemberId, MemberReport> =>
     new Map(reports.map(each => [each.id, each]));
 
@@ -68,7 +68,7 @@ describe('findReleaseBlocker', () => {
 
   it.each([
     [
-      'a member is away',
+      'a member is unresponsive',
       buildState(),
       healthyReports().slice(0, 2),
       'n3 is not responding; bring it back, or remove it',
@@ -92,7 +92,7 @@ describe('findReleaseBlocker', () => {
       'an election is in progress',
     ],
     [
-      'a member is on its way out',
+      'a member is leaving',
       buildState({ members: { ...buildState().members, n3: memberSpec('n3', { lifecycle: 'leaving' }) } }),
       healthyReports(),
       'n3 is leaving',

@@ -191,7 +191,7 @@ describe('nextRestartStep', () => {
   });
 });
 
-describe('buildRestartView', () => {
+describe('buildRollingRestartView', () => {
   const liveReports = (change: Parameters<typeof report>[2] = {}) =>
     new Map<string, MemberReport>(
       healthyReports().map(each => [
@@ -223,7 +223,7 @@ describe('buildRestartView', () => {
   });
 
   it.each([
-    ['is not heard of', new Map([...liveReports()].filter(([id]) => id !== 'n2')), {}],
+    ['has sent no report', new Map([...liveReports()].filter(([id]) => id !== 'n2')), {}],
     [
       'does not stream',
       liveReports().set('n2', { ...liveReports().get('n2')!, server: streaming('n2', { receiver: null }) }),
@@ -235,8 +235,12 @@ describe('buildRestartView', () => {
       {},
     ],
     ['is not in the cohort', liveReports(), { rule: { ...buildState().rule!, cohort: ['n3'] } }],
-    ['has not told what waits', liveReports().set('n2', report('n2', streaming('n2'))), {}],
-    ['copies', liveReports().set('n2', { ...liveReports().get('n2')!, operation: { kind: 'rewinding' } }), {}],
+    ['has not reported its pending settings', liveReports().set('n2', report('n2', streaming('n2'))), {}],
+    [
+      'is being rewound',
+      liveReports().set('n2', { ...liveReports().get('n2')!, operation: { kind: 'rewinding' } }),
+      {},
+    ],
   ] as const)('marks a member as unhealthy if it %s', (_what, reports, change) => {
     const { members } = buildRollingRestartView(buildState(change), reports, { kind: 'pending' });
     expect(members.filter(({ isHealthy }) => !isHealthy).map(({ id }) => id)).toEqual(['n2']);

@@ -148,7 +148,7 @@ describe('a cascading replica', () => {
   });
 });
 
-describe('resolveUpstream', () => {
+describe('resolveCascadeUpstream', () => {
   const upstreams = (follows: Readonly<Record<string, string | null>>, primaryId = 'n1') => {
     const all = Object.fromEntries(
       Object.entries({ n1: null, ...follows }).map(([id, upstream]) => [id, memberSpec(id, { follows: upstream })]),

@@ -74,7 +74,7 @@ function apply(state: State, target: SyncQuorum): State {
   return { ...state, store: step.quorum, holders };
 }
 
-describe('nextCohortStep', () => {
+describe('nextSyncQuorumChangeStep', () => {
   it('keeps every acknowledging set intersecting every electing set, under any interruption or change of target', () => {
     const seen = new Map<string, State>();
     const queue: State[] = ALL.map(set => ({
@@ -100,7 +100,7 @@ describe('nextCohortStep', () => {
       }
   });
 
-  it('coversAckSet agrees with the definition', () => {
+  it('isStoredQuorumSafeFor agrees with the definition', () => {
     for (const store of ALL)
       for (const postgres of ALL)
         if (isStoredQuorumSafeFor(store, postgres))
@@ -109,7 +109,7 @@ describe('nextCohortStep', () => {
           );
   });
 
-  it('widensElectionQuorum holds exactly when each new electing set contains an old one', () => {
+  it('requiresAtLeastSameVoters holds exactly when each new electing set contains an old one', () => {
     for (const from of ALL)
       for (const to of ALL) {
         const contained = electing(to).every(elect => electing(from).some(old => old.every(id => elect.includes(id))));

@@ -120,7 +120,7 @@ describe('SqlClassifier', () => {
     ['copy t to stdout', false],
     ['/* understudy:primary */ select 1', false],
     ['/* understudy:replica */ select unknown_function()', false],
-  ])('plainRead of %s is %s', (sql, expected) => {
+  ])('isMultiplexable of %s is %s', (sql, expected) => {
     expect(new SqlClassifier({ parser }).classifyText(sql).parsed.isMultiplexable).toBe(expected);
   });
 

@@ -21,7 +21,7 @@ const TABLE = STATEMENTS.split('\n')
   .filter(line => line !== '' && !line.startsWith('#'))
   .map(line => line.slice(line.indexOf('|') + 2).replaceAll('¶', '\n'));
 
-describe('fingerprint', () => {
+describe('fingerprintSql', () => {
   it.each([
     [
       'numbers',
@@ -66,7 +66,7 @@ describe('fingerprint', () => {
     ['arrays', ['select array[1]', 'select array[1,2,3]']],
     ['unquoted case', ['select A from T', 'SELECT a FROM t']],
     ['the value of set_config', ["select set_config('a', 'secret', true)", "select set_config('a', 'other', true)"]],
-    ['what EXPLAIN explains', ['explain (analyze) select 1', 'explain (analyze) select 2']],
+    ['the statement under EXPLAIN', ['explain (analyze) select 1', 'explain (analyze) select 2']],
   ])('merges %s', (_, texts) => {
     expect(new Set(texts.map(fingerprintSql)).size).toBe(1);
   });
@@ -74,7 +74,7 @@ describe('fingerprint', () => {
   it.each([
     ['identifiers', 'select a', 'select b'],
     ['quoted case', 'select "A"', 'select "a"'],
-    ['quoted and not', 'select "a"', 'select a'],
+    ['quoted and unquoted identifiers', 'select "a"', 'select a'],
     ['kinds of literals', "select 'a'", 'select 1'],
     ['bit strings', "select B'1'", "select X'1'"],
     ['function names', "select nextval('a')", "select currval('a')"],
@@ -90,9 +90,9 @@ describe('fingerprint', () => {
     ['transaction modes', 'begin read only', 'begin read write'],
     ['hints', '/* understudy:primary */ select 1', 'select 1'],
     ['operators', 'select a - -1', 'select a -1'],
-    ['a comment in disguise', 'select a --1', 'select a - -1'],
-    ['numbers glued to words', 'select 1into t', 'select 1'],
-    ['a list that goes on', 'select f(1, 2)', 'select f(1, 2 + g())'],
+    ['text that resembles a comment', 'select a --1', 'select a - -1'],
+    ['numbers adjacent to words', 'select 1into t', 'select 1'],
+    ['a list with further items', 'select f(1, 2)', 'select f(1, 2 + g())'],
     ['statements', 'select 1', 'select 1; select 1'],
   ])('keeps %s apart', (_, one, other) => {
     expect(fingerprintSql(one)).not.toBe(fingerprintSql(other));

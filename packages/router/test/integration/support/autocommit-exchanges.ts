@@ -6,7 +6,7 @@ import { type Exchanges, step } from './exchanges.ts';
 const { bind, execute, parse, query, SYNC } = frontend;
 
 export const AUTOCOMMIT_EXCHANGES: Exchanges = {
-  'a change sent as plain text': [
+  'a write sent as a simple query': [
     step(1, query('create temp table w (i int primary key)')),
     step(1, query('insert into w values (1)')),
     step(1, query('insert into w values (2), (3) returning i, i * 2 as twice;')),
@@ -16,7 +16,7 @@ export const AUTOCOMMIT_EXCHANGES: Exchanges = {
     step(2, query('insert into w values (4)'), query('insert into w values (5)')),
     step(1, query('drop table w')),
   ],
-  'a change sent as plain text that fails': [
+  'a write sent as a simple query that fails': [
     step(1, query('create temp table w (i int primary key)')),
     step(1, query('insert into w values (1)')),
     step(1, query('insert into w values (1)')),
@@ -27,14 +27,14 @@ export const AUTOCOMMIT_EXCHANGES: Exchanges = {
     step(2, query('insert into w values (1)'), query('select count(*) from w')),
     step(1, query('drop table w')),
   ],
-  'a change sent as plain text that fails as it commits': [
+  'a write sent as a simple query that fails as it commits': [
     step(1, query('create temp table w (i int unique deferrable initially deferred)')),
     step(1, query('insert into w values (1), (1)')),
     step(1, query('insert into w values (1), (1) returning i')),
     step(1, query('select count(*) from w')),
     step(1, query('drop table w')),
   ],
-  'remarks on a change sent as plain text': [
+  'notices from a write sent as a simple query': [
     step(1, query('create temp table w (i int)')),
     step(
       1,
@@ -52,13 +52,13 @@ export const AUTOCOMMIT_EXCHANGES: Exchanges = {
     step(1, query('insert into w values (1), (2)')),
     step(1, query('drop table w')),
   ],
-  'a change sent as plain text that a rule makes several of': [
+  'a write sent as a simple query that a rule expands into several': [
     step(1, query('create temp table w (i int)')),
     step(1, query('create rule shown as on insert to w do also select new.i as one, 2 as two')),
     step(1, query('insert into w values (1)')),
     step(1, query('drop table w')),
   ],
-  'a change sent as plain text drops the unnamed statement': [
+  'a write sent as a simple query drops the unnamed statement': [
     step(1, query('create temp table w (i int)')),
     step(1, parse('', 'select 1'), SYNC),
     step(1, query('insert into w values (1)')),

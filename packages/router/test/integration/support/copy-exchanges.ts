@@ -20,58 +20,58 @@ const CHECK_IN_SYNC = [step(1, query('select 3')), step(1, ...extendedQuery('sel
  * Messages sent right after the end of a COPY, or between its data messages, before the COPY's response has arrived.
  */
 export const COPY_EXCHANGES: Exchanges = {
-  'behind a COPY: a group': [...SIMPLE, step(2, ONE, COPY_DONE, ...extendedQuery(COUNT)), ...CHECK_IN_SYNC],
-  'behind a COPY: a Sync, then a query': [...SIMPLE, step(3, ONE, COPY_DONE, SYNC, query(COUNT)), ...CHECK_IN_SYNC],
-  'behind a COPY that the client gives up': [
+  'after a COPY: a group': [...SIMPLE, step(2, ONE, COPY_DONE, ...extendedQuery(COUNT)), ...CHECK_IN_SYNC],
+  'after a COPY: a Sync, then a query': [...SIMPLE, step(3, ONE, COPY_DONE, SYNC, query(COUNT)), ...CHECK_IN_SYNC],
+  'after a COPY that the client aborts': [
     ...SIMPLE,
     step(2, ONE, copyFail('enough'), ...extendedQuery(COUNT)),
     ...CHECK_IN_SYNC,
   ],
-  'behind a COPY of bad data': [...SIMPLE, step(2, BAD, COPY_DONE, ...extendedQuery(COUNT)), ...CHECK_IN_SYNC],
-  'behind a COPY in a transaction': [
+  'after a COPY of bad data': [...SIMPLE, step(2, BAD, COPY_DONE, ...extendedQuery(COUNT)), ...CHECK_IN_SYNC],
+  'after a COPY in a transaction': [
     step(1, query('begin')),
     ...SIMPLE,
     step(2, ONE, COPY_DONE, ...extendedQuery(COUNT)),
     step(1, query('commit')),
   ],
-  'behind a COPY whose data came ahead': [
+  'after a COPY whose data was pipelined': [
     CREATE_TABLE,
     step(3, query('copy c from stdin'), ONE, COPY_DONE, SYNC, ...extendedQuery(COUNT)),
     ...CHECK_IN_SYNC,
   ],
-  'behind the first of two COPYs in one text': [
+  'after the first of two COPYs in one text': [
     CREATE_TABLE,
     step('G', query('copy c from stdin; copy c from stdin')),
     step('G', ONE, COPY_DONE),
     step(2, ONE, COPY_DONE, query(COUNT)),
   ],
-  'behind an extended COPY: a group': [
+  'after an extended COPY: a group': [
     ...EXTENDED,
     step(2, ONE, COPY_DONE, SYNC, ...extendedQuery(COUNT)),
     ...CHECK_IN_SYNC,
   ],
-  'behind an extended COPY: a group whose Sync is the only one': [
+  'after an extended COPY: a group whose Sync is the only one': [
     ...EXTENDED,
     step(1, ONE, COPY_DONE, ...extendedQuery(COUNT)),
     ...CHECK_IN_SYNC,
   ],
-  'behind an extended COPY: a read whose Sync is the only one': [
+  'after an extended COPY: a read whose Sync is the only one': [
     ...EXTENDED,
     step(1, ONE, COPY_DONE, ...extendedQuery(READ)),
     ...CHECK_IN_SYNC,
   ],
   'a read among the data of a COPY': [...SIMPLE, step(2, ONE, ...extendedQuery(READ)), ...CHECK_IN_SYNC],
-  'an extended COPY, all sent ahead': [
+  'an extended COPY, fully pipelined': [
     CREATE_TABLE,
     step(2, ...STATEMENT, ONE, COPY_DONE, SYNC, ...extendedQuery(COUNT)),
     ...CHECK_IN_SYNC,
   ],
-  'an extended COPY, all sent ahead with Syncs among the data': [
+  'an extended COPY, fully pipelined with Syncs among the data': [
     CREATE_TABLE,
     step(2, ...STATEMENT, SYNC, ONE, SYNC, ONE, COPY_DONE, SYNC, ...extendedQuery(COUNT)),
     ...CHECK_IN_SYNC,
   ],
-  'an extended COPY that was asked for with Flush': [
+  'an extended COPY started with Flush': [
     CREATE_TABLE,
     step('G', ...STATEMENT, FLUSH),
     step(1, ONE, COPY_DONE, SYNC),

@@ -11,7 +11,7 @@ const EXECUTE_KEPT = step(1, bind('', 'kept'), execute(), SYNC);
 
 /** A statement that failed or was rolled back must leave no effect on its session. */
 export const FAILURE_EXCHANGES: Exchanges = {
-  'failed: a Close that is passed over': [
+  'failed: a Close that is skipped': [
     PREPARE_KEPT,
     step(1, parse('', 'selec'), close({ kind: 'statement', name: 'kept' }), SYNC),
     EXECUTE_KEPT,

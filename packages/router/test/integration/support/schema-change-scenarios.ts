@@ -42,16 +42,16 @@ const PEOPLE =
   "drop table if exists people; create table people (id int, email text, name text); insert into people values (1, 'a@example.org', 'Ann')";
 const ALL = 'select * from people';
 const CHANGES: Readonly<Record<string, string>> = {
-  'a column more': "alter table people add city text default 'Ulm'",
-  'one column for another': "alter table people drop email, add phone text default '555-0100'",
-  'a column of another name': 'alter table people rename email to mail',
+  'an added column': "alter table people add city text default 'Ulm'",
+  'a replaced column': "alter table people drop email, add phone text default '555-0100'",
+  'a renamed column': 'alter table people rename email to mail',
   'a column of another type': 'alter table people alter id type real',
   'a column of another length': 'alter table people alter email type varchar(20)',
   'the same columns in another order':
     "drop table people; create table people (id int, name text, email text); insert into people values (1, 'Ann', 'a@example.org')",
   'another table of the same shape':
     "drop table people; create table people (id int, email text, name text); insert into people values (2, 'b@example.org', 'Bob')",
-  'nothing that shows': 'alter table people alter name set not null',
+  'a change that does not affect the result type': 'alter table people alter name set not null',
   'no table': 'drop table people',
 };
 
@@ -69,7 +69,7 @@ export const SCHEMA_CHANGE_SCENARIOS: Readonly<
       return [name, { setup: PEOPLE, steps }];
     }),
   ),
-  'a write that returns other columns now is not done': {
+  'a write whose result columns have changed is not executed': {
     setup: PEOPLE,
     steps: [
       prepare("insert into people (name) values ('Eve') returning *"),
@@ -82,7 +82,7 @@ export const SCHEMA_CHANGE_SCENARIOS: Readonly<
       send(query('select count(*) from people')),
     ],
   },
-  'parameters keep the types that the client was told': {
+  'parameters keep the types that were described to the client': {
     setup:
       "drop table if exists counted; create table counted (n int, v text); insert into counted values (7, 'seven')",
     steps: [
@@ -146,7 +146,7 @@ export const SCHEMA_CHANGE_SCENARIOS: Readonly<
       unnamedQuery('select * from t where v = $1', ['one']),
     ],
   },
-  'a temporary table hides another': {
+  'a temporary table shadows another table': {
     setup: PEOPLE,
     steps: [
       prepare('select name from people'),
@@ -195,7 +195,7 @@ export const SCHEMA_CHANGE_SCENARIOS: Readonly<
       run(['1'], ''),
     ],
   },
-  'commands that are no queries': {
+  'commands that are not queries': {
     setup: PEOPLE,
     steps: [
       prepare('begin', 'b'),

@@ -13,24 +13,24 @@ const vitals = (
 });
 
 test.each([
-  ['the system tells nothing', 250, null, null, 250],
-  ['the system tells nothing of the beginning', 250, null, vitals(900), 250],
-  ['the server wants no processor', 250, vitals(100), vitals(101), 250],
-  ['the server waits for a processor', 250, vitals(100), vitals(200), 31.25],
-  ['its processes wait for more than the span together', 250, vitals(100), vitals(2000), 31.25],
-  ['it was stopped meanwhile, on a busy machine too', 250, vitals(100), vitals(400, true), 250],
-  ['it was stopped all the while', 50, vitals(100, true), vitals(400, true), 400],
-  ['a child that had waited is gone', 250, vitals(100, false, { child: 900 }), vitals(100), 250],
+  ['the OS reports no scheduler statistics', 250, null, null, 250],
+  ['the OS reported no scheduler statistics at the start', 250, null, vitals(900), 250],
+  ['the server needs no CPU', 250, vitals(100), vitals(101), 250],
+  ['the server waits for a CPU', 250, vitals(100), vitals(200), 31.25],
+  ["the server's processes together wait longer than the interval", 250, vitals(100), vitals(2000), 31.25],
+  ['the server was stopped in between, even on a busy machine', 250, vitals(100), vitals(400, true), 250],
+  ['the server was stopped for the whole interval', 50, vitals(100, true), vitals(400, true), 400],
+  ['a child that had waited has exited', 250, vitals(100, false, { child: 900 }), vitals(100), 250],
   [
-    'a child that had waited is gone, and another one waits',
+    'a child that had waited has exited, and another child waits',
     250,
     vitals(100, false, { child: 900 }),
     vitals(100, false, { next: 90 }),
     31.25,
   ],
   ['the observer itself did not run', 10_000, vitals(100), vitals(100), 500],
-  ['neither of them ran', 10_000, vitals(100), vitals(9000), 62.5],
-  ['the clock stands still', 0, vitals(100), vitals(100), 0],
+  ['neither the server nor the observer ran', 10_000, vitals(100), vitals(9000), 62.5],
+  ['the clock does not advance', 0, vitals(100), vitals(100), 0],
 ])('hang time is weighted when %s', (_name, spanMs, before, after, expected) => {
   expect(weightedHangMs(spanMs, 500, before, after, false)).toBe(expected);
 });

@@ -95,7 +95,7 @@ class Writer {
 
   async waitForMoreRows(count: number): Promise<void> {
     const goal = this.acknowledged + count;
-    await eventually(async () => this.acknowledged >= goal, `${count} rows more`);
+    await eventually(async () => this.acknowledged >= goal, `${count} more rows`);
   }
 
   get acknowledged(): number {
@@ -155,7 +155,7 @@ describe('a cluster archive in an S3 bucket', () => {
     else status = message.status;
   };
   const waitUntilArchived = (ms: number): Promise<true> =>
-    eventually(async () => (status?.newestAtMs ?? 0) > ms, 'all until then is in the archive') as Promise<true>;
+    eventually(async () => (status?.newestAtMs ?? 0) > ms, 'all earlier WAL is archived') as Promise<true>;
 
   beforeAll(async () => {
     sandbox = await createSandbox('embedded');
@@ -212,7 +212,7 @@ describe('a cluster archive in an S3 bucket', () => {
     await sql(n1, 'SELECT pg_switch_wal()');
     await writer.waitForMoreRows(50);
     storage.isUnreachable = true;
-    await eventually(async () => status?.state === 'failing', 'it is told that the archive fails');
+    await eventually(async () => status?.state === 'failing', 'the archive failure is reported');
     await sql(n1, 'SELECT pg_switch_wal()');
     await writer.waitForMoreRows(50);
     targetTimes.push(Date.now());
@@ -247,7 +247,7 @@ describe('a cluster archive in an S3 bucket', () => {
     // The test's S3 server can return a partial object while that object is being replaced.
     const reached = async (): Promise<boolean> =>
       ((await archive.readPosition().catch(() => null))?.lsn ?? 0n) >= parseLsn(String(written!['lsn']));
-    await eventually(reached, 'it is in the archive, too');
+    await eventually(reached, 'the later WAL is archived too');
     targetTimes.push(Date.now());
     await n2.server.fence();
     await n1.server.setSynchronousNames({ kind: 'none' }, 5000);
@@ -455,7 +455,7 @@ describe('a cluster archive in an S3 bucket', () => {
     storage.disk = await openArchiveStorage(store.address('mount-point'));
     await sql(n1, 'SELECT pg_switch_wal()');
     await sql(n1, 'CREATE TABLE while_unmounted ()');
-    await eventually(async () => status?.why?.includes('Is its disk mounted?'), 'it is told that the archive is gone');
+    await eventually(async () => status?.why?.includes('Is its disk mounted?'), 'the missing archive is reported');
     storage.disk = disk;
     await sql(n1, 'SELECT pg_switch_wal()');
     await waitUntilArchived(Date.now());
@@ -475,7 +475,7 @@ describe('a cluster archive in an S3 bucket', () => {
 
   test('advances the replication slot past archived WAL', async () => {
     const kept = `SELECT pg_current_wal_lsn() - restart_lsn < 1000000 AS moved FROM pg_replication_slots WHERE slot_name = '${ARCHIVE_SLOT}'`;
-    await eventually(async () => (await sql(n1, kept))[0]?.['moved'], 'the slot is moved on');
+    await eventually(async () => (await sql(n1, kept))[0]?.['moved'], 'the slot has advanced');
   });
 
   test('reports recovery targets outside the archived range', async () => {

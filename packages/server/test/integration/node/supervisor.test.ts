@@ -67,7 +67,7 @@ describe('a supervisor', () => {
     const first = await start();
     await eventually(
       async () => first.operator.eventsAfter(0, 1000).some(({ kind }) => kind === 'clone-started'),
-      'a copy under way',
+      'a copy in progress',
       60_000,
     );
     await Promise.all([first.stop(), first.stop()]);
@@ -85,7 +85,7 @@ describe('a supervisor', () => {
     for (const { agentPid } of members) process.kill(agentPid!, 'SIGKILL');
     await eventually(
       async () => supervisor.status().members.every((m, i) => m.agentPid !== members[i]!.agentPid),
-      'the end of the agents',
+      'the agents have exited',
     );
     await supervisor.stop();
     await expectNothingLeft();
@@ -147,7 +147,7 @@ test('a replica that accepts no connections when its primary is lost takes over 
   const postmaster = postmasterOf('n1');
   renameSync(lost, `${lost}.lost`);
   signalAll([postmaster], 'SIGKILL');
-  await eventually(async () => supervisor.status().primary === 'n2', 'n2 leads', 60_000);
+  await eventually(async () => supervisor.status().primary === 'n2', 'n2 is the primary', 60_000);
   const after = await open('primary');
   expect((await after.query('SELECT i FROM t')).rows).toEqual([{ i: 1 }]);
   await Promise.all([writer, other, replica, after].map(client => client.end().catch(() => undefined)));

@@ -45,10 +45,7 @@ test('a replica is built from a backup, WAL from the repository and streamed WAL
   await sql(primary, 'CREATE TABLE orders AS SELECT 1 AS n');
   const [switched] = await sql(primary, 'SELECT pg_walfile_name(pg_switch_wal()) AS name');
   const file = join(primary.spec.paths.dataDirectory, 'pg_wal', String(switched!['name']));
-  await eventually(
-    () => sql(primary, 'CHECKPOINT').then(() => !existsSync(file)),
-    'the primary removes what it has archived',
-  );
+  await eventually(() => sql(primary, 'CHECKPOINT').then(() => !existsSync(file)), 'the primary removes archived WAL');
   await sql(primary, "ALTER SYSTEM SET work_mem = '7MB'");
   await sql(primary, 'INSERT INTO orders VALUES (2)');
   const replica = await sandbox.member('n2');

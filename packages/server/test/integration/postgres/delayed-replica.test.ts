@@ -42,7 +42,7 @@ async function observeReplica() {
 async function waitUntilReceived(): Promise<void> {
   const primary = await n1.server.observe(20_000);
   const flushed = primary.kind === 'primary' ? primary.flushLsn : 0n;
-  await eventually(async () => ((await observeReplica()).receiveLsn ?? 0n) >= flushed, 'n2 has received all');
+  await eventually(async () => ((await observeReplica()).receiveLsn ?? 0n) >= flushed, 'n2 has received all WAL');
 }
 
 test('a delayed replica receives WAL immediately and applies it later', async () => {

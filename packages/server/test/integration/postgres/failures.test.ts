@@ -80,7 +80,7 @@ describe('a clone', () => {
     expect(await n3.server.reportStopped()).toEqual({ kind: 'absent' });
     await eventually(
       async () => (await sql(n1, 'SELECT 1 FROM pg_stat_replication')).length === 0,
-      'the walsender is gone',
+      'the walsender has exited',
     );
     const unfinished = `${n3.spec.paths.dataDirectory}.unfinished`;
     await mkdir(unfinished, { recursive: true });
@@ -138,7 +138,7 @@ test('a standby that is still replaying its local WAL does not report the end of
   const known = await eventually(async () => {
     const seen = await n5.server.observe(20_000);
     return seen.kind === 'replica' ? seen.walEnd : null;
-  }, 'the end is known');
+  }, 'the end of WAL is known');
   // The primary writes some WAL in the background. What matters is that the reported end is never too low.
   expect(known.timeline).toBe(end.timeline);
   expect(known.lsn).toBeGreaterThanOrEqual(end.lsn);

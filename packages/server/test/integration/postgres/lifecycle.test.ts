@@ -110,7 +110,7 @@ describe.each(availableProviders())('a single server from the %s provider', kind
         expect(seen).toMatchObject({ kind: 'primary' });
         await eventually(
           async () => (await fresh.reconcileManagedObjects(5000)).length === 0,
-          'nothing is left to be put right',
+          'no repairs are pending',
         );
         for (const server of [member.server, fresh])
           expect(await server.observe(5000)).toMatchObject({ kind: 'primary', senders: [] });
@@ -150,7 +150,7 @@ describe.each(availableProviders())('a single server from the %s provider', kind
       member.server.setCredentials(credentials);
       return eventually(
         async () => (await member.server.reconcileManagedObjects(5000).catch(() => null))?.length === 0,
-        'all is put right',
+        'all repairs are done',
       );
     };
     await reconcileWith(rotated);
@@ -267,7 +267,7 @@ describe.each(availableProviders())('a single server from the %s provider', kind
     await agentDatabase.end();
     await eventually(
       async () => (await member.server.reconcileManagedObjects(5000)).length === 0,
-      'nothing is left to be put right',
+      'no repairs are pending',
     );
     const router = await connect(member, 'understudy_router', CREDENTIALS.router, 'understudy_agent');
     const { rows } = await router.query(

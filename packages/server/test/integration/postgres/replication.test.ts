@@ -119,7 +119,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     const watch = new TablespaceWatcher(n2.server, (_, outcome) => separated.push(outcome));
     watch.setEnabled(true);
     await sql(n1, `CREATE TABLESPACE fast LOCATION '${directory}'`);
-    await eventually(async () => separated.length > 0, 'n2 has its own');
+    await eventually(async () => separated.length > 0, 'n2 has its own tablespace directory');
     expect(separated).toEqual(['separated']);
     await sql(n1, 'CREATE TABLE f TABLESPACE fast AS SELECT i FROM generate_series(1, 30000) i');
     const n5 = await sandbox.member('n5');
@@ -275,7 +275,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     const known = await eventually(async () => {
       const seen = await n2.server.observe(20_000);
       return seen.kind === 'replica' ? seen.walEnd : null;
-    }, 'the end is known');
+    }, 'the end of WAL is known');
     // The primary writes some WAL in the background. What matters is that the reported end is never too low.
     expect(known.timeline).toBe(end.timeline);
     expect(known.lsn).toBeGreaterThanOrEqual(end.lsn);
@@ -300,7 +300,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     // Isolate n3 first, or background WAL from the primary might reach only n3.
     await n3.server.stopReceivingWal(5000);
     const { flushLsn } = (await n1.server.observe(20_000)) as PrimaryServerReport;
-    await eventually(async () => (await walEndLsn(n2)) >= flushLsn, 'n2 holds all that n3 may hold');
+    await eventually(async () => (await walEndLsn(n2)) >= flushLsn, 'n2 has all WAL that n3 may have');
     await n1.server.fence();
     await n2.server.stopReceivingWal(5000);
     await n2.server.setSynchronousNames({ kind: 'quorum', acks: 1, names: ['n3_t5'] }, 5000);

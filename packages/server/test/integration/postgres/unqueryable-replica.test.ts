@@ -102,6 +102,6 @@ test('the WAL files of an isolated replica give the same end position as the ser
   const seen = await eventually(async () => {
     const now = await n2.server.observe(20_000);
     return now.kind === 'replica' ? now.walEnd : null;
-  }, 'n2 knows its end');
+  }, 'n2 reports the end of its WAL');
   expect(await readWalEndFromFiles(n2.spec.paths.dataDirectory)).toEqual({ timeline: 7, lsn: seen.lsn });
 });

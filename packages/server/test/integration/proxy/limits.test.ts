@@ -81,7 +81,7 @@ describe('limits of the proxy', () => {
     const all = await Promise.all(Array.from({ length: 6 }, () => login(small)));
     await expect(login(small)).rejects.toThrow('too many clients');
     await all[0]?.end();
-    await eventually(async () => small.proxy.stats().clients === 5, 'it has left');
+    await eventually(async () => small.proxy.stats().clients === 5, 'the member has left');
     all[0] = await login(small);
     await Promise.all(all.map(c => c.end()));
   });
@@ -94,7 +94,7 @@ describe('limits of the proxy', () => {
     await c.end();
     await eventually(
       async () => silent.filter(socket => !socket.destroyed).length <= 6,
-      'those beyond the limit are gone',
+      'the connections over the limit are closed',
     );
     for (const socket of silent) socket.destroy();
   });

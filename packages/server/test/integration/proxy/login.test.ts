@@ -79,7 +79,10 @@ describe('logging in through the proxy', () => {
       await before.end();
       process.kill(pid, 'SIGSTOP');
       const connecting = connectClient(fixture, { application_name: 'another', options: '-c work_mem=7MB' });
-      await eventually(async () => unreadBytes(fixture.primary.spec.settings.port) > 0, 'something is asked of it');
+      await eventually(
+        async () => unreadBytes(fixture.primary.spec.settings.port) > 0,
+        'a query is sent to the server',
+      );
       process.kill(pid, 'SIGTERM');
       process.kill(pid, 'SIGCONT');
       expect((await (await connecting).query('SHOW work_mem')).rows).toEqual([{ work_mem: '7MB' }]);
@@ -298,14 +301,14 @@ describe('logging in through the proxy', () => {
       ['ALTER DATABASE … SET', ["ALTER DATABASE house SET work_mem = '7MB'"], path],
       ['ALTER ROLE … IN DATABASE … SET', ["ALTER ROLE member IN DATABASE house SET work_mem = '8MB'"], path],
       ['ALTER ROLE ALL SET', ['ALTER ROLE ALL SET search_path = everybody'], path],
-      ['settings of everybody taken back', ['ALTER ROLE ALL RESET ALL', 'ALTER DATABASE house RESET ALL'], path],
+      ['settings for all roles reset', ['ALTER ROLE ALL RESET ALL', 'ALTER DATABASE house RESET ALL'], path],
       [
         'another role of the same name',
         ['DROP OWNED BY member', 'DROP ROLE member', "CREATE ROLE member LOGIN PASSWORD 'pw'"],
         path,
       ],
       [
-        'a role renamed, and another in its place',
+        'a role renamed, and another created with its name',
         [
           'ALTER ROLE member RENAME TO former',
           "ALTER ROLE former SET work_mem = '9MB'",
@@ -318,9 +321,9 @@ describe('logging in through the proxy', () => {
         ['DROP DATABASE house WITH (FORCE)', 'CREATE DATABASE house'],
         'SELECT oid FROM pg_database WHERE datname = current_database()',
       ],
-      ['no right to connect', ['REVOKE CONNECT ON DATABASE house FROM PUBLIC'], path],
+      ['no CONNECT privilege', ['REVOKE CONNECT ON DATABASE house FROM PUBLIC'], path],
       [
-        'the right by way of a group',
+        'the privilege granted through a group',
         ['CREATE ROLE guests', 'GRANT CONNECT ON DATABASE house TO guests', 'GRANT guests TO member'],
         path,
       ],
@@ -363,7 +366,11 @@ describe('logging in through the proxy', () => {
       await zone(fixture.port);
       await sql(fixture.primary, 'SELECT pg_reload_conf()');
       await eventually(async () => (await zone(port)) === 'Asia/Tokyo', 'the server has read its configuration');
-      await eventually(async () => (await zone(fixture.port)) === 'Asia/Tokyo', 'the router tells it', 60_000);
+      await eventually(
+        async () => (await zone(fixture.port)) === 'Asia/Tokyo',
+        'the router reports the new time zone',
+        60_000,
+      );
       await sql(fixture.primary, 'ALTER SYSTEM RESET timezone');
       await sql(fixture.primary, 'SELECT pg_reload_conf()');
     });

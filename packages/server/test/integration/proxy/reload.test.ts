@@ -65,7 +65,7 @@ describe('reloading the options of a running proxy', () => {
       await c.query('SELECT made_of_strings()');
       return lastRoute(c);
     };
-    await eventually(async () => (await route()).startsWith('n1'), 'the primary runs it');
+    await eventually(async () => (await route()).startsWith('n1'), 'the primary runs the statement');
     await fixture.proxy.reload(testProxyOptions({ tls: first, functions: { allow: ['made_of_strings'], deny: [] } }));
     expect(await route()).toMatch(/^n2/);
     await fixture.proxy.reload(testProxyOptions({ tls: first, functions: { allow: [], deny: ['made_of_strings'] } }));

@@ -86,7 +86,7 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     expect(results.map(({ kind }) => kind).toSorted()).toEqual(['conflict', 'done']);
     await until(
       () => witness.reports.length === 1 && witness.states.at(-1)?.revision === results[0]!.current.revision,
-      'news from the other',
+      'an update from the other store',
     );
   });
 
@@ -109,7 +109,7 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     b.watchNotices(({ topic, from, content }) => received.push([topic, from, content]));
     await a.publishNotice('routers', 'p1', { clients: 1 });
     for (let i = 0; i < 50; i++) a.broadcast('n1', i);
-    await until(() => received.length === 51, 'all that was told');
+    await until(() => received.length === 51, 'all published changes');
     expect(received).toEqual([
       ['routers', 'p1', { clients: 1 }],
       ...Array.from({ length: 50 }, (_, i) => ['news', 'n1', i]),
@@ -133,7 +133,7 @@ describe.runIf(has('etcd'))('the etcd store', () => {
       const { current } = await changeWithRetry(a, { ...state, paused: { atMs } });
       ({ revision, state } = current);
     }
-    await until(() => witness.states.at(-1)?.revision === revision, 'the changes made meanwhile');
+    await until(() => witness.states.at(-1)?.revision === revision, 'the changes made in the meantime');
     etcd.startNode(0);
     await etcd.waitUntilHealthy();
   });
@@ -180,7 +180,7 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     await a.publishNotice('routers', 'p1', 'now');
     etcd.startNode(0);
     await etcd.waitUntilHealthy();
-    await until(() => received.some(each => JSON.stringify(each) === '["routers","p1","now"]'), 'the present');
+    await until(() => received.some(each => JSON.stringify(each) === '["routers","p1","now"]'), 'the current state');
     expect(received).toContainEqual(['news', 'n1', 'the last event']);
     await b.publishReport(makeReport('n2'));
   });

@@ -109,7 +109,7 @@ describe('the log of a supervised process', () => {
     const history = startChild(log);
     await waitForStarts(history, 1);
     history.links[0]!.send({ kind: 'talk', bytes: 1000 });
-    await until(() => existsSync(log) && statSync(log).size === 1000, 'its words');
+    await until(() => existsSync(log) && statSync(log).size === 1000, "the child's output");
     expect(statSync(log).mode & 0o777).toBe(0o600);
   });
 
@@ -118,7 +118,7 @@ describe('the log of a supervised process', () => {
     await waitForStarts(history, 1);
     // More than a pipe's buffer, so the child would block if its output were not consumed.
     history.links[0]!.send({ kind: 'talk', bytes: 1_000_000 });
-    await until(() => history.received.includes('talked'), 'the child to go on');
+    await until(() => history.received.includes('talked'), 'the child to continue');
     expect(history.exits).toEqual([]);
   });
 

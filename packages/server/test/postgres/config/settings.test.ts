@@ -117,8 +117,8 @@ describe('WAL size limits', () => {
 
   test.each([
     ['a large disk: the defaults', 500 * GIB, { maxWalMb: 2048, slotWalKeepMb: 4096, walKeepMb: 128 }],
-    ['a small one: a part of it', 4 * GIB, { maxWalMb: 409, slotWalKeepMb: 1024, walKeepMb: 128 }],
-    ['a tiny one: what PostgreSQL needs at least', GIB / 4, { maxWalMb: 96, slotWalKeepMb: 96, walKeepMb: 32 }],
+    ['a small disk: a fraction of its size', 4 * GIB, { maxWalMb: 409, slotWalKeepMb: 1024, walKeepMb: 128 }],
+    ["a tiny disk: PostgreSQL's minimum", GIB / 4, { maxWalMb: 96, slotWalKeepMb: 96, walKeepMb: 32 }],
   ])('%s', (_name, bytes, limits) => {
     expect(computeWalLimits(bytes)).toEqual(limits);
   });

@@ -60,8 +60,8 @@ describe('pg_control', () => {
   });
 
   test.each([
-    ['cut off', Buffer.alloc(20)],
-    ['of another byte order', bytes(1800, 6).swap32()],
+    ['truncated', Buffer.alloc(20)],
+    ['with another byte order', bytes(1800, 6).swap32()],
     ['with an unknown state', bytes(1800, 99)],
   ])('that is %s is rejected', (_, damaged) => {
     expect(() => parseControlFile(damaged)).toThrow(/pg_control is not readable/);

@@ -1,5 +1,5 @@
 // Runs JavaScript drivers that cache statement descriptions while the tables change, and prints the results of each.
-// Usage: remembering.mjs URL
+// Usage: statement-cache.mjs URL
 import { readFileSync } from 'node:fs';
 import pg from 'pg';
 import postgres from 'postgres';
@@ -10,17 +10,17 @@ const steps = readFileSync(new URL('steps.txt', import.meta.url), 'utf8')
   .split('\n')
   .filter(line => !line.startsWith('#'))
   .map(line => {
-    const [who, times, value, ...sql] = line.split('|').map(part => part.trim());
+    const [action, times, value, ...sql] = line.split('|').map(part => part.trim());
     const values = value === '' ? [] : [value.startsWith("'") ? value.slice(1, -1) : Number(value)];
-    return { who, times: Number(times), values, sql: sql.join('|') };
+    return { action, times: Number(times), values, sql: sql.join('|') };
   });
 
 async function withPg(url, name) {
   const client = new pg.Client({ connectionString: url });
   await client.connect();
   return {
-    own: sql => client.query(sql),
-    ask: async (sql, values) =>
+    execute: sql => client.query(sql),
+    query: async (sql, values) =>
       (await client.query({ ...(name ? { name: sql } : {}), text: sql.replace('{}', '$1'), values })).rows,
     end: () => client.end(),
   };
@@ -32,8 +32,8 @@ const drivers = {
   'postgres.js': async url => {
     const sql = postgres(url, { max: 1, onnotice: () => undefined });
     return {
-      own: text => sql.unsafe(text),
-      ask: async (text, values) => [...(await sql.unsafe(text.replace('{}', '$1'), values, { prepare: true }))],
+      execute: text => sql.unsafe(text),
+      query: async (text, values) => [...(await sql.unsafe(text.replace('{}', '$1'), values, { prepare: true }))],
       end: () => sql.end(),
     };
   },
@@ -41,12 +41,12 @@ const drivers = {
 
 for (const [name, open] of Object.entries(drivers)) {
   const [changes, driver] = [await withPg(url, false), await open(url)];
-  for (const { who, times, values, sql } of steps) {
+  for (const { action, times, values, sql } of steps) {
     for (let i = 0; i < times; i++) {
       try {
-        if (who === 'change') await changes.own(sql);
-        else if (who === 'own') await driver.own(sql);
-        else console.log(name, sql, JSON.stringify(await driver.ask(sql, values)));
+        if (action === 'change') await changes.execute(sql);
+        else if (action === 'own') await driver.execute(sql);
+        else console.log(name, sql, JSON.stringify(await driver.query(sql, values)));
       } catch (error) {
         console.log(name, sql, error.code, error.message);
       }

@@ -1,4 +1,5 @@
-// pgx in both of its ways to keep what a server has told it of a statement, while tables change: remembering URL STEPS. Prints what it sees.
+// Runs pgx in both of its statement cache modes while the tables change, and prints the results.
+// Usage: go run statement-cache.go URL STEPS
 package main
 
 import (
@@ -20,7 +21,7 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-func ask(c *pgx.Conn, sql string, value string) (seen []string, err error) {
+func query(c *pgx.Conn, sql string, value string) (results []string, err error) {
 	var values []any
 	if number, err := strconv.Atoi(value); err == nil {
 		values = append(values, number)
@@ -32,10 +33,10 @@ func ask(c *pgx.Conn, sql string, value string) (seen []string, err error) {
 	for rows.Next() {
 		row, _ := rows.Values()
 		for i, column := range row {
-			seen = append(seen, fmt.Sprintf("%s=%v", rows.FieldDescriptions()[i].Name, column))
+			results = append(results, fmt.Sprintf("%s=%v", rows.FieldDescriptions()[i].Name, column))
 		}
 	}
-	return seen, rows.Err()
+	return results, rows.Err()
 }
 
 func main() {
@@ -57,8 +58,8 @@ func main() {
 				case "own":
 					must(driver.Exec(ctx, step[3]))
 				default:
-					seen, err := ask(driver, step[3], step[2])
-					fmt.Println(mode, step[3], seen, err)
+					results, err := query(driver, step[3], step[2])
+					fmt.Println(mode, step[3], results, err)
 				}
 			}
 		}

@@ -9,24 +9,27 @@ import java.sql.SQLException;
 import java.util.HashMap;
 import java.util.Map;
 
-/** The JDBC driver, which keeps what a server has told it of a statement, while tables change. Arguments: URL, user, password, steps. Prints what it sees. */
-public class Remembering {
+/**
+ * Runs the JDBC driver, which caches statement descriptions, while the tables change, and prints the results.
+ * Arguments: URL, user, password, steps file.
+ */
+public class StatementCache {
   static final Map<String, PreparedStatement> prepared = new HashMap<>();
 
-  static String ask(Connection c, String sql, String value) throws SQLException {
+  static String query(Connection c, String sql, String value) throws SQLException {
     PreparedStatement s = prepared.get(sql);
     if (s == null) prepared.put(sql, s = c.prepareStatement(sql.replace("{}", "?")));
     if (value.startsWith("'")) s.setString(1, value.substring(1, value.length() - 1));
     else if (!value.isEmpty()) s.setInt(1, Integer.parseInt(value));
-    StringBuilder told = new StringBuilder();
+    StringBuilder output = new StringBuilder();
     try (ResultSet r = s.executeQuery()) {
       ResultSetMetaData columns = r.getMetaData();
       while (r.next()) {
-        for (int i = 1; i <= columns.getColumnCount(); i++) told.append(columns.getColumnLabel(i)).append('=').append(r.getObject(i)).append(' ');
-        told.append("; ");
+        for (int i = 1; i <= columns.getColumnCount(); i++) output.append(columns.getColumnLabel(i)).append('=').append(r.getObject(i)).append(' ');
+        output.append("; ");
       }
     }
-    return told.toString();
+    return output.toString();
   }
 
   public static void main(String[] args) throws Exception {
@@ -35,11 +38,11 @@ public class Remembering {
       for (String line : Files.readAllLines(Path.of(args[3]))) {
         if (line.startsWith("#")) continue;
         String[] step = line.split("\\|", 4);
-        String who = step[0].trim(), value = step[2].trim(), sql = step[3].trim();
+        String action = step[0].trim(), value = step[2].trim(), sql = step[3].trim();
         for (int i = Integer.parseInt(step[1].trim()); i > 0; i--) {
           try {
-            if (who.equals("ask")) System.out.println(sql + " " + ask(c, sql, value));
-            else (who.equals("own") ? c : changes).createStatement().execute(sql);
+            if (action.equals("ask")) System.out.println(sql + " " + query(c, sql, value));
+            else (action.equals("own") ? c : changes).createStatement().execute(sql);
           } catch (SQLException e) {
             System.out.println(sql + " " + e.getSQLState() + " " + e.getMessage());
           }

@@ -1,4 +1,7 @@
-"""Python drivers that keep what a server has told them of a statement, while tables change: remembering.py URL. Prints what each sees."""
+"""
+Runs Python drivers that cache statement descriptions while the tables change, and prints the results of each.
+Usage: statement_cache.py URL
+"""
 import ast
 import asyncio
 import json
@@ -17,11 +20,11 @@ URL = sys.argv[1]
 def steps():
     for line in (pathlib.Path(__file__).parent / "steps.txt").read_text().splitlines():
         if not line.startswith("#"):
-            who, times, value, sql = (part.strip() for part in line.split("|", 3))
-            yield who, int(times), [ast.literal_eval(value)] if value else [], sql
+            action, times, value, sql = (part.strip() for part in line.split("|", 3))
+            yield action, int(times), [ast.literal_eval(value)] if value else [], sql
 
 
-def told(rows):
+def to_json(rows):
     return json.dumps([dict(row) for row in rows], default=str)
 
 
@@ -29,7 +32,7 @@ async def with_asyncpg():
     c = await asyncpg.connect(URL)
 
     async def run(sql, values):
-        return told(await c.fetch(sql.replace("{}", "$1"), *values))
+        return to_json(await c.fetch(sql.replace("{}", "$1"), *values))
 
     return run, c.execute, c.close
 
@@ -40,7 +43,7 @@ async def with_sqlalchemy():
 
     async def run(sql, values):
         result = await c.exec_driver_sql(sql.replace("{}", "%s"), tuple(values))
-        return told(row._mapping for row in result)
+        return to_json(row._mapping for row in result)
 
     async def close():
         await c.close()
@@ -54,7 +57,7 @@ async def with_psycopg():
 
     async def run(sql, values):
         cursor = await c.execute(sql.replace("{}", "%s"), values or None, binary=True)
-        return told(await cursor.fetchall())
+        return to_json(await cursor.fetchall())
 
     return run, c.execute, c.close
 
@@ -68,31 +71,31 @@ async def with_odbc():
     async def run(sql, values):
         cursor.execute(sql.replace("{}", "?"), *values)
         columns = [column[0] for column in cursor.description]
-        return told(zip(columns, row) for row in cursor.fetchall())
+        return to_json(zip(columns, row) for row in cursor.fetchall())
 
-    async def own(sql):
+    async def execute(sql):
         c.cursor().execute(sql)
 
     async def close():
         c.close()
 
-    return run, own, close
+    return run, execute, close
 
 
 async def main():
     for driver in with_asyncpg, with_sqlalchemy, with_psycopg, with_odbc:
         changes = await psycopg.AsyncConnection.connect(URL, autocommit=True)
-        run, own, close = await driver()
-        for who, times, values, sql in steps():
+        run, execute, close = await driver()
+        for action, times, values, sql in steps():
             for _ in range(times):
                 try:
-                    if who == "change":
+                    if action == "change":
                         await changes.execute(sql)
-                    elif who == "own":
-                        await own(sql)
+                    elif action == "own":
+                        await execute(sql)
                     else:
                         print(driver.__name__, sql, await run(sql, values))
-                except Exception as error:  # What a driver makes of it is what is compared.
+                except Exception as error:  # The driver's error is part of the compared output.
                     print(driver.__name__, sql, type(error).__name__, str(error).split("\n")[0])
         await close()
         await changes.close()
