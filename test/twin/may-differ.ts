@@ -223,6 +223,12 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: null,
   },
   {
+    what: 'DDL in a database that has code with unknown effects on the session',
+    how: 'If any function or default in the database sets the random seed or a setting whose name the router cannot determine, a client that runs DDL keeps its server connection, and is disconnected if that connection ends. If the client logged in with the startup parameter `role`, a `SET ROLE NONE` in the same query string as the DDL is undone: the client has its startup role again.',
+    why: 'The router assumes that DDL may run any code of the database, and cannot tell `SET ROLE NONE` from a reset by that code.',
+    allows: null,
+  },
+  {
     what: 'Characters beyond ASCII in a setting, in a `SQL_ASCII` database',
     how: 'When the client moves to another connection, its statement fails with `conversion between UTF8 and SQL_ASCII is not supported`.',
     why: 'The router sets values again as Unicode escapes, which such a database cannot read.',

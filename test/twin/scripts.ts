@@ -21,11 +21,12 @@ const EXACT = ' (exact)';
 /** The files with scenarios for past bugs and related cases. */
 export const SCRIPT_FILES: readonly string[] = filesIn(fileURLToPath(new URL('./scripts', import.meta.url)));
 /**
- * Files whose definitions make the router cautious with every statement in the database. That would mask bugs in other
- * scripts, so each of these files gets its own database.
+ * Files that each get a database of their own. Either their definitions make the router cautious with every statement
+ * in the database, which would mask bugs in other scripts, or they need a router that other scripts have not made
+ * cautious.
  */
 export const ISOLATED_SCRIPT_FILES: readonly string[] = filesIn(
-  fileURLToPath(new URL('./scripts/careful', import.meta.url)),
+  fileURLToPath(new URL('./scripts/isolated', import.meta.url)),
 );
 
 /** Reads the scripts in a file. A file without a heading is a single script named after the file. */
