@@ -69,7 +69,7 @@ function mutate(seed: Buffer, random: () => number): Buffer {
   return random() < 0.3 ? bytes.subarray(0, Math.floor(random() * bytes.length)) : bytes;
 }
 
-/** `npm run fuzz` runs a million. */
+/** Set the variable for a longer run. */
 const FRAMES = Number(process.env['UNDERSTUDY_FUZZ_FRAMES'] ?? 60_000);
 const MAX_ASSEMBLED_BYTES = 1 << 16;
 
